@@ -15,6 +15,7 @@ import type { Drain } from '../drain/drain.ts'
 import type { DeployScope } from '../drain/service-drain.ts'
 import { NodeError } from '../../../base/errors.ts'
 import { someOf } from '../../../base/format.ts'
+import { majorityOf } from '../../../state/quorum.ts'
 import type { PeerView, Sighting } from './messages.ts'
 import { gapsSchema, type Gaps } from './readiness.ts'
 import type { Obstacle, Turn } from './turn.ts'
@@ -365,8 +366,7 @@ function errorOf(obstacle: Obstacle, nameOf: (id: string) => string): NodeError 
   if (obstacle.type === 'busy') return undefined
   if (obstacle.type === 'no-majority') {
     const { responses, voters } = obstacle
-    const needed = Math.floor(voters / 2) + 1
-    const message = `only ${responses} of ${voters} nodes responded, and a deploy needs ${needed}`
+    const message = `only ${responses} of ${voters} nodes responded, and a deploy needs ${majorityOf(voters)}`
     return new NodeError('E_DEPLOY_NO_MAJORITY', message)
   }
   const name = nameOf(obstacle.node)

@@ -4,6 +4,7 @@ import type { Member, Membership } from '../../../../gossip/types.ts'
 import type { DeployJson } from '../../../base/schema/deploy-api.ts'
 import type { ListenerSource } from '../../../host/sockets.ts'
 import { type ClusterState, isUnmet } from '../../../state/cluster-state.ts'
+import { votersOf } from '../../../state/quorum.ts'
 import { NodeError } from '../../../base/errors.ts'
 import type { EventLog } from '../../../base/event-log.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
@@ -68,10 +69,10 @@ export class Deploys {
       offersDigest: () => digestOf(member(membership.id)!),
       send: senderOf(membership),
       voters: () =>
-        membership
-          .members()
-          .filter((one) => one.status !== 'left' && canVote(one))
-          .map(({ record: { id }, status }) => ({ id, isLive: status !== 'dead' })),
+        votersOf(membership.members(), canVote).map(({ record: { id }, status }) => ({
+          id,
+          isLive: status !== 'dead',
+        })),
       isMember: (id) => canVote(member(id)),
       nameOf: (id) => member(id)?.record.name ?? id,
       incarnation: () => member(membership.id)!.record.incarnation,

@@ -8,6 +8,7 @@
  * Before its command runs, the holder has a majority mark their grants as started. Those grants do not lapse, so two
  * commands never run at once, whatever the clocks and the network do.
  */
+import { majorityOf } from '../../../state/quorum.ts'
 import type { Attempt, Response, Send, Sighting } from './messages.ts'
 import { GRANT_MS } from './voter.ts'
 
@@ -167,8 +168,8 @@ function obstacleOf(
   const votes = [...responses.values()].flatMap((response) => (response?.vote === undefined ? [] : response))
   const having = (vote: Response['vote']) => votes.filter((response) => response.vote === vote)
   const [granted, taken, queued, expired] = [having('granted'), having('taken'), having('queued'), having('expired')]
-  if (2 * granted.length > voters) return undefined
-  if (2 * (votes.length - expired.length) > voters) return { type: 'busy', node: (taken[0] ?? queued[0])?.other }
+  if (granted.length >= majorityOf(voters)) return undefined
+  if (votes.length - expired.length >= majorityOf(voters)) return { type: 'busy', node: (taken[0] ?? queued[0])?.other }
   if (expired[0]?.other !== undefined) return { type: 'expired', node: expired[0].other }
   // The holder's daemon may be restarting, and so be missing from the majority.
   if (taken[0]?.other !== undefined && responses.get(taken[0].other) === undefined)

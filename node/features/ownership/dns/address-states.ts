@@ -14,8 +14,8 @@
  */
 import { WITNESSED_MAX, type Member, type MemberRecord } from '../../../../gossip/types.ts'
 import { isPublicIpv4 } from '../../../base/config/ipv4.ts'
-import { addressHealth, type AddressHealth, type DnsInput } from './dns-addresses.ts'
-import { Quorum } from './quorum.ts'
+import { Quorum, votersOf, type Share } from '../../../state/quorum.ts'
+import { addressHealth, isAnswering, type AddressHealth, type DnsInput } from './dns-addresses.ts'
 
 /** Delay before a recovered address is added, by the number of its recent failures. This damps flapping. */
 const RECOVERY_MS = [500, 500, 5_000, 15_000, 30_000] as const
@@ -44,7 +44,8 @@ export interface TrackedAddress extends Omit<AddressHealth, 'health'> {
 type Evidence = 'verified' | 'failed'
 
 export class AddressStates {
-  readonly quorum = new Quorum()
+  readonly #quorum = new Quorum()
+  #isAlone = true
   #addresses: ReadonlyMap<string, TrackedAddress> = new Map()
   #startedMs: number | undefined
   #nowMs = 0
@@ -58,6 +59,16 @@ export class AddressStates {
     return this.#addresses
   }
 
+  /** `alone`: this node knows no other member, not even one that has left. */
+  get share(): Share | 'alone' {
+    return this.#isAlone ? 'alone' : this.#quorum.share
+  }
+
+  /** See `Quorum.confirmedMs`. */
+  get confirmedMs(): number {
+    return this.#quorum.confirmedMs
+  }
+
   /** Whether the first results of the witnesses are still expected. */
   get isVerifying(): boolean {
     const isYoung = this.#nowMs - (this.#startedMs ?? this.#nowMs) < VERIFICATION_MS
@@ -68,7 +79,8 @@ export class AddressStates {
     const isFirst = this.#startedMs === undefined
     this.#startedMs ??= input.nowMs
     this.#nowMs = input.nowMs
-    this.quorum.update(input)
+    this.#quorum.update(votersOf(input.members), input.nowMs, (voter) => isAnswering(voter, input))
+    this.#isAlone = input.members.length === 1
     if (input.membershipState !== this.#membershipState) this.#readRecords(input.members)
     this.#membershipState = input.membershipState
     this.#addresses = new Map(addressHealth(input).map((one) => [one.address, this.#track(one, isFirst)]))

@@ -164,7 +164,7 @@ export class DnsUpdates {
     if (this.#seen === undefined || !hasTasks(this.#seen)) return []
     const nowMs = this.#options.now()
     const own = this.#tasks.filter(({ isUpdater }) => isUpdater)
-    if (this.#states.quorum.share === 'alone') {
+    if (this.#states.share === 'alone') {
       return own.length === 0
         ? []
         : [

@@ -123,7 +123,7 @@ export class Reconciler {
     if (states.addresses.values().some(({ state }) => state === 'lost')) this.#lostMs = nowMs
     const isBlind = provider.read === undefined
     // A hook replaces the whole list, so it would remove the addresses that are about to be verified.
-    if (isBlind && (states.quorum.share === 'alone' || (states.isVerifying && this.#sets === undefined))) return
+    if (isBlind && (states.share === 'alone' || (states.isVerifying && this.#sets === undefined))) return
     const current = isBlind ? this.#assumed() : this.#sets
     const plan = current && textOf(this.#changesFor(current))
     if (this.#attempt !== undefined) {

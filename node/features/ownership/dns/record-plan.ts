@@ -26,7 +26,7 @@ const RESTORED_WAIT_MS = 15_000
 const ACTIVE_MS = 45_000
 
 export interface PlanInputs {
-  states: Pick<AddressStates, 'addresses' | 'quorum' | 'isVerifying'>
+  states: Pick<AddressStates, 'addresses' | 'share' | 'confirmedMs' | 'isVerifying'>
   /** Time for which none of the hosts has accepted a connection; undefined if one does, or if that is not known. */
   silentMs: (hosts: readonly string[]) => number | undefined
   now: () => number
@@ -55,7 +55,7 @@ export class RecordPlan {
 
   /** Whether this node has removed an address without the support of a majority. */
   get isUnilateral(): boolean {
-    return this.#inputs.states.quorum.share !== 'majority' && this.#removals.values().some((one) => !one.byMajority)
+    return this.#inputs.states.share !== 'majority' && this.#removals.values().some((one) => !one.byMajority)
   }
 
   /** The addresses that this node does not remove again, because another node has restored them. */
@@ -76,7 +76,7 @@ export class RecordPlan {
     this.#unknownMs = new Map(unknown.map((address) => [address, this.#unknownMs.get(address) ?? nowMs]))
     for (const [address, removal] of this.#removals) {
       const state = states.addresses.get(address)?.state
-      if (state === undefined ? states.quorum.share === 'majority' : state !== 'lost') this.#removals.delete(address)
+      if (state === undefined ? states.share === 'majority' : state !== 'lost') this.#removals.delete(address)
       else if (!addresses.has(address)) removal.restoredMs = undefined
       else if (removal.restoredMs === undefined) {
         removal.restorations++
@@ -100,7 +100,7 @@ export class RecordPlan {
    * does not use is left unchanged, because its records may be managed elsewhere.
    */
   addressesFor(type: AddressType, current: readonly string[]): readonly string[] {
-    const { addresses, quorum } = this.#inputs.states
+    const { addresses, share } = this.#inputs.states
     const family = [...addresses.values()].filter(({ address }) => typeOf(address) === type)
     if (family.length === 0) return current
     const present = new Set(current)
@@ -122,7 +122,7 @@ export class RecordPlan {
       ...allowed.filter(isWanted).map(({ address }) => address),
       ...current.filter((address) => !addresses.has(address) && !this.#mayRemove(address)),
     ]
-    if (quorum.share === 'alone') wanted.push(...current.filter((address) => !wanted.includes(address)))
+    if (share === 'alone') wanted.push(...current.filter((address) => !wanted.includes(address)))
     // Nodes that fail to reach each other cannot tell which of them is cut off.
     const stateOf = (address: string) => addresses.get(address)?.state
     const isDisputed =
@@ -155,15 +155,15 @@ export class RecordPlan {
 
   /** Whether a majority of the cluster has been in contact with this node since the address was lost. */
   #isConfirmed(address: string): boolean {
-    const { addresses, quorum } = this.#inputs.states
+    const { addresses, confirmedMs } = this.#inputs.states
     const tracked = addresses.get(address)
     const sinceMs = tracked === undefined ? this.#unknownMs.get(address) : (tracked.missingMs ?? tracked.sinceMs)
-    return quorum.confirmedMs > (sinceMs ?? Infinity)
+    return confirmedMs > (sinceMs ?? Infinity)
   }
 
   #mayRemove(address: string): boolean {
     const { states, silentMs, now } = this.#inputs
-    const { share } = states.quorum
+    const { share } = states
     if (share === 'alone') return false
     const { restorations = 0, restoredMs } = this.#removals.get(address) ?? {}
     if (restoredMs === undefined && this.#isConfirmed(address)) return true
