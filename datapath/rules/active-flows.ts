@@ -100,6 +100,8 @@ export class ActiveFlows implements FlowListener {
    * the other entry node.
    */
   readonly back = new FlowNotificationQueue(TUPLE_WORDS)
+  /** Local UDP flows that have become sessions. Nodes that may become their entry node keep a copy. */
+  readonly sessions = new FlowNotificationQueue(ENDED_WORDS)
   readonly unanswered: UnansweredSyns
   readonly #routing: Routing
   readonly #flowsByMember: Uint32Array
@@ -179,6 +181,7 @@ export class ActiveFlows implements FlowListener {
       this.#countElsewhere(entry, IS_ACTIVE[to]!, this.isHandingOver || from === STRAYED)
     } else if (from >= UDP_YOUNG || to >= UDP_YOUNG) {
       this.#load.addActive(active)
+      if (from < UDP_CONFIRMED && to >= UDP_CONFIRMED) this.sessions.add(this.flows, entry)
     } else {
       this.#load.addYoung((to === YOUNG ? 1 : 0) - (from === YOUNG ? 1 : 0))
       this.#setEstablished(this.#localEstablished + active)
