@@ -65,4 +65,6 @@ export interface ProbedConnection {
   ipv6?: { client: Uint8Array; published: Uint8Array }
   /** Set if the socket is on a backend node. */
   isRedirected?: true
+  /** The client's last ACK number and next sequence number, if they are known. */
+  sequences?: { lastAck: number; next: number }
 }

@@ -22,6 +22,10 @@ export interface FlowFilter {
   states?: readonly FlowState[]
   /** Matches only active flows. See ../rules/active-flows.ts. */
   active?: true
+  /** Matches only entries that were created in this interval, in CLOCK_BOOTTIME ms. */
+  created?: { fromMs: number; toMs: number }
+  /** Adds `FlowPage.sequences`. With the eBPF datapath, that costs two system calls per redirected flow. */
+  withSequences?: true
 }
 
 export interface FlowQuery {
@@ -69,6 +73,8 @@ export interface FlowPage {
   ids?: Uint32Array<ArrayBuffer>
   /** `SessionTimes` of the UDP flows: `TIME_WORDS` per flow, zeros for a TCP flow. Omitted if there is no UDP flow. */
   udpTimes?: Float64Array<ArrayBuffer>
+  /** Two numbers per flow: the last ACK number and the next sequence number of a redirected client, or zeros. */
+  sequences?: Uint32Array<ArrayBuffer>
 }
 
 /** Returns the page's buffers, as a transfer list for `postMessage`. */
@@ -94,8 +100,12 @@ export function flowAt(page: FlowPage, i: number): FlowEntry {
 
 /** Returns one flow of a page as a connection to probe. @param address the service address of an IPv6 flow */
 export function connectionAt(page: FlowPage, i: number, address: Uint8Array | undefined): ProbedConnection {
-  const ipv6 = address && { client: page.ipv6!.subarray(i * IPV6_BYTES, (i + 1) * IPV6_BYTES), published: address }
-  return { client: page.client[i]!, published: page.published[i]!, ports: page.ports[i]!, ...(ipv6 && { ipv6 }) }
+  const ipv6 = address && { client: page.ipv6!.slice(i * IPV6_BYTES, (i + 1) * IPV6_BYTES), published: address }
+  const connection: ProbedConnection = { client: page.client[i]!, published: page.published[i]!, ports: page.ports[i]! }
+  if (ipv6 !== undefined) connection.ipv6 = ipv6
+  const lastAck = page.sequences?.[2 * i] ?? 0
+  if (lastAck !== 0) connection.sequences = { lastAck, next: page.sequences![2 * i + 1]! }
+  return connection
 }
 
 /** A page limit larger than any datapath's maximum page size. */

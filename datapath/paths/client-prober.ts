@@ -7,18 +7,16 @@
  *   SYN ──▶ local socket ── challenge ACK ──▶ client      connection exists: no reply
  *                        ◀────── RST ───────              connection is gone: the socket fails with ECONNRESET
  *
- * A connection that this host has redirected is checked in the other direction. An ACK probe (packet/reset.ts) makes the
- * client send an ACK. If the backend node has no socket for that ACK, its kernel resets the client.
+ * A connection without a local socket is checked in the other direction. An ACK probe (packet/reset.ts) makes the
+ * client send an ACK. If no node has a socket for that ACK, a kernel resets the client.
  */
-import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import type { ProbedConnection } from '../flows/flow.ts'
 import { put16, put32 } from '../../system/ip/bytes.ts'
-import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
-import { IPV6_DESTINATION, IPV6_SOURCE } from '../packet/ip-view.ts'
-import { PORT_PROBE_BYTES_MAX, writeIpv6PortProbe, writePortProbe } from '../packet/port-probe.ts'
-import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from '../packet/reset.ts'
+import { isInvalidIpv6Client, isIpv6Number } from '../../system/ip/ipv6-number.ts'
+import { type ClientSegment, writeClientProbe } from '../packet/client-probe.ts'
+import { PORT_PROBE_BYTES_MAX } from '../packet/port-probe.ts'
 import * as libc from '../../system/linux/libc.ts'
-import { openRawSocket } from '../linux/raw-sockets.ts'
+import { openRawSocket, routeAsFrom } from '../linux/raw-sockets.ts'
 
 const SOCKADDR_IN_BYTES = 16
 const SOCKADDR_IN6_BYTES = 28
@@ -32,53 +30,60 @@ const IPV6_LOOPBACK = Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
 
 export class ClientProber {
   readonly #memory = new libc.NativeMemory(PORT_PROBE_BYTES_MAX + SOCKADDR_IN6_BYTES)
-  readonly #fd = openRawSocket(libc.IPPROTO_RAW)
+  readonly #localFd = openRawSocket(libc.IPPROTO_RAW)
+  /** Socket for IPv4 clients, and the source address by which its packets are routed. */
+  readonly #clientFd = openRawSocket(libc.IPPROTO_RAW)
+  #source = 0
   /** IPv6 socket; -1 if the host has no IPv6. */
   readonly #ipv6Fd = openRawSocket(libc.IPPROTO_RAW, libc.AF_INET6)
 
-  /** Probes a connection. @returns whether the kernel accepted the packet */
-  ask(connection: ProbedConnection): boolean {
-    const { client, published, ipv6, isRedirected = false } = connection
-    if (ipv6 === undefined && isIpv6Number(client)) return false
-    const { bytes, address } = this.#memory
-    const length = isRedirected ? writeAckProbe(bytes, connection) : writeSyn(bytes, connection)
-    const to = bytes.subarray(PORT_PROBE_BYTES_MAX)
-    to.fill(0)
-    if (ipv6 !== undefined) {
-      put16(to, 0, libc.AF_INET6 << 8)
-      to.set(isRedirected ? ipv6.client : IPV6_LOOPBACK, SOCKADDR_IN6_ADDRESS)
-      return this.#send(this.#ipv6Fd, length, address, SOCKADDR_IN6_BYTES)
+  /**
+   * Sends a segment to the client, or without one a SYN to the local socket.
+   * @returns whether the kernel accepted the packet
+   */
+  ask(connection: ProbedConnection, segment?: ClientSegment): boolean {
+    const { client, ipv6 } = connection
+    if (ipv6 === undefined ? isIpv6Number(client) : isInvalidIpv6Client(ipv6.client, 0)) return false
+    const { bytes } = this.#memory
+    const isSent = this.#send(connection, writeClientProbe(bytes, connection, segment), segment !== undefined)
+    // An ACK probe creates a conntrack entry on this host, which would make the client's next SYN from that port
+    // invalid. A RST over loopback removes the entry.
+    if (segment?.kind === 'question') {
+      const reset = { kind: 'reset', sequence: segment.ack, ack: 0 } as const
+      this.#send(connection, writeClientProbe(bytes, reversed(connection), reset), false)
     }
-    put16(to, 0, libc.AF_INET << 8)
-    put32(to, 4, isRedirected ? client : published)
-    return this.#send(this.#fd, length, address, SOCKADDR_IN_BYTES)
+    return isSent
   }
 
   close(): void {
-    for (const fd of [this.#fd, this.#ipv6Fd]) if (fd >= 0) libc.close(fd)
+    for (const fd of [this.#localFd, this.#clientFd, this.#ipv6Fd]) if (fd >= 0) libc.close(fd)
   }
 
-  #send(fd: number, length: number, address: number, addressBytes: number): boolean {
-    return libc.sendto(fd, address, length, libc.MSG_DONTWAIT, address + PORT_PROBE_BYTES_MAX, addressBytes) === length
+  #send({ client, published, ipv6 }: ProbedConnection, length: number, isToClient: boolean): boolean {
+    const { bytes, address } = this.#memory
+    const to = bytes.subarray(PORT_PROBE_BYTES_MAX).fill(0)
+    const sendOn = (fd: number, addressBytes: number): boolean =>
+      libc.sendto(fd, address, length, libc.MSG_DONTWAIT, address + PORT_PROBE_BYTES_MAX, addressBytes) === length
+    if (ipv6 !== undefined) {
+      put16(to, 0, libc.AF_INET6 << 8)
+      to.set(isToClient ? ipv6.client : IPV6_LOOPBACK, SOCKADDR_IN6_ADDRESS)
+      return sendOn(this.#ipv6Fd, SOCKADDR_IN6_BYTES)
+    }
+    put16(to, 0, libc.AF_INET << 8)
+    put32(to, 4, isToClient ? client : published)
+    if (isToClient && this.#source !== published) {
+      routeAsFrom(this.#clientFd, published)
+      this.#source = published
+    }
+    return sendOn(isToClient ? this.#clientFd : this.#localFd, SOCKADDR_IN_BYTES)
   }
 }
 
-/** Writes a SYN from the client to the local socket. @returns its length */
-function writeSyn(bytes: Uint8Array, { client, published, ports, ipv6 }: ProbedConnection): number {
-  const [sourcePort, port] = [ports >>> 16, ports & 0xffff]
-  return ipv6 === undefined
-    ? writePortProbe(bytes, { protocol: PROTOCOL_TCP, source: client, sourcePort, destination: published, port })
-    : writeIpv6PortProbe(bytes, { source: ipv6.client, sourcePort, destination: ipv6.published, port })
-}
-
-/** Writes an ACK probe to the client. @returns its length */
-function writeAckProbe(bytes: Uint8Array, { client, published, ports, ipv6 }: ProbedConnection): number {
-  if (ipv6 === undefined) {
-    writeReset(bytes, 0, client, published, ports, 0, 'question')
-    return RESET_BYTES
+function reversed({ client, published, ports, ipv6 }: ProbedConnection): ProbedConnection {
+  return {
+    client: published,
+    published: client,
+    ports: ((ports << 16) | (ports >>> 16)) >>> 0,
+    ...(ipv6 && { ipv6: { client: ipv6.published, published: ipv6.client } }),
   }
-  bytes.set(ipv6.published, IPV6_SOURCE)
-  bytes.set(ipv6.client, IPV6_DESTINATION)
-  writeIpv6Reset(bytes, 0, ports, 0, 'question')
-  return IPV6_RESET_BYTES
 }

@@ -276,7 +276,8 @@ export class ForwardingCore {
       firstMs: firstPacketMs(flows, entry, nowMs),
       lastMs: this.seenAtMs(entry),
     })
-    return exportFlows({ table: flows, addresses, self: routing.self, isActive, udpTimesOf }, query)
+    const sequencesOf = (entry: number) => this.dead.sequencesOf(entry)
+    return exportFlows({ table: flows, addresses, self: routing.self, isActive, udpTimesOf, sequencesOf }, query)
   }
 
   /** Returns the time of a flow's last packet, including packets that the eBPF datapath handled. */

@@ -229,6 +229,18 @@ export class DeadFlows {
     return isEnding && this.#pass === 0 && (this.#isClosing || this.#routing.stopped[destination[entry]!] === 1)
   }
 
+  /** Returns the client's last ACK number and next sequence number; 0 if unknown. */
+  sequencesOf(entry: number): [lastAck: number, next: number] {
+    return [this.#lastAck(entry), this.#nextSequence(entry)]
+  }
+
+  #nextSequence(entry: number): number {
+    const { client, published, ports, nextSequence } = this.#flows
+    const there =
+      this.#kernel?.has(entry) === true ? this.#kernel.next(client[entry]!, published[entry]!, ports[entry]!) : 0
+    return there || nextSequence[entry]!
+  }
+
   /** Returns the client's last ACK number. The eBPF map has the newer value for flows forwarded in the kernel. */
   #lastAck(entry: number): number {
     const { client, published, ports, lastAck, protocol } = this.#flows
@@ -254,9 +266,7 @@ export class DeadFlows {
     if (this.#flows.state[entry] === RST) return
     this.#values[COUNTER.flowsGivenUp]!++
     // `#verify` needs the number in the eBPF map entry, which the state change overwrites.
-    const { client, published, ports, nextSequence } = this.#flows
-    if (this.#kernel?.has(entry) === true)
-      nextSequence[entry] = this.#kernel.next(client[entry]!, published[entry]!, ports[entry]!) || nextSequence[entry]!
+    this.#flows.nextSequence[entry] = this.#nextSequence(entry)
     this.#flows.setState(entry, RST, nowMs)
   }
 

@@ -23,6 +23,8 @@ import { hasLasted, type SessionTimes } from './udp-session-times.ts'
  */
 export const PAGE_WORK = 16_384
 export const QUERY_FLOWS_MAX = 2_048
+/** Maximum entries per page if each needs system calls. */
+const SEQUENCES_MAX = 256
 
 /** Maps each internal flow state to its index in `FLOW_STATES`. */
 const NAME_INDEX = Uint8Array.from({ length: flow.STATE_COUNT }, (_, state) =>
@@ -41,16 +43,17 @@ export interface QueriedFlows {
   self: number
   isActive: (entry: number) => boolean
   udpTimesOf: (entry: number) => SessionTimes
+  sequencesOf: (entry: number) => readonly [lastAck: number, next: number]
 }
 
 /** Builds the next page of a query with limited work. An empty page is not necessarily the last. */
 export function exportFlows(queried: QueriedFlows, query: FlowQuery): FlowPage {
   const { table, addresses, self, isActive } = queried
-  const most = Math.min(query.limit, QUERY_FLOWS_MAX)
+  const most = Math.min(query.limit, query.filter.withSequences ? SEQUENCES_MAX : QUERY_FLOWS_MAX)
   const matches = matcher(table, addresses, self, query.filter)
   let active = 0
   let activeHere = 0
-  const end = table.entries === 0 ? table.capacity : Math.min(table.capacity, query.from + PAGE_WORK)
+  const end = table.entries === 0 ? table.highWater : Math.min(table.highWater, query.from + PAGE_WORK)
   let matched = 0
   let entry = table.entries === 0 ? end : query.from
   for (; entry < end && (query.limit === 0 || matched < most); entry++) {
@@ -66,10 +69,15 @@ export function exportFlows(queried: QueriedFlows, query: FlowQuery): FlowPage {
     if (query.limit > 0) gathered[matched] = entry
     matched++
   }
-  const next = entry < table.capacity ? entry : -1
+  const next = entry < table.highWater ? entry : -1
   const entries = gathered.subarray(0, query.limit === 0 ? 0 : matched)
   const page = pageOf(queried, entries, { matched, active, activeHere, next })
   if (page.client.some(isIpv6Number)) page.ipv6 = ipv6Of(page.client, addresses)
+  if (query.filter.withSequences) {
+    page.sequences = new Uint32Array(2 * entries.length)
+    for (const [i, one] of entries.entries())
+      if (table.destination[one] !== flow.LOCAL) page.sequences.set(queried.sequencesOf(one), 2 * i)
+  }
   return page
 }
 
@@ -139,7 +147,7 @@ function matcher(
   self: number,
   filter: FlowFilter,
 ): (entry: number) => boolean {
-  const { protocol, client, clientIpv6, clientPort, published, publishedPort, states, destination } = filter
+  const { protocol, client, clientIpv6, clientPort, published, publishedPort, states, destination, created } = filter
   // Uses exponentiation because a 32-bit shift by 32 is the same as a shift by 0.
   const mask = client === undefined ? 0 : -(2 ** (32 - client.prefixLength)) >>> 0
   const state = Uint8Array.from({ length: flow.STATE_COUNT }, (_, code) =>
@@ -155,6 +163,8 @@ function matcher(
     (clientPort === undefined || table.ports[entry]! >>> 16 === clientPort) &&
     (published === undefined || table.published[entry] === published) &&
     (publishedPort === undefined || (table.ports[entry]! & 0xffff) === publishedPort) &&
+    (created === undefined ||
+      (table.createdAtMs(entry) >= created.fromMs && table.createdAtMs(entry) <= created.toMs)) &&
     (index === undefined ||
       (table.destination[entry] === index &&
         (index === flow.LOCAL || table.generation[entry] === destination!.generation)))

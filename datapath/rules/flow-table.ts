@@ -111,6 +111,8 @@ export class FlowTable {
   readonly #key: HalfSipKey
   readonly #listener: FlowListener
   #free = 0
+  /** No entry from this index on has ever been used, so a scan can stop here. */
+  highWater = 0
 
   /**
    * @param capacity maximum number of entries, 16 to 2^24
@@ -232,6 +234,7 @@ export class FlowTable {
     const entry = this.#free
     if (entry >= this.capacity) return NONE
     this.#free = entry + 1 + this.#next[entry]!
+    if (entry >= this.highWater) this.highWater = entry + 1
     this.client[entry] = client
     this.published[entry] = published
     this.ports[entry] = ports

@@ -7,7 +7,9 @@ import {
 } from '../../../datapath/packet/probes-layout.generated.ts'
 import { addressProbeReply } from '../../../datapath/packet/address-probe.ts'
 import { whoHas } from '../../../datapath/packet/arp.ts'
-import { TCP_ACK, TCP_RST, TCP_SYN } from '../../../datapath/packet/ip-view.ts'
+import { writeClientProbe } from '../../../datapath/packet/client-probe.ts'
+import { PORT_PROBE_BYTES_MAX } from '../../../datapath/packet/port-probe.ts'
+import { TCP_RST, TCP_SYN } from '../../../datapath/packet/ip-view.ts'
 import type { AddressProbe, AddressReply } from '../../../datapath/paths/address-prober.ts'
 import type { PingedHost, PingResult } from '../../../datapath/paths/host-ping.ts'
 import { PendingQueries } from '../../../datapath/paths/neighbours.ts'
@@ -20,7 +22,6 @@ import type { Stack } from '../machine/stack.ts'
 import {
   hasPort,
   icmpFrame,
-  IP_AT,
   isIpv4,
   L4_AT,
   NO_DATA,
@@ -44,15 +45,9 @@ export function networkProbes(stack: Stack, process: Process): Omit<HostProbes, 
     neighbours: () => arpProber(stack, process),
     ping: () => ({ ask: (host, timeoutMs) => ping(stack, process, host, timeoutMs) }),
     clients: () => ({
-      ask({ client, published, ports, isRedirected }) {
-        const [clientPort, port] = [ports >>> 16, ports & 0xffff]
-        const frame = isRedirected
-          ? tcpFrame(
-              { local: published, localPort: port, remote: client, remotePort: clientPort },
-              { ...SYN, flags: TCP_ACK },
-            )
-          : tcpFrame({ local: client, localPort: clientPort, remote: published, remotePort: port }, SYN)
-        stack.output(frame.subarray(IP_AT))
+      ask(connection, segment) {
+        const packet = new Uint8Array(PORT_PROBE_BYTES_MAX)
+        stack.output(packet.subarray(0, writeClientProbe(packet, connection, segment)))
         return true
       },
       close,

@@ -12,6 +12,7 @@ import { advertisedOf, readVerdicts } from '../../features/ownership/roles/verdi
 import { MemberIndexFile } from '../../state/member-index.ts'
 import { RestartLeases } from '../../state/restart-leases.ts'
 import { createDatapath } from '../datapath-settings.ts'
+import { wireEnder } from './ender.ts'
 import type { Wiring } from './wiring.ts'
 
 export type Core = ReturnType<typeof wireCore>
@@ -77,7 +78,17 @@ export function wireCore(wiring: Wiring) {
     setPolicy: (policy) => published.setPolicy(policy),
     isInForce: () => control.isInForce(),
   })
-  return { datapath, prober, openSocketReader, load, leases, control, sockets, saved }
+  return {
+    datapath,
+    prober,
+    openSocketReader,
+    load,
+    leases,
+    control,
+    sockets,
+    saved,
+    ...wireEnder(wiring, datapath, control),
+  }
 }
 
 function openSavedState({ host: { files, bootId }, config, exits, undo, log, warnings }: Wiring) {

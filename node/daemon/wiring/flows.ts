@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { atSocket } from '../../../datapath/delivery/translation-table.ts'
 import type { ProbedConnection } from '../../../datapath/flows/flow.ts'
+import { blindProbe } from '../../../datapath/packet/client-probe.ts'
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { hasPort } from '../../base/config/ports.ts'
 import { StrandedConnections } from '../../features/flows/resets/stranded-connections.ts'
@@ -16,7 +17,10 @@ export function wireFlows(wiring: Wiring, core: Core): { stranded: StrandedConne
   const { datapath, control } = core
   const clients = host.probes.clients()
   const askClient = (connection: ProbedConnection): void =>
-    void clients.ask(atSocket(connection, choice.transparent?.table, arrivingNodeIps(reloader.config)))
+    void clients.ask(
+      atSocket(connection, choice.transparent?.table, arrivingNodeIps(reloader.config)),
+      connection.isRedirected && blindProbe(0),
+    )
   const stranded = new StrandedConnections({
     datapath,
     probe: askClient,
