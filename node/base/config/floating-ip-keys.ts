@@ -11,6 +11,10 @@ const SERVER_ID_MAX = 64
 /** The slowest providers need several minutes for a move. */
 export const MOVE_TIMEOUT_MS_MAX = 900_000
 
+/** Enough for two nodes with one address. */
+const READS_PER_HOUR_MIN = 12
+const READS_PER_HOUR_MAX = 1_000_000
+
 export const FLOATING_IP_PROVIDERS = ['hetzner', 'digitalocean', 'aws', 'hook'] as const
 
 const ANCHORS_RIGHT = 'map each floating IP to its anchor, with a space after the colon: { 203.0.113.10: 10.19.0.5 }'
@@ -56,6 +60,16 @@ export const floatingIpsSchema = a.section({
       },
     },
   ),
+  credentials: key(a.oneOf(['key-file', 'instance-role']).optional(), {
+    otherwise: 'the key file',
+    is: '`aws`: `instance-role` uses the [IAM role of the instance](../floating-ips.md#aws) instead of `keyFile`',
+    flag: {
+      name: 'provider-credentials',
+      commands: ['init'],
+      kind: 'text',
+      summary: 'source of the AWS credentials: key-file (default) or instance-role',
+    },
+  }),
   keyFile: key(a.path.default('/etc/dpr/provider.key'), {
     is: 'file with the API token or the AWS credentials. Must have mode 0600. It is read for every request',
     flag: {
@@ -94,6 +108,16 @@ export const floatingIpsSchema = a.section({
       summary: 'program that moves a floating IP, for the provider hook',
     },
   }),
+  readsPerHour: key(a.integer(READS_PER_HOUR_MIN, READS_PER_HOUR_MAX).optional(), {
+    otherwise: 'no limit; an idle cluster makes up to 540',
+    is: '[limit](../floating-ips.md#rate-limits) on the requests per hour with which all nodes together read the assignments. Use the same value on every node',
+    flag: {
+      name: 'provider-reads-per-hour',
+      commands: ['init'],
+      kind: 'number',
+      summary: "limit on the cluster's read requests to the provider's API",
+    },
+  }),
   moveTimeoutMs: key(a.integer(1_000, MOVE_TIMEOUT_MS_MAX).default(120_000), {
     is: 'time in milliseconds that one move may take. A hook is killed after it, and a stop waits at most this long',
   }),
@@ -104,6 +128,13 @@ const REGION = /^[a-z]+(?:-[a-z]+)+-\d+$/u
 /** Whether the provider delivers the address by 1:1 NAT: a DigitalOcean reserved IPv4 address, or an AWS Elastic IP. */
 export function needsAnchor(provider: string, address: string): boolean {
   return !address.includes(':') && (provider === 'digitalocean' || (provider === 'aws' && !isPrivateIpv4(address)))
+}
+
+/** Says which address to use as the anchor. */
+export function anchorAdvice(provider: string): string {
+  return provider === 'aws'
+    ? 'a private IP of this instance'
+    : "this Droplet's anchor IP, or its public IP if it runs a custom image"
 }
 
 export function isServerId(text: string): boolean {

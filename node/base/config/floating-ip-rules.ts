@@ -2,7 +2,7 @@
 import { hostOf } from '../../../gossip/endpoint.ts'
 import { ALIAS_RANGE } from '../../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
-import { needsAnchor } from './floating-ip-keys.ts'
+import { anchorAdvice, needsAnchor } from './floating-ip-keys.ts'
 import { parseIp } from './ip.ts'
 import { blockContains, once, type KeyPath, type Rule, type RuleProblem, type Sections } from './rule.ts'
 
@@ -78,8 +78,7 @@ const anchorsFit = withSection(({ provider, addresses, anchors = {} }, { publish
 const anchorsAreComplete = withSection(({ provider, addresses, anchors = {} }) =>
   addresses.flatMap((address, index) => {
     if (!needsAnchor(provider, address) || Object.hasOwn(anchors, address)) return []
-    const anchor = provider === 'aws' ? 'a private IP of this instance' : "this Droplet's anchor IP"
-    const remedy = `add anchors: { ${address}: ADDRESS } to floatingIps, with ${anchor}`
+    const remedy = `add anchors: { ${address}: ADDRESS } to floatingIps, with ${anchorAdvice(provider)}`
     return problem(
       ['floatingIps', 'addresses', index],
       `which ${provider} delivers by NAT, but it has no anchor`,
@@ -92,6 +91,7 @@ const providerHasItsKeys = withSection((settings) => {
   const { provider } = settings
   const keys = [
     { key: 'region', isUsed: provider === 'aws', what: 'the region of the instances, such as eu-central-1' },
+    { key: 'credentials', isUsed: provider === 'aws', what: undefined },
     { key: 'hook', isUsed: provider === 'hook', what: 'the absolute path of the program that moves an address' },
     { key: 'endpoint', isUsed: provider !== 'hook', what: undefined },
   ] as const

@@ -1,8 +1,10 @@
 /** Calls the provider's API: spaces the reads, backs off after failures, and keeps the latest results. */
 import type { Assignments, FloatingIpProvider, HostIdentity } from '../../../host/floating-ips/provider.ts'
+import type { FloatingIpSettings } from '../../../base/config/keys.ts'
 import { NodeError, sentenceOf } from '../../../base/errors.ts'
 import { RateLimited, AddressLocked } from '../../../host/provider-api/errors.ts'
 import { backOffMs, demandedPauseMs } from '../../../host/provider-api/retry.ts'
+import { ReadBudget, type ReadPurpose, type SpentReads } from './read-budget.ts'
 
 /** Deadline of a read, including the lookup of this host's server and all pages. */
 const READ_TIMEOUT_MS = 30_000
@@ -19,6 +21,9 @@ export interface Failure {
 }
 
 export interface ProviderCallsOptions {
+  settings: FloatingIpSettings
+  /** What the previous daemon has saved. */
+  initial: { spentReads?: SpentReads | undefined }
   open: () => Promise<FloatingIpProvider>
   identity: () => HostIdentity
   /** This host's server as the previous daemon knew it, to be advertised until the provider has been asked. */
@@ -32,6 +37,7 @@ export interface ProviderCallsOptions {
 export class ProviderCalls {
   readonly #options: ProviderCallsOptions
   readonly #closing = new AbortController()
+  readonly #budget: ReadBudget | undefined
   #provider: FloatingIpProvider | undefined
   #isReading = false
   #failures = 0
@@ -47,16 +53,43 @@ export class ProviderCalls {
   constructor(options: ProviderCallsOptions) {
     this.#options = options
     this.server = options.server
+    const { provider, addresses, readsPerHour } = options.settings
+    const cost = provider === 'hook' ? addresses.length : 1
+    this.#budget =
+      readsPerHour === undefined ? undefined : new ReadBudget(readsPerHour, cost, options.initial.spentReads)
+  }
+
+  /** Sets the number of nodes that share `readsPerHour`. */
+  shareAmong(nodes: number): void {
+    if (this.#budget !== undefined) this.#budget.nodes = Math.max(1, nodes)
+  }
+
+  get spentReads(): SpentReads | undefined {
+    return this.#budget?.spent
+  }
+
+  /** Why this node cannot use the API as it needs to. */
+  get problem(): string | undefined {
+    if (this.readFailure !== undefined) return `this node cannot move floating IPs: ${this.readFailure}`
+    const needed = this.#budget?.neededPerHour
+    if (needed !== undefined)
+      return `floatingIps.readsPerHour is too low, so moves may wait; raise it to ${needed}, or use fewer nodes or addresses`
+    if (this.#budget?.permits('move', this.#options.nowMs()) !== false) return undefined
+    return 'this node has used its share of floatingIps.readsPerHour, so its next move waits; run dpr events to see why'
   }
 
   /**
-   * Starts a read unless one has succeeded that started at or after `dueMs`.
+   * Starts a read unless one has succeeded that started at or after `dueMs`, or `readsPerHour` forbids it.
    * @param retryMaxMs the longest pause after failures
    */
-  readIfDue(dueMs: number, retryMaxMs: number): void {
+  readIfDue(dueMs: number, retryMaxMs: number, purpose: ReadPurpose = 'move'): void {
     const nowMs = this.#options.nowMs()
     if (this.#isReading || nowMs < dueMs || (this.reading?.startedMs ?? -Infinity) >= dueMs) return
-    if (nowMs < Math.max(this.#limitedUntilMs, this.#failedMs + backOffMs(this.#failures, retryMaxMs))) return
+    const pauseMs = backOffMs(this.#failures, Math.max(retryMaxMs, this.#budget?.retryMs(nowMs) ?? 0))
+    if (nowMs < Math.max(this.#limitedUntilMs, this.#failedMs + pauseMs)) return
+    const hasErrors = this.reading?.byAddress.values().some((one) => one instanceof NodeError) ?? true
+    const isUnread = hasErrors || this.readFailure !== undefined
+    if (this.#budget?.permits(purpose === 'periodic' && isUnread ? 'check' : purpose, nowMs) === false) return
     void this.#read(nowMs)
   }
 
@@ -82,7 +115,9 @@ export class ProviderCalls {
   async #read(startedMs: number): Promise<void> {
     const { open, identity, changed, nowMs } = this.#options
     const signal = AbortSignal.any([this.#closing.signal, AbortSignal.timeout(READ_TIMEOUT_MS)])
+    const budget = this.#budget
     this.#isReading = true
+    budget?.spend(budget.cost, startedMs)
     try {
       if (this.#provider === undefined) {
         const provider = await open()
@@ -90,6 +125,10 @@ export class ProviderCalls {
         this.#provider = provider
       }
       this.reading = { ...(await this.#provider.current(signal)), startedMs, endedMs: nowMs() }
+      if (budget !== undefined) {
+        budget.spend(Math.max(0, this.reading.requests - budget.cost), nowMs())
+        budget.cost = this.reading.requests
+      }
       this.readFailure = undefined
       this.#failures = 0
       this.#failedMs = -Infinity
