@@ -71,6 +71,8 @@ export class Account {
   fault: Fault | undefined
   readonly servers: readonly (CloudServer & { id: number })[]
   readonly ips: readonly FloatingIp[]
+  /** The floating IPs and the names of the servers that Hetzner lists as blocked. */
+  readonly blocked = new Set<string>()
   readonly actions: Action[] = []
   readonly move: AccountOptions['move']
 

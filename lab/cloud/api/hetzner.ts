@@ -86,7 +86,7 @@ export function hetznerApi(account: Account): Emulator {
     type: ip.address.includes(':') ? 'ipv6' : 'ipv4',
     ip: ip.address.includes(':') ? blockOf(ip.address) : ip.address,
     server: account.idOf(ip.server) ?? null,
-    blocked: false,
+    blocked: account.blocked.has(ip.address),
     created: '2020-01-01T00:00:00Z',
     dns_ptr: [],
     labels: {},
@@ -96,9 +96,10 @@ export function hetznerApi(account: Account): Emulator {
   const serverOf = ({ id, name, addresses, mac }: Account['servers'][number]): z.infer<typeof server> => {
     const [ipv4, ...others] = addresses.filter((address) => !address.includes(':'))
     const ipv6 = addresses.find((address) => address.includes(':'))
+    const blocked = account.blocked.has(name)
     const public_net = {
-      ipv4: ipv4 === undefined ? null : { ip: ipv4, blocked: false, dns_ptr: `${name}.example.org` },
-      ipv6: ipv6 === undefined ? null : { ip: blockOf(ipv6), blocked: false, dns_ptr: null },
+      ipv4: ipv4 === undefined ? null : { ip: ipv4, blocked, dns_ptr: `${name}.example.org` },
+      ipv6: ipv6 === undefined ? null : { ip: blockOf(ipv6), blocked, dns_ptr: null },
       floating_ips: account.ips.filter((ip) => ip.server === name).map((ip) => ip.id),
     }
     return { id, name, public_net, private_net: others.map((ip) => ({ network: 1, ip, mac_address: mac })) }
@@ -122,6 +123,14 @@ export function hetznerApi(account: Account): Emulator {
       }
     },
     operations: [
+      operation({
+        method: 'GET',
+        path: /^\/v1\/servers\/(\d+)$/u,
+        response: z.strictObject({ server }),
+        run: ({ parameters: [id] }) => ({
+          server: serverOf(account.servers.find((one) => one.id === Number(id)) ?? notFound('server')),
+        }),
+      }),
       operation({
         method: 'GET',
         path: /^\/v1\/servers$/u,

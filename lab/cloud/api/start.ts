@@ -30,6 +30,7 @@ export interface CloudApi {
   readonly settings: { provider: 'hetzner' | 'digitalocean' | 'aws'; endpoint: string; region?: string }
   readonly keyFileText: string
   readonly requests: readonly LoggedRequest[]
+  readonly blocked: Account['blocked']
   /** Returns the provider's id of a server. */
   idOf(server: string): string
   /** Returns the name of the server that the API lists for an address. */
@@ -66,6 +67,7 @@ export async function startCloudApi({ provider, host, ...options }: CloudApiOpti
     settings: isAws ? { provider: 'aws', endpoint, region: AWS_REGION } : { provider, endpoint },
     keyFileText: emulator.keyFileText,
     requests,
+    blocked: account.blocked,
     idOf: (name) => emulator.idOf(name),
     assignmentOf: (address) => find(address).server,
     reassign: (address, name) => emulator.reassign(find(address), name),

@@ -16,19 +16,23 @@ const PROVIDER = 'Hetzner Cloud'
 const BLOCKED_MS = 5_000
 /** Error codes: another action is running, or the resource changed during the request. */
 const LOCK_CODES = new Set(['locked', 'conflict'])
+/** Interval at which a read also checks whether this host's own addresses are blocked. */
+const SERVER_CHECK_MS = 300_000
 
+const blocked = z.boolean().optional()
 const reason = z.object({ code: z.string(), message: z.string() })
 const meta = z.object({ pagination: z.object({ next_page: z.int().nullable() }) })
-const floatingIp = z.object({ id: z.int(), ip: z.string(), server: z.int().nullable() })
+const floatingIp = z.object({ id: z.int(), ip: z.string(), server: z.int().nullable(), blocked })
 const floatingIpPage = z
   .object({ floating_ips: z.array(floatingIp), meta })
   .transform((page) => ({ items: page.floating_ips, hasNext: page.meta.pagination.next_page !== null }))
-const primaryIp = z.object({ ip: z.string() }).nullable()
+const primaryIp = z.object({ ip: z.string(), blocked }).nullable()
 const serverFields = z.object({
   id: z.int(),
   public_net: z.object({ ipv4: primaryIp, ipv6: primaryIp }),
   private_net: z.array(z.object({ mac_address: z.string().nullish() })),
 })
+const oneServer = z.object({ server: serverFields })
 const serverPage = z
   .object({ servers: z.array(serverFields), meta })
   .transform((page) => ({ items: page.servers, hasNext: page.meta.pagination.next_page !== null }))
@@ -61,10 +65,13 @@ export class HetznerProvider implements FloatingIpProvider {
   readonly #api: JsonApi
   /** The floating IP of each address, as of the latest read. Its id saves a request in a failover. */
   #known: ReadonlyMap<string, FloatingIp | NodeError> = new Map()
+  /** This host's server, once it is identified. */
+  #own: { id: string; primaryIps?: Server['public_net'] | undefined; readMs: number } | undefined
 
   constructor(settings: FloatingIpSettings) {
     this.#settings = settings
     this.#api = new JsonApi(HETZNER, settings)
+    if (settings.server !== undefined) this.#own = { id: settings.server, readMs: -Infinity }
   }
 
   async identify({ addresses, macs }: HostIdentity, signal: AbortSignal): Promise<string> {
@@ -75,16 +82,18 @@ export class HetznerProvider implements FloatingIpProvider {
     const hasMac = ({ private_net }: Server) => private_net.some((net) => macs.includes(net.mac_address ?? ''))
     const { items } = await this.#api.list(serverPage, '/servers', signal, (servers) => servers.some(hasIpv4))
     const matches = [hasIpv4, hasMac, hasIpv6].map((has) => items.filter(has).map(({ id }) => String(id)))
-    return soleServer(PROVIDER, ...matches)
+    const id = soleServer(PROVIDER, ...matches)
+    this.#own = { id, primaryIps: items.find((one) => String(one.id) === id)!.public_net, readMs: Date.now() }
+    return id
   }
 
   async current(signal: AbortSignal): Promise<Assignments> {
-    const requests = await this.#read(signal)
+    const [pages, checks] = await Promise.all([this.#read(signal), this.#checkServer(signal)])
     const byAddress = new Map<string, Assignment | NodeError>()
     for (const [address, found] of this.#known) {
-      byAddress.set(address, found instanceof NodeError ? found : { server: found.server?.toString() })
+      byAddress.set(address, found instanceof NodeError ? found : this.#assignmentOf(address, found))
     }
-    return { byAddress, requests }
+    return { byAddress, requests: pages + checks }
   }
 
   async assign(address: string, serverId: string, signal: AbortSignal): Promise<void> {
@@ -128,6 +137,25 @@ export class HetznerProvider implements FloatingIpProvider {
     return found
   }
 
+  /** A blocked server takes no address. It keeps those that it has, until clients get no answers. */
+  #assignmentOf(address: string, found: FloatingIp): Assignment | NodeError {
+    const server = found.server?.toString()
+    const primary = this.#own?.primaryIps?.[address.includes(':') ? 'ipv6' : 'ipv4']
+    if (primary?.blocked !== true || server === this.#own!.id) return { server }
+    return blockedError(`this server's primary IP, so this node does not take ${address}`)
+  }
+
+  /** Updates `#own` if that is due. A failure must not prevent a failover. @returns the number of requests */
+  async #checkServer(signal: AbortSignal): Promise<number> {
+    const own = this.#own
+    const isBlocked = Object.values(own?.primaryIps ?? {}).some((ip) => ip?.blocked)
+    if (own === undefined || (!isBlocked && Math.abs(Date.now() - own.readMs) < SERVER_CHECK_MS)) return 0
+    own.readMs = Date.now()
+    const read = this.#api.call(oneServer, 'GET', `/servers/${encodeURIComponent(own.id)}`, signal)
+    own.primaryIps = (await read.catch(() => undefined))?.server.public_net
+    return 1
+  }
+
   /** Updates `#known`. @returns the number of requests */
   async #read(signal: AbortSignal): Promise<number> {
     const { addresses } = this.#settings
@@ -136,6 +164,7 @@ export class HetznerProvider implements FloatingIpProvider {
     const entryOf = (address: string): FloatingIp | NodeError => {
       const found = items.find(({ ip }) => covers(ip, address))
       if (found === undefined) return addressNotFound(PROVIDER, address, 'project')
+      if (found.blocked === true) return blockedError(`${address}, so no move can make it reachable`)
       // Two owners would take the block from each other forever.
       const first = addresses.toSorted().find((one) => covers(found.ip, one))
       if (first === address) return found
@@ -146,6 +175,12 @@ export class HetznerProvider implements FloatingIpProvider {
     this.#known = new Map(addresses.map((address) => [address, entryOf(address)]))
     return requests
   }
+}
+
+function blockedError(what: string): NodeError {
+  return new NodeError('E_PROVIDER_API', `${PROVIDER} has blocked ${what}`, {
+    remedy: "ask Hetzner's support to unblock the address; DPR resumes by itself",
+  })
 }
 
 function isLock(error: unknown): boolean {

@@ -19,7 +19,7 @@ export interface Assignment {
 }
 
 export interface Assignments {
-  /** One entry per configured address. An address that the account does not have gets an error. */
+  /** One entry per configured address. An address that the account does not have, or that is blocked, gets an error. */
   byAddress: ReadonlyMap<string, Assignment | NodeError>
   /** Number of requests that the read took, which count against the rate limit. */
   requests: number

@@ -40,6 +40,33 @@ describe('IPv4', () => {
     expect(await provider.current(NEVER)).toEqual({ byAddress, requests: 3 })
   })
 
+  it('does not move a blocked address until it is unblocked', async () => {
+    const { api } = fixture
+    const provider = await fixture.open()
+    api.blocked.add(address)
+    onTestFinished(() => api.blocked.clear())
+    expect(lineOf((await provider.current(NEVER)).byAddress.get(address))).toContain(`has blocked ${address}`)
+    await failureOf(provider.assign(address, api.idOf('web2'), NEVER))
+    expect(fixture.moves).toEqual([])
+    api.blocked.clear()
+    await provider.assign(address, api.idOf('web2'), NEVER)
+  })
+
+  it.each([true, false])('a blocked server takes no address, but keeps its own; id configured: %s', async (hasId) => {
+    const { api } = fixture
+    const provider = await fixture.open(hasId ? { server: api.idOf('web2') } : {})
+    const read = async () => (await provider.current(NEVER)).byAddress.get(address)
+    api.blocked.add('web2')
+    onTestFinished(() => api.blocked.clear())
+    await provider.identify(HOST, NEVER)
+    expect(lineOf(await read())).toContain("has blocked this server's primary IP")
+    await api.reassign(address, 'web2')
+    expect(await read()).toEqual({ server: api.idOf('web2') })
+    await api.reassign(address, 'web1')
+    api.blocked.clear()
+    expect(await read()).toEqual({ server: api.idOf('web1') })
+  })
+
   it('rejects a server id that is not a number', async () => {
     const error = await failureOf((await fixture.open()).assign(address, 'web2', NEVER))
     expect(lineOf(error)).toContain('web2 is not a server id at Hetzner Cloud; set floatingIps.server')
