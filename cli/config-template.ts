@@ -4,6 +4,7 @@ import type { ConfigFile } from '../node/base/config/keys.ts'
 import { isPlaceholder, withoutPlaceholder } from '../node/base/config/placeholder.ts'
 import type { OwnService } from '../node/state/services/service.ts'
 import { serviceTableOf } from '../node/state/services/table.ts'
+import { usesKeyFile } from '../node/interfaces/doctor/floating-ip-advice.ts'
 
 /**
  * Placeholders for `publishedRanges`: the documentation ranges of RFC 5737, which no real network uses. The cluster has
@@ -147,7 +148,7 @@ log:
 function floatingIpsText({ floatingIps }: ConfigFile): string {
   if (floatingIps === undefined) return '# floatingIps: { provider: hetzner, addresses: ["203.0.113.10"] }'
   const lines = Object.entries(floatingIps)
-    .filter(([key, value]) => value !== undefined && (key !== 'keyFile' || floatingIps.provider !== 'hook'))
+    .filter(([key, value]) => value !== undefined && (key !== 'keyFile' || usesKeyFile(floatingIps)))
     .map(([key, value]) => `  ${key}: ${flow(value)}`)
   return ['floatingIps:', ...lines].join('\n')
 }

@@ -5,11 +5,15 @@
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { items, type FlagValues } from '../node/base/config/config.ts'
-import { needsAnchor } from '../node/base/config/floating-ip-keys.ts'
+import { anchorAdvice, needsAnchor } from '../node/base/config/floating-ip-keys.ts'
 import { canonicalIp } from '../node/base/config/ip.ts'
-import { isPrivateIpv4, parseAddress } from '../node/base/config/ipv4.ts'
+import { isPrivateIpv4, isPublicIpv4, parseAddress } from '../node/base/config/ipv4.ts'
 import type { ConfigFile, FloatingIpSettings } from '../node/base/config/keys.ts'
-import { configuredFloatingIps, missingKeyFileRemedy } from '../node/interfaces/doctor/floating-ip-advice.ts'
+import {
+  configuredFloatingIps,
+  missingKeyFileRemedy,
+  usesKeyFile,
+} from '../node/interfaces/doctor/floating-ip-advice.ts'
 import { NodeError } from '../node/base/errors.ts'
 import { readHostNetwork, type HostNetwork } from './host-guesses.ts'
 
@@ -20,7 +24,13 @@ export interface WantedFloatingIps {
 }
 
 /** The flags that describe one host's access to the provider. */
-export const PROVIDER_HOST_FLAGS = ['anchor', 'provider-key-file', 'provider-hook', 'provider-endpoint']
+export const PROVIDER_HOST_FLAGS = [
+  'anchor',
+  'provider-credentials',
+  'provider-key-file',
+  'provider-hook',
+  'provider-endpoint',
+]
 
 /** Reads `--floating-ip` and `--provider`. @throws NodeError E_USAGE if a flag lacks the flag that it depends on */
 export function wantedFloatingIps(flags: FlagValues): WantedFloatingIps | undefined {
@@ -37,7 +47,15 @@ export function wantedFloatingIps(flags: FlagValues): WantedFloatingIps | undefi
     const remedy = 'remove the flag, and let the hook read its own credentials'
     throw new NodeError('E_USAGE', '--provider-key-file has no effect with --provider hook', { remedy })
   }
+  refuseUnusedKeyFile(flags)
   return { provider, addresses: items(addresses).map(canonicalIp) }
+}
+
+/** @param shared the cluster's `floatingIps.credentials` @throws NodeError E_USAGE */
+export function refuseUnusedKeyFile(flags: FlagValues, shared?: unknown): void {
+  if ((flags['provider-credentials'] ?? shared) !== 'instance-role' || flags['provider-key-file'] === undefined) return
+  const remedy = 'remove the flag, or use --provider-credentials key-file'
+  throw new NodeError('E_USAGE', '--provider-key-file has no effect with an instance role', { remedy })
 }
 
 function missingFlag(given: string, needed: string): NodeError {
@@ -46,7 +64,9 @@ function missingFlag(given: string, needed: string): NodeError {
 
 /** @throws NodeError E_USAGE if any flag for floating IPs is given */
 export function refuseProviderFlags(flags: FlagValues, why: string, remedy: string): void {
-  const surplus = ['provider', 'region', ...PROVIDER_HOST_FLAGS].find((name) => flags[name] !== undefined)
+  const surplus = ['provider', 'region', 'provider-reads-per-hour', ...PROVIDER_HOST_FLAGS].find(
+    (name) => flags[name] !== undefined,
+  )
   if (surplus !== undefined) throw new NodeError('E_USAGE', `--${surplus} has no effect ${why}`, { remedy })
 }
 
@@ -61,6 +81,8 @@ export function ownNetwork({ provider, addresses }: WantedFloatingIps, network: 
     own.push(...entries.filter(({ address }) => !addresses.includes(canonicalIp(address))))
     // A Droplet's anchor IP must not become the node IP, because other Droplets cannot reach it.
     if (provider === 'digitalocean') own.sort((a, b) => +isPrivateIpv4(a.address) - +isPrivateIpv4(b.address))
+    // amazon-ec2-net-utils adds secondary IPs as /32, possibly before DHCP adds the primary one.
+    if (provider === 'aws') own.sort((a, b) => Number(a.cidr?.endsWith('/32')) - Number(b.cidr?.endsWith('/32')))
   }
   return { ...network, interfaces }
 }
@@ -122,8 +144,7 @@ function anchorsOf(
   const pool = written.length > 0 ? written : guessAnchors(provider, facing, nodeAddress)
   if (translated.length > 0 && pool.length === 0) {
     const message = `cannot tell at which address of this host ${translated[0]} arrives (found: ${facing.join(', ') || 'none'})`
-    const anchor = provider === 'aws' ? 'a private IP of this instance' : "this Droplet's anchor IP"
-    throw new NodeError('E_USAGE', message, { remedy: `add --anchor ADDRESS, with ${anchor}` })
+    throw new NodeError('E_USAGE', message, { remedy: `add --anchor ADDRESS, with ${anchorAdvice(provider)}` })
   }
   return translated.map((address, index) => [address, pool[index % pool.length]!])
 }
@@ -131,6 +152,8 @@ function anchorsOf(
 function guessAnchors(provider: string, facing: readonly string[], nodeAddress: string): string[] {
   const primary = facing.includes(nodeAddress) ? nodeAddress : facing[0]
   const secondary = facing.filter((address) => address !== primary && isPrivateIpv4(address))
+  // A Droplet with a custom image has no anchor IP. Its reserved IP arrives at its public IP.
+  if (provider === 'digitalocean' && facing.length === 1) return facing.filter(isPublicIpv4)
   if (provider !== 'aws') return secondary.length === 1 ? secondary : []
   return secondary.length > 0 || primary === undefined ? secondary : [primary]
 }
@@ -138,10 +161,17 @@ function guessAnchors(provider: string, facing: readonly string[], nodeAddress: 
 /** Lists what the user must know or do after the configuration is written. */
 export function floatingIpNotes({ floatingIps }: ConfigFile, { interfaces } = readHostNetwork()): string[] {
   if (floatingIps === undefined) return []
-  const { provider, keyFile, anchors = {} } = floatingIps
-  const hasKey = provider === 'hook' || existsSync(keyFile)
+  const { provider, addresses, credentials, keyFile, anchors = {} } = floatingIps
+  const hasKey = !usesKeyFile(floatingIps) || existsSync(keyFile)
+  const inSubnet = addresses.filter((address) => provider === 'aws' && !needsAnchor(provider, address))
+  const arrival = (anchor: string): string =>
+    provider === 'digitalocean' && isPublicIpv4(anchor)
+      ? `the public IP ${anchor}, as with a custom image; if this Droplet has an anchor IP, correct floatingIps.anchors`
+      : `the anchor ${anchor}`
   return [
-    ...Object.entries(anchors).map(([address, anchor]) => `${address} arrives at the anchor ${anchor}`),
+    ...Object.entries(anchors).map(([address, anchor]) => `${address} arrives at ${arrival(anchor)}`),
+    ...inSubnet.map((address) => `${address} cannot leave its subnet, so all nodes must be in that subnet`),
+    ...(credentials === 'instance-role' ? ["the AWS credentials come from this instance's IAM role"] : []),
     ...configuredFloatingIps(floatingIps, interfaces).map(({ found, remedy }) => `${found}: ${remedy}`),
     ...(hasKey ? [] : [`${keyFile} is missing: ${missingKeyFileRemedy(floatingIps)}`]),
   ]

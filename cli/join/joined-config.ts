@@ -7,7 +7,13 @@ import { NodeError, problemsOf } from '../../node/base/errors.ts'
 import { runsOn } from '../../node/state/services/service.ts'
 import { serviceTableOf } from '../../node/state/services/table.ts'
 import { renderConfig } from '../config-template.ts'
-import { floatingIpHostKeys, ownNetwork, refuseProviderFlags, type WantedFloatingIps } from '../floating-ip-setup.ts'
+import {
+  floatingIpHostKeys,
+  ownNetwork,
+  refuseProviderFlags,
+  refuseUnusedKeyFile,
+  type WantedFloatingIps,
+} from '../floating-ip-setup.ts'
 import { guessLocalAddress, guessPrivateAddress, guessRoutedAddress, readHostNetwork } from '../host-guesses.ts'
 import { hostKeys } from '../node-config.ts'
 import { additionText, sharedSettings } from './shared-settings.ts'
@@ -68,6 +74,7 @@ function floatingIpsOf({ from, settings, omitted }: TokenContent, flags: FlagVal
     refuseProviderFlags(flags, `because ${from} has no floating IPs`, 'remove the flag')
     return undefined
   }
+  refuseUnusedKeyFile(flags, valueAt(settings, ['floatingIps', 'credentials']))
   const needed = {
     hook: 'provider-hook',
     endpoint: 'provider-endpoint',

@@ -14,7 +14,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   publishedRanges: true,
   publishNodeAddress: true,
   anycast: true,
-  floatingIps: ['provider', 'addresses', 'region', 'moveTimeoutMs'],
+  floatingIps: ['provider', 'addresses', 'region', 'credentials', 'readsPerHour', 'moveTimeoutMs'],
   services: true,
   policy: true,
   load: true,

@@ -14,12 +14,14 @@ import type { Lab } from '../lab.ts'
 import { startCloudApi, type CloudApi } from './api/start.ts'
 import { withinNamespace } from './namespace.ts'
 import { CloudNetwork, type CloudNetworkOptions } from './network.ts'
-import { API_ADDRESS, type Delivery } from './rules.ts'
+import { API_ADDRESS, type LabDelivery } from './rules.ts'
 
 /** The clouds that can be emulated: the configured provider, its API, and how a floating IP arrives. */
 export const CLOUDS = {
   hetzner: { provider: 'hetzner', api: 'hetzner', delivery: 'routed' },
   digitalocean: { provider: 'digitalocean', api: 'digitalocean', delivery: 'anchor' },
+  /** Droplets without an anchor IP, whose node IPs are in a VPC. */
+  'digitalocean-custom-image': { provider: 'digitalocean', api: 'digitalocean', delivery: 'public-ip' },
   /** An Elastic IP on the primary private IP. */
   aws: { provider: 'aws', api: 'aws', delivery: 'node-ip' },
   /** An Elastic IP on a secondary private IP. */
@@ -28,7 +30,7 @@ export const CLOUDS = {
   'aws-private-ip': { provider: 'aws', api: 'aws-private-ip', delivery: 'routed' },
   /** hook-main.ts calls the Hetzner API. */
   hook: { provider: 'hook', api: 'hetzner', delivery: 'routed' },
-} as const satisfies Record<string, { provider: string; api: string; delivery: Delivery }>
+} as const satisfies Record<string, { provider: string; api: string; delivery: LabDelivery }>
 export type CloudName = keyof typeof CLOUDS
 
 export interface CloudOptions extends Omit<CloudNetworkOptions, 'delivery'> {

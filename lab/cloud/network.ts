@@ -13,7 +13,7 @@ import {
   PUBLIC_CLIENT_ADDRESS,
   routerRules,
   type Binding,
-  type Delivery,
+  type LabDelivery,
 } from './rules.ts'
 
 /** The course of a move. Until its first step, the old server keeps the address. */
@@ -27,7 +27,7 @@ export interface MoveBehavior {
 }
 
 export interface CloudNetworkOptions {
-  delivery: Delivery
+  delivery: LabDelivery
   /** Whether hosts can reach a floating IP. Default: true. */
   hairpin?: boolean | undefined
   /** The floating IPs, each with the host that has it at first. */
@@ -59,7 +59,7 @@ export function moveSteps(
 }
 
 export class CloudNetwork {
-  readonly delivery: Delivery
+  readonly delivery: LabDelivery
   /** Applies to moves that are requested from now on. */
   behavior: MoveBehavior
   /** All moves so far, in the order of their requests. */
@@ -185,7 +185,7 @@ export class CloudNetwork {
         .filter((address) => !address.includes(':'))
         .map((address) => `route add ${address}/32 via ${CLIENT_GATEWAY} src ${PUBLIC_CLIENT_ADDRESS}`),
     ])
-    if (this.delivery !== 'anchor') return
+    if (this.delivery !== 'anchor' && this.delivery !== 'public-ip') return
     for (const host of lab.hosts) {
       await ip(host.name, [`address add ${this.anchorOf(host.name)}/32 dev eth0`])
     }

@@ -21,6 +21,8 @@ export const API_ADDRESS = '198.51.100.1'
  * - `node-ip`: by 1:1 NAT to the node IP (AWS Elastic IP)
  */
 export type Delivery = 'routed' | 'anchor' | 'node-ip'
+/** `public-ip`, which the simulator lacks: by NAT to a public address that has clients of its own. */
+export type LabDelivery = Delivery | 'public-ip'
 
 /** The two halves of an assignment, which differ during a move. */
 export interface Binding {
@@ -32,7 +34,7 @@ export interface Binding {
 
 export interface RouterState {
   readonly hosts: readonly LabHostPlan[]
-  readonly delivery: Delivery
+  readonly delivery: LabDelivery
   /** Whether hosts can reach a floating IP. */
   readonly hairpin: boolean
   readonly bindings: ReadonlyMap<string, Binding>
@@ -46,12 +48,13 @@ export function hostNumber(host: LabHostPlan): number {
 }
 
 /** The host's address at which translated floating IPs arrive. */
-export function anchorOf(host: LabHostPlan, delivery: Delivery): string | undefined {
+export function anchorOf(host: LabHostPlan, delivery: LabDelivery): string | undefined {
   if (delivery === 'routed') return undefined
+  if (delivery === 'public-ip') return publicAddressOf(host)
   return delivery === 'node-ip' ? host.address : `10.19.0.${hostNumber(host)}`
 }
 
-function addressesOf(host: LabHostPlan, delivery: Delivery): string[] {
+function addressesOf(host: LabHostPlan, delivery: LabDelivery): string[] {
   return [...new Set([...publishedBy(host), anchorOf(host, delivery) ?? host.address])]
 }
 
@@ -110,12 +113,12 @@ function sourceNat({ hosts, delivery, bindings }: RouterState): string[] {
         .filter(([, { sender }]) => sender === host.name)
         .map(([address]) => `ip saddr ${anchorOf(host, delivery)} ip saddr set ${address} accept`),
     ),
-    // Without a floating IP, an anchor has no access to the internet.
+    // Without a floating IP, a private anchor has no access to the internet.
     ...hosts.flatMap((host) => [
       ...(delivery === 'node-ip'
         ? [`ip saddr ${host.address} ip daddr != ${PUBLIC_CLIENT_ADDRESS} ip saddr set ${publicAddressOf(host)} accept`]
         : []),
-      `ip saddr ${anchorOf(host, delivery)} counter drop`,
+      ...(delivery === 'public-ip' ? [] : [`ip saddr ${anchorOf(host, delivery)} counter drop`]),
     ]),
   ]
 }

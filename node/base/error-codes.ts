@@ -295,14 +295,14 @@ export const ERROR_GROUPS = {
       exitCode: 89,
       meaning:
         'The DNS credentials file (`names.keyFile`) is missing, readable by other users, ' +
-        'or does not contain exactly one valid key.',
+        'or does not contain exactly one valid key. With `credentials: instance-role`, AWS supplies no credentials.',
       remedy: 'save the credentials in names.keyFile, with mode 0600; see docs/dns-providers.md',
     },
     E_PROVIDER_KEY: {
       exitCode: 92,
       meaning:
         'The credentials file for floating IPs (`floatingIps.keyFile`) is missing, readable by other users, ' +
-        'or does not contain exactly one valid key.',
+        'or does not contain exactly one valid key. With `credentials: instance-role`, AWS supplies no credentials.',
       remedy: 'save the credentials in floatingIps.keyFile, with mode 0600; see docs/floating-ips.md',
     },
     E_IDENTITY_INVALID: {

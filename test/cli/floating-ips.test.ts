@@ -21,6 +21,7 @@ describe('dpr init', () => {
     return { ...result, dir, config: () => loadConfig({ file: join(dir, 'config.yaml'), env: {}, flags: {} }) }
   }
   const HETZNER = `--floating-ip ${IP} --provider hetzner`
+  const ROLE = '--floating-ip 10.1.0.9 --provider aws --region eu-central-1 --provider-credentials instance-role'
 
   test('needs only the address and the provider, and says where the token belongs', async () => {
     const { stdout, stderr, dir, config } = await init(HETZNER)
@@ -41,6 +42,8 @@ describe('dpr init', () => {
   })
 
   test.each([
+    [`${HETZNER} --provider-reads-per-hour 90`, { floatingIps: { readsPerHour: 90 } }],
+    [ROLE, { floatingIps: { credentials: 'instance-role' } }],
     [`${HETZNER} --encryption none`, { encryption: 'none', tunnels: 'udp' }],
     [`${HETZNER} --node-address-ipv6 2001:db8::1`, { publishNodeAddress: true }],
     [`${HETZNER} --published 10.1.0.101`, { publishedRanges: ['10.1.0.101/32'], floatingIps: { addresses: [IP] } }],
@@ -58,6 +61,9 @@ describe('dpr init', () => {
 
   test.each([
     [`--floating-ip ${IP}`, 'add --provider hetzner'],
+    [`${ROLE} --provider-key-file /key`, 'no effect with an instance role'],
+    [`${HETZNER} --provider-credentials instance-role`, 'hetzner does not use this key'],
+    [`${HETZNER} --provider-reads-per-hour 0`, 'from --provider-reads-per-hour'],
     ['--provider hetzner', 'add --floating-ip'],
     [`--floating-ip ${IP} --provider aws`, 'add --region'],
     [`--floating-ip ${IP} --provider hook`, 'add --provider-hook'],
@@ -113,6 +119,16 @@ describe('dpr join', () => {
       '10.19.0.6',
       ['eth1', 'eth0'],
     ],
+    ['a custom image', OCEAN, { eth0: [`${PUBLIC}/20`] }, PUBLIC, PUBLIC, []],
+    [
+      'a custom image in a VPC',
+      OCEAN,
+      { eth0: [`${PUBLIC}/20`], eth1: ['10.1.0.2/20'] },
+      '10.1.0.2',
+      PUBLIC,
+      ['eth1', 'eth0'],
+    ],
+    ['amazon-ec2-net-utils', AWS, { eth0: ['10.1.0.9/32', '10.2.0.7/32', '10.2.0.2/24'] }, '10.2.0.2', '10.2.0.7', []],
     ['an instance with one address', AWS, { eth0: ['10.1.0.2/24', '10.1.0.9/24'] }, '10.1.0.2', '10.1.0.2', []],
     ['an instance with a secondary IP', AWS, { eth0: ['10.1.0.2/24', '10.1.0.7/24'] }, '10.1.0.2', '10.1.0.7', []],
   ])('detects the node IP, anchor and interfaces with %s', (_title, section, host, nodeAddress, anchor, names) => {
@@ -154,6 +170,18 @@ describe('dpr join', () => {
     expect(additionsFor(config, token)).toEqual([expect.stringContaining('floatingIps.server')])
   })
 
+  test('takes the instance role and the rate limit from the token, and accepts a secondary IP on the NIC', () => {
+    const token = tokenOf(`${AWS}, credentials: instance-role, readsPerHour: 90`)
+    const host = { eth0: ['10.1.0.9/32', '10.1.0.2/24'] }
+    const config = joined(token, host)
+    expect(config.floatingIps).toMatchObject({ credentials: 'instance-role', readsPerHour: 90 })
+    expect(floatingIpNotes(config, hostWith(host))).toEqual(
+      ['anchor', 'all nodes must be in that subnet', 'IAM role'].map((text): unknown => expect.stringContaining(text)),
+    )
+    expect(() => joined(token, host, { 'provider-key-file': '/key' })).toThrow('no effect with an instance role')
+    expect(joined(token, host, { 'provider-credentials': 'key-file' }).floatingIps?.credentials).toBe('key-file')
+  })
+
   test('ignores an endpoint in a token', () => {
     const token = tokenOf(HETZNER)
     const floatingIps = { provider: 'hetzner', addresses: [IP], endpoint: 'https://other.example' }
@@ -166,7 +194,9 @@ describe('dpr join', () => {
     [HOOK, ['add --provider-hook', 'add --anchor']],
     [`${HETZNER}, endpoint: "https://proxy.example"`, ['add --provider-endpoint']],
   ])('asks for what it cannot detect: %s', async (section, texts) => {
-    const attempt = Promise.resolve().then(() => joined(tokenOf(section), { eth0: [`${PUBLIC}/32`] }))
+    const attempt = Promise.resolve().then(() =>
+      joined(tokenOf(section), { eth0: [`${PUBLIC}/32`, '10.19.0.6/16', '10.20.0.6/16'] }),
+    )
     expect(await attempt.catch(errorLines)).toEqual(texts.map((text): unknown => expect.stringContaining(text)))
   })
 })

@@ -65,7 +65,6 @@ describe('configuration reference', () => {
       'floatingIps.provider',
       'floatingIps.addresses',
       'names.records',
-      'names.keyFile',
     ]
     expect(without.toSorted()).toEqual(['name', 'nodeAddress', 'publishedRanges', 'services', ...items].toSorted())
   })

@@ -25,7 +25,12 @@ export const namesSchema = a.section({
       reload: true,
     },
   ),
-  keyFile: key(a.path, {
+  credentials: key(a.oneOf(['key-file', 'instance-role']).optional(), {
+    otherwise: 'the key file',
+    is: '`route53`: `instance-role` uses the [IAM role of the instance](../dns-providers.md#route-53) instead of `keyFile`',
+    reload: true,
+  }),
+  keyFile: key(a.path.default('/etc/dpr/names.key'), {
     is: 'file with the TSIG key, Cloudflare API token or AWS credentials. Must have mode 0600',
     reload: true,
   }),

@@ -328,7 +328,12 @@ const providerHasItsKeys: Rule = ({ names }) => {
   const { provider } = names
   const isServer = provider === 'rfc2136'
   const missing = isServer ? (['server', 'zone'] as const).filter((key) => names[key] === undefined) : []
-  const surplus = (isServer ? (['zoneId', 'endpoint'] as const) : (['server'] as const)).filter((key) => names[key])
+  const unused = {
+    rfc2136: ['zoneId', 'endpoint', 'credentials'],
+    cloudflare: ['server', 'credentials'],
+    route53: ['server'],
+  } as const
+  const surplus = unused[provider].filter((key) => names[key])
   return [
     ...missing.map((key) => ({
       path: ['names', key],

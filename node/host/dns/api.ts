@@ -1,6 +1,6 @@
 /** Code shared by the providers with an HTTP API. */
 import { NodeError } from '../../base/errors.ts'
-import type { TokenKind } from '../provider-api/credentials.ts'
+import type { CredentialSettings, TokenKind } from '../provider-api/credentials.ts'
 
 /** Timeout of one request. The reconciler retries, so the providers' libraries do not. */
 export const REQUEST_TIMEOUT_MS = 5_000
@@ -11,10 +11,9 @@ export const CLOUDFLARE_TOKEN: TokenKind = {
   remedy: 'save an API token with the permission Zone, DNS, Edit in the file; a global API key is not supported',
 }
 
-export interface ApiSettings {
+export interface ApiSettings extends CredentialSettings {
   records: readonly string[]
   ttlSeconds: number
-  keyFile: string
   zone?: string | undefined
   zoneId?: string | undefined
   endpoint?: string | undefined

@@ -16,7 +16,8 @@ export async function openProvider(names: NamesSettings): Promise<ReadableProvid
 }
 
 /** Validates the content of `names.keyFile`. @throws NodeError E_NAMES_KEY */
-export function checkCredentials({ provider, keyFile }: NamesSettings): void {
+export function checkCredentials({ provider, credentials, keyFile }: NamesSettings): void {
+  if (credentials === 'instance-role') return
   if (provider === 'cloudflare') readToken(keyFile, CLOUDFLARE_TOKEN)
   else if (provider === 'route53') readAwsCredentials(keyFile, 'E_NAMES_KEY')
   else readTsigKeyFile(keyFile)

@@ -15,7 +15,8 @@ import {
 import { canonicalIp } from '../../base/config/ip.ts'
 import { NodeError } from '../../base/errors.ts'
 import { AWS_CLIENT_OPTIONS, awsDetail, awsFailure, rejectsCredentials } from '../provider-api/aws.ts'
-import { readAwsCredentials, type AwsCredentials } from '../provider-api/credentials.ts'
+import { AwsCredentialSource } from '../provider-api/aws-credentials.ts'
+import type { AwsCredentials } from '../provider-api/credentials.ts'
 import {
   ADDRESS_TYPES,
   cnameConflict,
@@ -48,6 +49,7 @@ export class Route53Provider implements ReadableProvider {
   readonly ttlSeconds: number
   readonly propagates = true
   readonly #settings: ApiSettings
+  readonly #source: AwsCredentialSource
   #zoneId: string | undefined
   /** The RRsets of the latest `read`, in the spelling that a deletion must repeat. */
   #stored: readonly ResourceRecordSet[] = []
@@ -56,6 +58,7 @@ export class Route53Provider implements ReadableProvider {
 
   constructor(settings: ApiSettings) {
     this.#settings = settings
+    this.#source = new AwsCredentialSource('names', settings)
     this.ttlSeconds = settings.ttlSeconds
   }
 
@@ -175,10 +178,9 @@ export class Route53Provider implements ReadableProvider {
     throw zoneNotFound(PROVIDER, this.#settings)
   }
 
-  /** Sends a request. The credentials are read each time, so that renewed credentials take effect immediately. */
   async #call<Result>(name: string, signal: AbortSignal, request: Request<Result>): Promise<Result> {
-    const { keyFile, endpoint = ENDPOINT } = this.#settings
-    const credentials = readAwsCredentials(keyFile, 'E_NAMES_KEY')
+    const { endpoint = ENDPOINT } = this.#settings
+    const credentials = await this.#source.get(signal)
     const region = endpoint.endsWith('.amazonaws.com.cn') ? 'cn-northwest-1' : REGION
     const client = new Route53Client({ ...AWS_CLIENT_OPTIONS, credentials, endpoint, region })
     try {
@@ -186,14 +188,22 @@ export class Route53Provider implements ReadableProvider {
     } catch (error) {
       // The zone may have been deleted and created again.
       if (error instanceof Error && error.name === 'NoSuchHostedZone') this.#zoneId = undefined
-      throw awsFailure(PROVIDER, error, 'E_NAMES_SERVER') ?? convertRejection(error as Error, name, credentials)
+      throw (
+        awsFailure(PROVIDER, error, 'E_NAMES_SERVER') ??
+        convertRejection(error as Error, name, credentials, this.#source)
+      )
     } finally {
       client.destroy()
     }
   }
 }
 
-function convertRejection(error: Error, name: string, credentials: AwsCredentials): NodeError {
+function convertRejection(
+  error: Error,
+  name: string,
+  credentials: AwsCredentials,
+  source: AwsCredentialSource,
+): NodeError {
   // The SDK does not recognize InvalidChangeBatch in the form that has a list of messages instead of an error code.
   const { Messages: list } = error as { Messages?: unknown }
   const text = list === undefined ? error.message : JSON.stringify(list)
@@ -202,7 +212,7 @@ function convertRejection(error: Error, name: string, credentials: AwsCredential
   const detail = awsDetail(`${error.name}: ${text}`, credentials)
   if (rejectsCredentials(error)) {
     return new NodeError('E_NAMES_SERVER', `${PROVIDER} rejected the credentials (${detail})`, {
-      remedy: "check the credentials in names.keyFile, their IAM policy and this host's clock",
+      remedy: source.rejected(),
     })
   }
   return new NodeError('E_NAMES_SERVER', `${PROVIDER} rejected a request for ${name} (${detail})`)

@@ -53,7 +53,7 @@ export function invalidResponse(provider: string, what: string): NodeError {
 /** @param scope what the credentials are valid for, such as "project" */
 export function addressNotFound(provider: string, address: string, scope: string): NodeError {
   return new NodeError('E_PROVIDER_API', `${provider} lists no floating IP ${address} in this ${scope}`, {
-    remedy: `correct floatingIps.addresses, or save credentials for the address's ${scope} in floatingIps.keyFile`,
+    remedy: `correct floatingIps.addresses, or use credentials for the address's ${scope}`,
   })
 }
 

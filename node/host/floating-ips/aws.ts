@@ -239,7 +239,9 @@ function notFound(address: string): NodeError {
 
 function outsideSubnet(address: string): NodeError {
   return new NodeError('E_PROVIDER_API', `${PROVIDER} lists no subnet of this host that contains ${address}`, {
-    remedy: 'correct floatingIps.addresses; for an Elastic IP, add its private IP to floatingIps.anchors',
+    remedy:
+      'correct floatingIps.addresses, or put all nodes in one subnet, which a secondary IP cannot leave; ' +
+      'for an Elastic IP, add its private IP to floatingIps.anchors',
   })
 }
 

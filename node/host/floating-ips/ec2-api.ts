@@ -1,9 +1,10 @@
-/** Sends the EC2 SDK's requests with the key file's credentials and DPR's limits, and converts its errors. */
+/** Sends the EC2 SDK's requests with the configured credentials and DPR's limits, and converts its errors. */
 import { EC2Client } from '@aws-sdk/client-ec2'
 import type { FloatingIpSettings } from '../../base/config/keys.ts'
 import { NodeError } from '../../base/errors.ts'
 import { AWS_CLIENT_OPTIONS, awsDetail, awsFailure, rejectsCredentials } from '../provider-api/aws.ts'
-import { readAwsCredentials, type AwsCredentials } from '../provider-api/credentials.ts'
+import { AwsCredentialSource } from '../provider-api/aws-credentials.ts'
+import type { AwsCredentials } from '../provider-api/credentials.ts'
 import { AddressLocked } from '../provider-api/errors.ts'
 import { invalidResponse, sendRequest, type HttpRequest } from './api.ts'
 
@@ -20,19 +21,21 @@ export class Ec2Api {
   /** Number of requests so far. */
   requests = 0
   readonly #settings: FloatingIpSettings
+  readonly #source: AwsCredentialSource
 
   constructor(settings: FloatingIpSettings) {
     this.#settings = settings
+    this.#source = new AwsCredentialSource('floatingIps', settings)
   }
 
   /**
-   * Sends a request. The credentials are read each time, so that renewed credentials take effect immediately.
+   * Sends a request.
    * @param subject the address or the kind of resource, for error messages
    */
   async call<Result>(subject: string, signal: AbortSignal, send: (ec2: EC2Client) => Promise<Result>): Promise<Result> {
-    const { keyFile, region = '' } = this.#settings
+    const { region = '' } = this.#settings
     const { endpoint = `https://ec2.${region}.amazonaws.com${region.startsWith('cn-') ? '.cn' : ''}` } = this.#settings
-    const credentials = readAwsCredentials(keyFile, 'E_PROVIDER_KEY')
+    const credentials = await this.#source.get(signal)
     // The SDK's own handler limits neither the size of a response nor the time for its body.
     const handle = async ({ method, path, headers, body }: Required<HttpRequest> & { path: string }) => {
       const url = new URL(endpoint).origin + path
@@ -48,7 +51,10 @@ export class Ec2Api {
       )
     } catch (error) {
       if (error instanceof NodeError) throw error
-      throw awsFailure(PROVIDER, error, 'E_PROVIDER_API') ?? convertRejection(error as Error, subject, credentials)
+      throw (
+        awsFailure(PROVIDER, error, 'E_PROVIDER_API') ??
+        convertRejection(error as Error, subject, credentials, this.#source)
+      )
     }
   }
 
@@ -67,13 +73,18 @@ export class Ec2Api {
   }
 }
 
-function convertRejection(error: Error, subject: string, credentials: AwsCredentials): NodeError {
+function convertRejection(
+  error: Error,
+  subject: string,
+  credentials: AwsCredentials,
+  source: AwsCredentialSource,
+): NodeError {
   if (LOCK_CODES.has(error.name)) return new AddressLocked(PROVIDER, subject)
   const detail = awsDetail(`${error.name}: ${error.message}`, credentials)
   if (!rejectsCredentials(error)) {
     return new NodeError('E_PROVIDER_API', `${PROVIDER} rejected a request for ${subject} (${detail})`)
   }
   return new NodeError('E_PROVIDER_API', `${PROVIDER} rejected the credentials (${detail})`, {
-    remedy: "check the credentials in floatingIps.keyFile, their IAM policy and this host's clock",
+    remedy: source.rejected(),
   })
 }

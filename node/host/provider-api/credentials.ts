@@ -1,7 +1,4 @@
-/**
- * Reads API credentials from a key file. No other source is used: neither environment variables nor a cloud's
- * metadata service. Error messages never quote the file.
- */
+/** Reads API credentials from a key file. Error messages never quote the file. */
 import { NodeError } from '../../base/errors.ts'
 import { readKeyFile } from '../files/private-file.ts'
 
@@ -18,6 +15,11 @@ export interface TokenKind {
   code: KeyErrorCode
   /** Remedy for a file without a token. */
   remedy: string
+}
+
+export interface CredentialSettings {
+  keyFile: string
+  credentials?: 'key-file' | 'instance-role' | undefined
 }
 
 export interface AwsCredentials {

@@ -34,9 +34,10 @@ async function checkProvider(names: NamesSettings): Promise<readonly CheckResult
     const signal = AbortSignal.timeout(CHECK_MS)
     await provider.check(signal)
     const { sets } = await provider.read(signal)
+    const updater = names.credentials === 'instance-role' ? 'the instance role' : names.keyFile
     return names.records.map((record) => {
       const addresses = sets.flatMap((set) => (set.name === record ? set.addresses : [])).toSorted()
-      return ok(`${names.keyFile} may change ${record}, which holds ${someOf(addresses) || 'no address'}`)
+      return ok(`${updater} may change ${record}, which holds ${someOf(addresses) || 'no address'}`)
     })
   } catch (error) {
     return resultsOfError(error, 'warning')

@@ -12,7 +12,7 @@ import type { HostIdentity } from '../../host/floating-ips/provider.ts'
 import { checkCredentials, openProvider } from '../../host/floating-ips/open.ts'
 import { withIpv6, type HostAttachment } from '../../host/links/host-facts.ts'
 import { ok, orOk, problem, resultsOfError, warning, type CheckResult, type ExaminedHost } from './check.ts'
-import { configuredFloatingIps, missingKeyFileRemedy } from './floating-ip-advice.ts'
+import { configuredFloatingIps, missingKeyFileRemedy, usesKeyFile } from './floating-ip-advice.ts'
 
 const CHECK_MS = 30_000
 
@@ -68,7 +68,9 @@ export function evaluateFloatingIpHost(facts: FloatingIpFacts): readonly CheckRe
   for (const anchor of new Set(Object.values(settings.anchors ?? {}))) {
     const name = links.find(({ addresses }) => addresses.some(({ address }) => address === anchor))?.name
     if (name === undefined) {
-      const remedy = "correct floatingIps.anchors, or add the address to the host's network configuration"
+      const remedy =
+        "correct floatingIps.anchors, or add the address to the host's network configuration; " +
+        'on a Droplet with a custom image, the anchor is its public IP'
       found.push(problem(`the anchor ${anchor} is not an address of this host`, remedy))
     } else if (!names.includes(name)) {
       found.push(problem(`the anchor ${anchor} is on ${name}, which is not in attachments`, attach(name)))
@@ -86,7 +88,7 @@ export async function checkFloatingIpProvider(
   if (hook !== undefined && !existsSync(hook)) {
     return [problem(`the hook ${hook} does not exist`, 'install the program (docs/floating-ips.md)')]
   }
-  if (hook === undefined && !existsSync(keyFile)) {
+  if (usesKeyFile(settings) && !existsSync(keyFile)) {
     return [
       problem(`${keyFile} does not exist, so this node cannot move a floating IP`, missingKeyFileRemedy(settings)),
     ]
@@ -112,7 +114,7 @@ export async function checkFloatingIpProvider(
       }
     }
     if (found.some(({ status }) => status !== 'ok')) return found
-    const mover = hook ?? `the credentials in ${keyFile}`
+    const mover = hook ?? `the credentials ${usesKeyFile(settings) ? `in ${keyFile}` : 'of the instance role'}`
     const isTested = await provider.check(own, signal)
     const untested = `only reading was tested; drain the owner to test that ${mover} can move an address`
     return [...found, ok(isTested ? `${mover} have write access` : untested)]

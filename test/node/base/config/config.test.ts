@@ -166,6 +166,7 @@ test('only the expected keys are reloadable', () => {
     'hooks.names',
     'names.provider',
     'names.records',
+    'names.credentials',
     'names.keyFile',
     'names.ttlSeconds',
     'names.server',
