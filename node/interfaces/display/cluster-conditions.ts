@@ -72,10 +72,15 @@ export function knownOutages(
   const isCutOff = hosts.some(
     ({ self, own }) => self && own?.conditions?.some(({ code }) => code === 'announcing-passive'),
   )
-  const getsNoClients = isCutOff || (addresses.length > 0 && addresses.every((one) => announcing(one).by.length === 0))
+  const getsNoClients = isCutOff || (addresses.length > 0 && !addresses.some(bringsClients))
   return getsNoClients && withoutReplacedNodes(hosts).some(({ status }) => status === 'dead')
     ? []
     : services.filter(hasOutage)
+}
+
+/** Whether an address leads to a reachable node. A claim to a floating IP moves no clients until the provider acts. */
+function bringsClients(address: AddressJson): boolean {
+  return announcing(address).by.length > 0 && address.floatingIp?.receiver !== null
 }
 
 /** Names the addresses and services that no node has verified, except those with a known outage. */

@@ -197,6 +197,16 @@ test('a VIP is not called down while an unreachable node may announce it', () =>
   expect(found.map(({ code, tone }) => `${tone} ${code}`)).toEqual(['bad node-dead', 'warning address-owner-unknown'])
 })
 
+test.each([
+  [null, false],
+  ['h1', true],
+])('in a partition, with %s as the receiver of a claimed floating IP, an outage is known: %s', (receiver, isKnown) => {
+  const floatingIp = { provider: 'hook', receiver, observed: isKnown, movingMs: null, lastMoveMs: null }
+  const address = { ...NOBODY, announcer: 'h1', floatingIp }
+  const cluster = clusterOf([{ services: unhealthy('failing') }, { status: 'dead' }], [address])
+  expect(clusterConditions(cluster).some(({ code }) => code === 'service-down')).toBe(isKnown)
+})
+
 const FUTURE = {
   code: 'address-lost',
   about: 'address',
