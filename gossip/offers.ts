@@ -4,7 +4,7 @@
  *
  *     offers:  entry size (1 byte), then the entries in order of id. Later versions may append fields to an entry.
  *     entry:   id (5 bytes), digest (3), state (1), share (2); big-endian
- *     state:   bits 0 and 1: health; bits 2 and 3: IPv6 health; bit 4: the member runs the service
+ *     state:   bits 0 and 1: health; bits 2 and 3: IPv6 health; bit 4: the member runs the service; bit 5: hung
  *
  * Every bit pattern of an entry is valid, so only the length needs validation.
  */
@@ -23,6 +23,8 @@ export interface Offer {
   /** Worst health across all VIPs. */
   health: Health
   ipv6: Health
+  /** Set if the server answers nothing. Applies only where its health is `failing`. Older versions ignore it. */
+  isHung?: true
   /** The member's fixed share of new connections, in thousandths. Absent if the policy determines its share. */
   share?: number
 }
@@ -37,6 +39,7 @@ const [DIGEST, STATE, SHARE, ENTRY_BYTES] = [5, 8, 9, 11]
 const ENTRY_BYTES_MAX = 32
 const HEALTH: readonly Health[] = ['healthy', 'failing', 'refused', 'refused']
 const RUNS = 16
+const HUNG = 32
 const NO_SHARE = 0xffff
 
 export function packOffers(offers: readonly Offer[]): Uint8Array {
@@ -46,7 +49,8 @@ export function packOffers(offers: readonly Offer[]): Uint8Array {
     const at = 1 + i * ENTRY_BYTES
     bytes.writeUIntBE(offer.id, at, OFFER_ID_BYTES)
     bytes.writeUIntBE(offer.digest, at + DIGEST, OFFER_DIGEST_BYTES)
-    bytes[at + STATE] = HEALTH.indexOf(offer.health) | (HEALTH.indexOf(offer.ipv6) << 2) | (offer.runs ? RUNS : 0)
+    const flags = (offer.runs ? RUNS : 0) | (offer.isHung ? HUNG : 0)
+    bytes[at + STATE] = HEALTH.indexOf(offer.health) | (HEALTH.indexOf(offer.ipv6) << 2) | flags
     bytes.writeUInt16BE(offer.share ?? NO_SHARE, at + SHARE)
   }
   return new Uint8Array(bytes)
@@ -92,6 +96,7 @@ function readOffer(offers: Uint8Array, at: number, id: number): Offer {
     runs: (state & RUNS) !== 0,
     health: HEALTH[state & 3]!,
     ipv6: HEALTH[(state >> 2) & 3]!,
+    ...((state & HUNG) !== 0 && { isHung: true }),
     ...(share <= SHARE_WHOLE && { share }),
   }
 }

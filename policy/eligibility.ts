@@ -6,6 +6,7 @@
  *     refused ───── the service port returns a TCP RST; always excluded
  *     failing ───── timeout or 5xx, possibly a faulty check or overload; excluded only while the healthy nodes can
  *                   carry the cluster's load. Otherwise it stays in service (panic mode) to avoid a cascading failure
+ *     hung ──────── failing, and answers no client either; excluded while any other node can receive flows
  *     suspect ───── counts toward the average but gets no flows. If more than a third of the nodes are suspect, this
  *                   node's own connectivity is the likely cause, and suspicion is ignored
  *     unreachable ─ alive in gossip, but the forwarding path from this node is broken; gets no flows from this node
@@ -65,8 +66,10 @@ function serviceOf(readings: readonly Reading[]): Eligibility {
   }
   const liveMembers = readings.filter(({ member }) => member.status === 'alive' || member.status === 'suspect')
   const avoided = suspects(liveMembers)
-  const candidates = liveMembers.filter(({ member }) => !member.draining && member.health !== 'refused')
+  const listening = liveMembers.filter(({ member }) => !member.draining && member.health !== 'refused')
   const mayReceive = ({ member }: Reading) => member.self || (member.reachable && !avoided.has(member.id))
+  const answering = listening.filter(({ member }) => !member.isHung)
+  const candidates = answering.some(mayReceive) ? answering : listening
 
   const healthy = candidates.filter(({ member }) => member.health === 'healthy')
   const carrying = healthy.filter(({ member }) => !avoided.has(member.id))

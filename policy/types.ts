@@ -21,6 +21,8 @@ export interface PolicyMember {
    * the check itself may be faulty.
    */
   health: 'healthy' | 'failing' | 'refused'
+  /** Set if the server is `failing`, and its sockets show that it answers no client either. */
+  isHung?: true
   draining: boolean
   /**
    * Whether this node can forward packets to the member, according to path probes or the configuration. Always true for

@@ -1,6 +1,7 @@
 /** The kernel's socket tables: the connections and listeners of the local servers. */
 import type { ListenerTable } from '../../system/sockets/listeners.ts'
 import type { SocketTranslations, SocketScope } from '../../system/sockets/local-sockets.ts'
+import type { readActivity } from '../../system/sockets/server-activity.ts'
 import type { SocketSource } from '../../system/sockets/socket-reader.ts'
 import type { ProbeServer } from '../../datapath/paths/translated-servers.ts'
 
@@ -25,6 +26,8 @@ export interface HostSockets {
   readonly counts: () => Promise<string>
   /** Creates a reader of the listening sockets. */
   readonly listeners: () => ListenerSource
+  /** Shows whether the servers on some TCP ports answer their connections. */
+  readonly activity: typeof readActivity
   /** Resets the connections in a scope, or only the selected ones. See `SockDiag.end`. */
   readonly end: (scope: SocketScope, isSelected?: (client: number, ports: number) => boolean) => Promise<EndedSockets>
   /** Returns the text of a sysctl below net.ipv4; empty if it cannot be read. */

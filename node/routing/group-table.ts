@@ -59,6 +59,7 @@ function wholeView({ group, restrictions }: RestrictedGroup, view: PolicyView, n
     const backend = group.backends.get(member.index)
     const own: PolicyMember = { ...member, health: backend?.health ?? 'refused' }
     if (backend !== undefined) own.eligibleForMs = Math.min(member.eligibleForMs, nowMs - backend.sinceMs)
+    if (backend?.isHung) own.isHung = true
     if (backend?.share !== undefined) own.fixedShare = backend.share
     if (backend?.endpoints !== undefined) own.endpoints = backend.endpoints
     if (backend?.role !== undefined) own.role = backend.role

@@ -51,6 +51,7 @@ export interface ServiceContext {
 
 export interface Backend {
   readonly health: Exclude<Health, 'refused'>
+  readonly isHung?: true
   /** Time of the service's recovery on the node while slow start lasts; otherwise -Infinity. */
   readonly sinceMs: number
   readonly share: number | undefined
@@ -172,10 +173,11 @@ export function deriveService(
       const endpoints = affinity === undefined ? states[place]!.endpoints : undefined
       const isPlain = own === 'healthy' && !isRamping && share === undefined && endpoints === undefined
       const sinceMs = isRamping ? recoveredMs : -Infinity
-      const backend = isPlain ? HEALTHY : { health: own, sinceMs, share, endpoints }
+      const isHung = own === 'failing' && states[place]!.isHung
+      const backend = isPlain ? HEALTHY : { health: own, sinceMs, share, endpoints, ...(isHung && { isHung }) }
       const role = selection && { ...rankOf(service, record), term: states[place]!.term ?? 0 }
       members.set(index, role ? { ...backend, role } : backend)
-      key.push(isPlain ? index : `${index} ${own} ${sinceMs} ${share} ${endpoints}`)
+      key.push(isPlain ? index : `${index} ${isHung ? 'hung' : own} ${sinceMs} ${share} ${endpoints}`)
       if (role !== undefined) key.push(JSON.stringify(role))
     })
     const text = key.join()

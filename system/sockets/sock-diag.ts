@@ -139,6 +139,7 @@ export const INET_DIAG_MSG_BYTES = 72
 const IDENTITY_BYTES = 48
 const IDENTITY_IN_MESSAGE = 4
 const IDENTITY_IN_REQUEST = 8
+const EXTENSIONS_IN_REQUEST = 2
 const INET_DIAG_REQ_BYTECODE = 1
 const IPPROTO_TCP = 6
 const BC_JMP = 1
@@ -161,12 +162,21 @@ const ADDRESS_TEST_BYTES = OP_BYTES + 12
 /** Jump target past the end of the program, which rejects the socket. */
 const REJECT = Infinity
 
-/** Builds a dump request for the scope's sockets of one address family, in the states `LISTED_STATES`. */
-export function dumpRequest(family: number, scope: SocketScope, sequence: number): Uint8Array {
+/**
+ * Builds a dump request for the scope's sockets of one address family.
+ * @param detail bit masks of the socket states to list, and of the attributes to add to each socket
+ */
+export function dumpRequest(
+  family: number,
+  scope: SocketScope,
+  sequence: number,
+  detail = { states: LISTED_STATES, extensions: 0 },
+): Uint8Array {
   const filter = scopeFilter(scope)
   const attributes = filter.length === 0 ? [] : [encodeAttribute(INET_DIAG_REQ_BYTECODE, filter)]
   // SYN_RECV also matches request sockets (incomplete handshakes).
-  const header = diagHeader(family, IPPROTO_TCP, LISTED_STATES)
+  const header = diagHeader(family, IPPROTO_TCP, detail.states)
+  header[EXTENSIONS_IN_REQUEST] = detail.extensions
   return encodeRequest(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, sequence, header, ...attributes)
 }
 
@@ -263,7 +273,7 @@ function readSocket(bytes: Uint8Array, at: number, list: SocketList): void {
  * Converts an IPv6 socket's address to a number. Dual-stack servers (Node's default) use IPv4-mapped addresses,
  * ::ffff:a.b.c.d.
  */
-function numberOf(bytes: Uint8Array, at: number): number {
+export function numberOf(bytes: Uint8Array, at: number): number {
   return isMapped(bytes, at) ? u32(bytes, at + 12) : ipv6Number(bytes, at)
 }
 

@@ -14,6 +14,22 @@ function tableOf(members: Members, name: PolicyName = 'above-average', options: 
 const shareOf = (slots: readonly number[], index: number): number => (slotsOf(slots).get(index) ?? 0) / slots.length
 const nodesOf = (slots: readonly number[]): number[] => [...slotsOf(slots).keys()].toSorted((a, b) => a - b)
 
+describe.each(['ring', 'hash'] as const)('panic mode with policy %s', (name) => {
+  const full = { load: 1 }
+  const failing = { ...full, health: 'failing' } as const
+  const hung = { ...failing, isHung: true } as const
+
+  it.each<[string, Members, number[]]>([
+    ['uses a failing server, but not a hung one', [full, failing, hung], [0, 1]],
+    ['avoids the local hung server', [hung, full], [1]],
+    ['prefers a failing server if none is healthy', [hung, failing], [1]],
+    ['uses hung servers if all are hung', [hung, hung], [0, 1]],
+    ['uses hung servers if the others are unreachable', [hung, hung, { reachable: false }], [0, 1]],
+  ])('%s', (_, members, nodes) => {
+    expect(nodesOf(tableOf(members, name).ring)).toEqual(nodes)
+  })
+})
+
 describe('client affinity', () => {
   const five = (changes: Record<number, Partial<PolicyMember>> = {}): Members =>
     [0, 1, 2, 3, 4].map((i) => changes[i] ?? {})

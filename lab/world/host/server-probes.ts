@@ -1,6 +1,7 @@
 /** A simulated host's health checks and port probes. They stay on the machine, so they need no frames. */
 import { type CheckResult, type CheckSpec, timedOut } from '../../../node/host/checks/check-basics.ts'
 import type { ServerProbes } from '../../../node/host/probes.ts'
+import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Process } from '../machine/kernel.ts'
 import type { SimulatedNode } from '../machine/node.ts'
 import { PRIMARY_PATH } from '../spec.ts'
@@ -16,7 +17,7 @@ export function serverProbes(node: SimulatedNode, process: Process): ServerProbe
       ? { outcome: 'failed', why: 'status 503' }
       : { outcome: 'passed', answer: 'status 200' }
   return {
-    check: (spec, _address, port, signal) =>
+    check: (spec, address, port, signal) =>
       new Promise((resolve) => {
         const finish = (result: CheckResult): void => {
           cancel()
@@ -32,7 +33,12 @@ export function serverProbes(node: SimulatedNode, process: Process): ServerProbe
           finish(respond(spec))
         else {
           signal.addEventListener('abort', giveUp)
-          node.server!.post(() => finish(respond(spec)))
+          const connection = { address: ipNumber(address), port, sinceMs: node.stack.now() }
+          if (spec.type !== 'udp') tcp.queued.add(connection)
+          node.server!.post(() => {
+            tcp.queued.delete(connection)
+            finish(respond(spec))
+          })
         }
       }),
     portProbe: probe,

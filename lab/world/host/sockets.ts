@@ -35,6 +35,14 @@ export function simulatedSockets(stack: Stack): HostSockets {
       },
       close: () => undefined,
     }),
+    async activity(_ports, visit) {
+      for (const { sinceMs, ...server } of tcp.queued)
+        visit({ ...server, type: 'queued', ageMs: stack.now() - sinceMs })
+      for (const { tuple, writtenMs } of tcp.sockets.values()) {
+        if (writtenMs !== undefined)
+          visit({ address: tuple.local, port: tuple.localPort, type: 'answered', ageMs: stack.now() - writtenMs })
+      }
+    },
     async end(scope, isSelected = () => true) {
       const selected = [...tcp.sockets.values()].filter(
         ({ state, tuple: { local, localPort, remote, remotePort } }) =>

@@ -30,6 +30,8 @@ export class Tcp {
   /** By port. A listener gets each connection when its handshake is complete. */
   readonly listeners = new Map<number, (socket: TcpSocket) => void>()
   readonly sockets = new Map<string, TcpSocket>()
+  /** The health checks' connections that wait in the accept queue of a hung server. */
+  readonly queued = new Set<{ address: number; port: number; sinceMs: number }>()
   readonly #host: TcpHost
 
   constructor(host: TcpHost) {
@@ -43,6 +45,7 @@ export class Tcp {
   /** Closes a listener and resets its connections, as the death of its process does. */
   closePort(port: number): void {
     this.listeners.delete(port)
+    for (const one of this.queued) if (one.port === port) this.queued.delete(one)
     for (const socket of this.sockets.values()) if (socket.tuple.localPort === port) socket.abort()
   }
 
@@ -74,6 +77,8 @@ export class Tcp {
 export class TcpSocket {
   readonly tuple: Tuple
   state: 'syn-sent' | 'syn-received' | 'established' | 'fin-wait' | 'last-ack' | 'closed'
+  /** Time of the last write. */
+  writtenMs: number | undefined
   onOpen: (() => void) | undefined
   onData: ((data: Uint8Array) => void) | undefined
   onEnd: ((how: TcpEnd) => void) | undefined
@@ -104,6 +109,7 @@ export class TcpSocket {
 
   write(data: Uint8Array): void {
     if (this.state !== 'established') return
+    this.writtenMs = this.#host.now()
     for (let at = 0; at < data.length; at += MSS) this.#queue(TCP_ACK, data.subarray(at, at + MSS))
   }
 

@@ -200,11 +200,12 @@ export class RecordPublisher {
     if (texts(claims, withheld) !== texts(claimsBefore, withheldBefore)) this.#publishChange({ claims, withheld })
   }
 
-  setHealth({ health, ipv6Health, unserved }: Serving): void {
+  setHealth({ health, ipv6Health, unserved, hung = [] }: Serving): void {
     const before = this.#own
-    const isSame = JSON.stringify(unserved) === JSON.stringify(before.unserved ?? [])
+    const isSame =
+      JSON.stringify(unserved) === JSON.stringify(before.unserved ?? []) && sameTexts(hung, before.hung ?? [])
     if (isSame && sameHealth(health, before.health) && sameHealth(ipv6Health, before.ipv6Health)) return
-    const found = { health: new Map(health), ipv6Health: new Map(ipv6Health) }
+    const found = { health: new Map(health), ipv6Health: new Map(ipv6Health), hung }
     try {
       this.#publishChange({ ...found, unserved })
     } catch (error) {

@@ -5,7 +5,7 @@ import { errnoOf } from '../../base/errors.ts'
 
 export type CheckResult =
   | { outcome: 'passed'; answer?: string }
-  | { outcome: 'failed' | 'refused'; why: string }
+  | { outcome: 'failed' | 'refused'; why: string; isTimeout?: true }
   /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
   | { outcome: 'unknown'; why: string }
 
@@ -60,7 +60,7 @@ export function connectCheck(
 }
 
 export function timedOut({ timeoutMs }: Pick<CheckSpec, 'timeoutMs'>): CheckResult & { why: string } {
-  return { outcome: 'failed', why: `timed out after ${timeoutMs} ms` }
+  return { outcome: 'failed', why: `timed out after ${timeoutMs} ms`, isTimeout: true }
 }
 
 /** Maps a connect error to a check result; undefined for any other error. */

@@ -7,6 +7,7 @@ import { readTextOr } from '../../../system/files/optional-file.ts'
 import { Conntrack } from '../../../system/sockets/conntrack.ts'
 import { ListenerTable } from '../../../system/sockets/listeners.ts'
 import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { readActivity } from '../../../system/sockets/server-activity.ts'
 import { SockDiag } from '../../../system/sockets/sock-diag.ts'
 import { SocketReader } from '../../../system/sockets/socket-reader.ts'
 import type { HostSockets, EndedSockets } from '../sockets.ts'
@@ -18,6 +19,7 @@ export const linuxSockets: HostSockets = {
   },
   counts: readSocketCounts,
   listeners: () => new ListenerTable(),
+  activity: readActivity,
   end: endSockets,
   sysctl: (name) => readTextOr(`/proc/sys/net/ipv4/${name}`),
 }

@@ -31,6 +31,8 @@ export interface Serving {
   ipv6Health: ReadonlyMap<string, Health>
   /** Services that refuse connections on only some addresses. */
   unserved: readonly (UnservedRecord & OwnService)[]
+  /** Services whose servers answer nothing. */
+  hung?: readonly string[]
   /** This node's claims to be the active node of a service (../../features/ownership/roles/roles.ts). */
   terms?: ReadonlyMap<string, number>
 }
@@ -61,7 +63,14 @@ export function advertise(
   })
   const offers = stated.map(({ service, runs, health, ipv6 }): Offer => {
     const share = shares.get(service.name)
-    return { ...hashesOf(service), runs, health, ipv6, ...(share !== undefined && { share: toThousandths(share) }) }
+    return {
+      ...hashesOf(service),
+      runs,
+      health,
+      ipv6,
+      ...(serving.hung?.includes(service.name) && { isHung: true }),
+      ...(share !== undefined && { share: toThousandths(share) }),
+    }
   })
   const ports = stated
     .filter(({ service }) => service.vips === undefined && service.targetPort === undefined)
@@ -136,6 +145,8 @@ export interface MemberService {
   readonly health: Health
   readonly ipv6: Health
   readonly refusedAt: readonly string[]
+  /** See `Offer.isHung`. */
+  readonly isHung?: true
   /** Fixed share of new connections, 0 to 1. */
   readonly share?: number
   readonly endpoints?: number
@@ -159,7 +170,14 @@ export function serviceOn(record: ServingRecord, service: Service, backends?: Ba
   if (offer === undefined) return byPortNumbers(record, service)
   const partly = record.unservedOffers?.find((one) => one.id === offer.id)
   const { health, ipv6, refusedAt } = offer.runs ? stateOf(partly ?? offer) : NO_BACKEND
-  const state = { runs: offer.runs, health, ipv6, refusedAt, ...(term !== undefined && { term }) }
+  const state = {
+    runs: offer.runs,
+    health,
+    ipv6,
+    refusedAt,
+    ...(offer.isHung && { isHung: offer.isHung }),
+    ...(term !== undefined && { term }),
+  }
   return offer.share === undefined ? state : { ...state, share: offer.share / SHARE_WHOLE }
 }
 

@@ -73,6 +73,7 @@ interface Check {
   state: CheckState
   /** Summary of the latest check result. */
   answer: string | undefined
+  isTimeout: boolean
   dueMs: number
   running: AbortController | undefined
 }
@@ -181,6 +182,14 @@ export class HealthChecks {
       .map(({ service, address, state: { health } }) => ({ service, address, health }))
   }
 
+  /** Maps each service with failing checks to whether all of those timed out in their latest run. */
+  failing(): Map<string, boolean> {
+    const failing = new Map<string, boolean>()
+    for (const { service, state, isTimeout } of this.#checks.values())
+      if (state.health === 'failing') failing.set(service, isTimeout && failing.get(service) !== false)
+    return failing
+  }
+
   /** Whether every check of a service has a result. */
   isTested(name: string): boolean {
     return this.#checks.values().every(({ service, state }) => service !== name || state.tested)
@@ -238,6 +247,7 @@ export class HealthChecks {
       jitter: new Jitter(hash32(`${this.#seed} ${name} ${address}`)),
       state,
       answer: undefined,
+      isTimeout: false,
       dueMs: state.sinceMs,
       running: undefined,
     }
@@ -261,6 +271,7 @@ export class HealthChecks {
   #applyResult(check: Check, result: CheckResult): void {
     this.#results[result.outcome]++
     check.answer = result.outcome === 'passed' ? result.answer : result.why
+    check.isTimeout = result.outcome === 'failed' && result.isTimeout === true
     const before = check.state
     check.state = afterResult(before, result, check.spec, this.#nowMs)
     const { health, why } = check.state

@@ -26,6 +26,7 @@ import {
   type Fault,
 } from './faults.ts'
 import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
+import { HungServers, type FailingServer } from './hung-servers.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
 import { followingRedirects } from './redirected-check.ts'
@@ -98,6 +99,7 @@ export class HealthWatch {
   /** Service addresses for which this node is the entry node. */
   readonly #arriving = new Memo<readonly string[]>(isDeepStrictEqual)
   readonly #listeners: ListenerWatch
+  readonly #hung: HungServers
   #config: Config
   #table: ServiceTable
   /** The services that this node runs, and their ports that need a listener. */
@@ -145,6 +147,14 @@ export class HealthWatch {
           'cannot scan listening sockets; only health checks will detect a stopped server',
         ),
     })
+    this.#hung = new HungServers({
+      activity: host.sockets.activity,
+      failing: () => this.#failingServers(),
+      table: () => this.#table,
+      nowMs: this.#nowMs,
+      onChange: (service, isHung) => this.#reportHung(service, isHung),
+      failed: (error) => log.warn({ event: 'health', error }, 'cannot scan sockets; panic mode may use a hung server'),
+    })
     this.#checks = new HealthChecks({
       services: checkedServices(this.#host.files, config, services),
       run: serviceCheckRunner({
@@ -187,7 +197,16 @@ export class HealthWatch {
     this.#advertisedAccepts = own.accepts
     this.#checks.tick(this.#nowMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
     this.#listen()
+    this.#hung.tick()
     this.#advertise()
+  }
+
+  /** Returns the failing TCP servers that panic mode could use. */
+  #failingServers(): FailingServer[] {
+    const failing = this.#checks.failing()
+    return this.#services
+      .filter((service) => failing.has(service.name) && service.protocol === 'tcp' && !failsClosed(service))
+      .map((service) => ({ service, isTimeout: failing.get(service.name)! }))
   }
 
   #accept(accepted: readonly string[]): void {
@@ -370,17 +389,23 @@ export class HealthWatch {
   }
 
   #advertise(): void {
-    const madeOf = [this.#checks.health(), this.#services, this.#accepted, ...this.#faults.values()]
+    const madeOf = [this.#checks.health(), this.#hung.names, this.#services, this.#accepted, ...this.#faults.values()]
     if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
     this.#serving = servingOf(this.#services, this.#accepted, this.#checks.states(), this.#allFaults())
-    this.#record.setHealth(this.#serving)
+    this.#record.setHealth({ ...this.#serving, hung: this.#hung.names })
   }
 
   /** Replaces alias addresses with node IPs for display. */
   #shown<About extends { address?: string }>(some: readonly About[]): About[] {
     const shown = this.#shownBy()
     return some.map((one) => (one.address === undefined ? one : { ...one, address: shown(one.address) }))
+  }
+
+  #reportHung(service: string, isHung: boolean): void {
+    const facts = { event: 'health', service }
+    if (isHung) this.#log.warn(facts, 'the local server is hung; panic mode avoids it while another node serves')
+    else this.#log.info(facts, 'the local server no longer counts as hung')
   }
 
   #reportChange(change: HealthChange): void {

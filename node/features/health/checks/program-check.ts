@@ -61,17 +61,22 @@ export class ProgramCheck {
     const onExit = (failure: ProgramFailure | undefined): void => {
       clearTimeout(timer)
       this.#runs.delete(name)
-      resolve(verdictOnExit(failure))
+      resolve(verdictOnExit(failure, spec))
     }
     void exited.then(onExit)
     return result
   }
 }
 
-function verdictOnExit(failure: ProgramFailure | undefined): CheckResult {
+function verdictOnExit(failure: ProgramFailure | undefined, spec: CheckSpec): CheckResult {
   if (failure === undefined) return { outcome: 'passed', answer: 'exit code 0' }
   const { errno = '', why } = failure
   if (RESOURCE_ERRORS.has(errno)) return { outcome: 'unknown', why: `cannot run the check (${errno})` }
   const line = escapeInvisible(why.replaceAll(/\s+/gu, ' '))
-  return { outcome: 'failed', why: line.length > WHY_CHARACTERS_MAX ? `${line.slice(0, WHY_CHARACTERS_MAX)}…` : line }
+  const isTimeout = why.startsWith(timedOut(spec).why)
+  return {
+    outcome: 'failed',
+    ...(isTimeout && { isTimeout }),
+    why: line.length > WHY_CHARACTERS_MAX ? `${line.slice(0, WHY_CHARACTERS_MAX)}…` : line,
+  }
 }

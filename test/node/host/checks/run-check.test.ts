@@ -127,7 +127,11 @@ describe('a check', () => {
     for (const client of clients) sockets.add(client)
     await Promise.all(clients.map((client) => once(client, 'connect')))
     const why = `timed out after ${TIMEOUT_MS} ms`
-    expect(await check(port, { ...HALF_OPEN, timeoutMs: TIMEOUT_MS })).toEqual({ outcome: 'failed', why })
+    expect(await check(port, { ...HALF_OPEN, timeoutMs: TIMEOUT_MS })).toEqual({
+      outcome: 'failed',
+      why,
+      isTimeout: true,
+    })
   })
 
   it('never leaves the host, and fails for an address that is not local', async () => {

@@ -137,7 +137,7 @@ it('a server that hangs fails, and only one request stays open', async () => {
   const hang = (socket: Socket) => open.add(socket.resume().on('close', () => open.delete(socket)))
   const port = await listening(createServer(hang))
   for (let i = 0; i < 4; i++)
-    expect(await check(port, SHORT)).toEqual({ outcome: 'failed', why: 'timed out after 50 ms' })
+    expect(await check(port, SHORT)).toEqual({ outcome: 'failed', why: 'timed out after 50 ms', isTimeout: true })
   await vi.waitFor(() => expect(open.size).toBeLessThanOrEqual(1), PATIENT)
   stopped.abort()
   await vi.waitFor(() => expect(open.size).toBe(0), PATIENT)

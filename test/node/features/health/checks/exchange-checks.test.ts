@@ -82,7 +82,7 @@ describe('a UDP check', () => {
   it('fails without a response', async () => {
     const server = await udpServer(() => undefined)
     const result = await checker({ timeoutMs: 10 })('udp', server.address().port, 'type: udp, send: PING')
-    expect(result).toEqual({ outcome: 'failed', why: 'timed out after 10 ms' })
+    expect(result).toEqual({ outcome: 'failed', why: 'timed out after 10 ms', isTimeout: true })
   })
 
   it('ends when it is aborted', async () => {

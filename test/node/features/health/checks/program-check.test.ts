@@ -60,7 +60,7 @@ describe('a check program', () => {
       'exit code 1: check h1 udp/53 udp 127.0.0.1 54',
     ],
   ])('reports %s', async (_name, spec, why) => {
-    expect(await run(spec)).toEqual({ outcome: 'failed', why })
+    expect(await run(spec)).toEqual({ outcome: 'failed', why, ...(why.startsWith('timed out') && { isTimeout: true }) })
   })
 
   it('passes with exit code 0, and leaves no background process', async () => {
@@ -99,7 +99,7 @@ describe('a check program', () => {
     const results = Promise.all([run({}, undefined, check), run({}, undefined, check)])
     await vi.runAllTimersAsync()
     expect(await results).toEqual([
-      { outcome: 'failed', why: 'timed out after 300000 ms' },
+      { outcome: 'failed', why: 'timed out after 300000 ms', isTimeout: true },
       { outcome: 'failed', why: 'the previous run timed out and cannot be killed' },
     ])
     expect(starts).toBe(1)
