@@ -133,6 +133,10 @@ export interface FloatingIpRecord {
   isAssigned: boolean
   /** Set if the address's clients cannot reach the member. */
   isCutOff?: boolean
+  /** Set by the owner if probes or clients keep arriving, so that silence after a move is a fault. */
+  expectsPackets?: boolean
+  /** Set while packets arrive at a member that is not the receiver. They may be forged. */
+  hasStrayPackets?: boolean
   sighting?: Sighting
   /** Duration of the move that brought the address to the member. */
   lastMoveMs?: number

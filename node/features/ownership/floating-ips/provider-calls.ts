@@ -48,6 +48,8 @@ export class ProviderCalls {
   reading: Reading | undefined
   /** Why the latest read failed. */
   readFailure: string | undefined
+  /** The start of the first read since the latest successful one. */
+  unansweredSinceMs: number | undefined
   readonly counts = { read: { ok: 0, failed: 0 }, assign: { ok: 0, failed: 0 } }
 
   constructor(options: ProviderCallsOptions) {
@@ -113,6 +115,7 @@ export class ProviderCalls {
   }
 
   async #read(startedMs: number): Promise<void> {
+    this.unansweredSinceMs ??= startedMs
     const { open, identity, changed, nowMs } = this.#options
     const signal = AbortSignal.any([this.#closing.signal, AbortSignal.timeout(READ_TIMEOUT_MS)])
     const budget = this.#budget
@@ -132,6 +135,7 @@ export class ProviderCalls {
       this.readFailure = undefined
       this.#failures = 0
       this.#failedMs = -Infinity
+      this.unansweredSinceMs = undefined
       this.counts.read.ok++
     } catch (error) {
       this.readFailure = this.#explain(error)
