@@ -59,6 +59,7 @@ const SLOW_UNIT = [
   'test/node/{host/process/exits,base/log-output}.test.ts',
   'test/datapath/host/guard.test.ts',
   'test/node/host/floating-ips/*.test.ts',
+  'test/node/host/provider-api/aws-credentials.test.ts',
   'test/patience.test.ts',
 ]
 /** Only test/run.ts moves the slow files to the project `slow-unit`, so `vitest --project unit FILE` finds every file. */

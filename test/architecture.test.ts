@@ -291,7 +291,9 @@ describe('the Host', () => {
   it('loads neither the gossip transport nor the servers for the early start', () => {
     const imports = importsFrom(['node/daemon/early-start.ts', 'node/host/linux/early-host.ts'], () => true)
     expect(imports.length).toBeGreaterThan(100)
-    expect(imports.filter(({ to }) => /^(?:@?libp2p|fastify|prom-client|multicast-dns|@aws-sdk)/u.test(to))).toEqual([])
+    expect(
+      imports.filter(({ to }) => /^(?:@?libp2p|fastify|prom-client|multicast-dns|@aws-sdk|@smithy)/u.test(to)),
+    ).toEqual([])
   })
 })
 

@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { FloatingFilter } from '../../../../datapath/kernel/floating-filter.ts'
 import type { FloatingIpRecord } from '../../../../gossip/types.ts'
 import type { FlowSync } from '../vips/failover-runner.ts'
+import { isPublicIpv4 } from '../../../base/config/ipv4.ts'
 import type { FloatingIpSettings } from '../../../base/config/keys.ts'
 import { NodeError, sentenceOf } from '../../../base/errors.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
@@ -50,6 +51,8 @@ export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 
 interface Tracked {
   address: string
   anchor: string | undefined
+  /** Whether the anchor also has clients of its own from the internet, as on a Droplet with a custom image. */
+  isAnchorPublic: boolean
   claim: FloatingIpClaim
   receiver: Receiver
   takeovers: Takeovers
@@ -77,7 +80,9 @@ export class FloatingIps {
       const timer = new MoveTimer(moveTimeoutMs, lastMoveMs)
       const assign = (signal: AbortSignal) => this.#calls.assign(address, signal)
       const claim = new FloatingIpClaim({ address, receiver, takeovers, timer, assign, record, changed, nowMs }, epoch)
-      return { address, anchor: settings.anchors?.[address], claim, receiver, takeovers, timer, syncedMs: undefined }
+      const anchor = settings.anchors?.[address]
+      const isAnchorPublic = anchor !== undefined && isPublicIpv4(anchor)
+      return { address, anchor, isAnchorPublic, claim, receiver, takeovers, timer, syncedMs: undefined }
     })
   }
 
@@ -94,7 +99,7 @@ export class FloatingIps {
         const { address, anchor, receiver } = one
         const id = receiver.sighting?.receiver
         const isRemote = id !== self && view.members.some(({ record, status }) => record.id === id && status !== 'left')
-        const isAnchorNodeIp = anchor === nodeAddress
+        const isAnchorNodeIp = anchor === nodeAddress || one.isAnchorPublic
         return { address, anchor: this.#rewrites(one, nowMs) ? anchor : undefined, isAnchorNodeIp, isRemote }
       }),
     )
@@ -108,7 +113,10 @@ export class FloatingIps {
     const { filter, handoff, record, self } = this.#options
     const { address, claim, receiver, timer } = one
     const claimants = index.of(address)
-    const { hasArrived, hasProbeArrived } = filter.takeArrivals(position)
+    const { hasArrived: hasAnyArrived, hasProbeArrived } = filter.takeArrivals(position)
+    // The clients of a public anchor arrive before the address does.
+    const isAmbiguous = one.isAnchorPublic && !receiver.isHere && claim.held?.isAssigned !== true
+    const hasArrived = isAmbiguous ? hasProbeArrived : hasAnyArrived
     const wasHere = receiver.isHere
     const peer = claimants.first?.member.record
     const isAssigned = claim.held?.isAssigned ?? (peer && floatingIpOf(peer, address)?.isAssigned)
@@ -148,7 +156,7 @@ export class FloatingIps {
 
   /** An anchor that has another use is rewritten only while the address is, or is about to be, on this node. */
   #rewrites(one: Tracked, nowMs: number): boolean {
-    if (one.anchor !== this.#options.nodeAddress && this.#sharing(one).length === 0) return true
+    if (one.anchor !== this.#options.nodeAddress && !one.isAnchorPublic && this.#sharing(one).length === 0) return true
     const isDisplaced = this.#rivals(one, nowMs).some(({ claim }) => claim.held?.isAssigned)
     return isInUse(one, nowMs) && (one.claim.held?.isAssigned === true || !isDisplaced)
   }
@@ -169,7 +177,11 @@ export class FloatingIps {
       }
     })
     const takeovers = Object.fromEntries(this.#tracked.map((one) => [one.address, one.takeovers.saved]))
-    return { record: { ...(server !== undefined && { server }), addresses }, takeovers }
+    return {
+      record: { ...(server !== undefined && { server }), addresses },
+      takeovers,
+      spentReads: this.#calls.spentReads,
+    }
   }
 
   #read({ members }: ClusterView): void {
@@ -180,8 +192,12 @@ export class FloatingIps {
     const { minMs, eachMs } = isOwner ? OWNER_READS : STANDBY_READS
     const readers = isOwner ? nodes.filter(({ addresses }) => addresses.some(({ epoch }) => epoch > 0)) : nodes
     const intervalMs = Math.max(minMs, eachMs * readers.length) * Math.max(1, reading?.requests ?? 1)
-    for (const { readDueMs, place = 0 } of claims) this.#calls.readIfDue(readDueMs, URGENT_RETRY_MS * (place + 1))
-    this.#calls.readIfDue(reading === undefined ? 0 : reading.startedMs + intervalMs, intervalMs)
+    this.#calls.shareAmong(members.filter(({ status, record }) => status !== 'left' && record.floatingIps).length)
+    for (const { readDueMs, held, place } of claims) {
+      const purpose = held === undefined && place === undefined ? 'check' : 'move'
+      this.#calls.readIfDue(readDueMs, URGENT_RETRY_MS * ((place ?? 0) + 1), purpose)
+    }
+    this.#calls.readIfDue(reading === undefined ? 0 : reading.startedMs + intervalMs, intervalMs, 'periodic')
   }
 
   #readError(address: string): NodeError | undefined {
@@ -212,13 +228,10 @@ export class FloatingIps {
   }
 
   get conditions(): Condition[] {
-    const { readFailure } = this.#calls
+    const { problem } = this.#calls
     const { members } = this.#options.view()
     const nowMs = this.#options.nowMs()
-    const found = withCode(
-      'provider-unusable',
-      readFailure === undefined ? [] : [`this node cannot move floating IPs: ${readFailure}`],
-    )
+    const found = withCode('provider-unusable', problem === undefined ? [] : [problem])
     for (const { address, anchor, claim, receiver, timer } of this.#tracked) {
       const error = this.#readError(address)
       const lacking = members.filter((one) => present(one) && floatingIpOf(one.record, address) === undefined)

@@ -9,6 +9,7 @@ import type { FloatingIpsRecord } from '../../../../gossip/types.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import type { Files } from '../../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
+import type { SpentReads } from './read-budget.ts'
 import { TAKEOVERS_MAX, type SavedTakeovers } from './takeover.ts'
 
 const FILE = 'floating-ips.json'
@@ -17,6 +18,7 @@ const fileSchema = z.object({
   version: z.literal(1),
   bootId: z.string(),
   provider: z.string(),
+  spentReads: z.object({ requests: z.number(), atMs: z.number() }).optional(),
   record: z.custom<FloatingIpsRecord>(isFloatingIps),
   takeovers: z.record(
     z.string(),
@@ -26,6 +28,7 @@ const fileSchema = z.object({
 
 export interface SavedState {
   record: FloatingIpsRecord
+  spentReads?: SpentReads | undefined
   takeovers: Record<string, SavedTakeovers>
 }
 
@@ -48,7 +51,8 @@ export function initialState(
     isReady: false,
     isAssigned: false,
   }))
-  return { record: { ...(server !== undefined && { server }), addresses }, takeovers: saved?.takeovers ?? {} }
+  const { takeovers = {}, spentReads } = saved ?? {}
+  return { record: { ...(server !== undefined && { server }), addresses }, takeovers, spentReads }
 }
 
 /** @throws NodeError E_FILE_UNWRITABLE */
