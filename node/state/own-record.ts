@@ -50,6 +50,8 @@ export interface OwnState {
   health?: ReadonlyMap<string, Health>
   /** Health of the services over IPv6, if checked. */
   ipv6Health?: ReadonlyMap<string, Health>
+  /** Services whose servers answer nothing. */
+  hung?: readonly string[]
   /** Services that have no listener on specific addresses. */
   unserved?: Serving['unserved']
   /** This node's fixed shares of new connections by service name, 0 to 1. */
