@@ -83,6 +83,8 @@ export interface Selection {
   readonly isSingle: boolean
   /** Whether the node with the highest term stays selected when a node of a lower rank recovers. */
   readonly isSticky: boolean
+  /** Whether a node without a term loses even to a drained node that has one. */
+  readonly needsTerm?: boolean
 }
 
 export interface Role {

@@ -50,13 +50,28 @@ export function violationsOf(history: History): Violation[] {
 }
 
 /** 1. No connection is lost whose entry path and backend stayed alive. */
-function* lostConnections({ connections, outages }: History): Generator<Violation> {
+function* lostConnections(history: History): Generator<Violation> {
+  const { connections, outages } = history
   for (const connection of connections) {
     const { end, label, receivedMs } = connection
     if (end === undefined || end.how === 'closed' || isExcused({ ...connection, failedMs: end.atMs }, outages)) continue
+    if (end.how === 'reset' && hasLostRole(history, connection)) continue
     const text = `${label}: ${end.how}, although its entry path and backend stayed alive`
     yield { invariant: 'connections survive', fromMs: receivedMs, atMs: end.atMs, text, connection }
   }
+}
+
+/**
+ * Whether invariant 5 requires a session's reset: another node has served its service since shortly before the session
+ * last received data, or serves it next.
+ */
+function hasLostRole(history: History, { service, backend, receivedMs, end }: Connection): boolean {
+  if (!history.exclusiveServices.has(service)) return false
+  const served = history.attempts.filter((one) => one.service === service && one.backend !== undefined)
+  const untilMs = served.find(({ startedMs }) => startedMs > end!.atMs)?.startedMs ?? end!.atMs
+  return served.some(
+    (one) => one.backend !== backend && one.endedMs > receivedMs - NOTICED.outageMs && one.startedMs <= untilMs,
+  )
 }
 
 /** 1. A connection is also lost if it stalls for long, unless a fault allows that or faults overlap. */

@@ -223,7 +223,12 @@ function selectionOf(service: Service): Selection | undefined {
   const { mode, failback } = service
   if (!hasGate(service)) return undefined
   const isSticky = mode === 'single-primary' || failback === false
-  return { failsClosed: failsClosed(service), isSingle: mode !== undefined, isSticky }
+  return {
+    failsClosed: failsClosed(service),
+    isSingle: mode !== undefined,
+    isSticky,
+    needsTerm: mode === 'single-primary',
+  }
 }
 
 const HEALTHY: Backend = { health: 'healthy', sinceMs: -Infinity, share: undefined, endpoints: undefined }

@@ -287,6 +287,11 @@ export const RAISED_CONDITIONS = {
     'find out which server has the current data before you demote the others, or correct the check',
     { textAdvises: true, hasEvent: true, category: 'primaries' },
   ),
+  'sessions-on-standby': warning(
+    'service',
+    'A node that has lost its role in a service still has sessions',
+    'reconnect these clients, or set `onMarkedDown: shutdown-sessions` on all nodes',
+  ),
   'server-refusing': critical(
     'node',
     'A backend server on the node cannot accept connections',
