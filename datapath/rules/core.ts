@@ -204,6 +204,11 @@ export class ForwardingCore {
     return this.#active.ended
   }
 
+  /** Local UDP flows that have become sessions. */
+  get sessions(): FlowNotificationQueue {
+    return this.#active.sessions
+  }
+
   /** Anycast flows whose packets arrive at this node again. */
   get back(): FlowNotificationQueue {
     return this.#active.back
