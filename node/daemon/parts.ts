@@ -27,7 +27,7 @@ export function makeParts(wiring: Wiring) {
   const { health, gates, evidence, deliveryWatch } = wireHealth(wiring, core)
   const deploys = wireDeploys(wiring, core, drains, health)
   const { stranded, handoff } = wireFlows(wiring, core)
-  const { failover, floatingIps, names } = wireOwnership(wiring, core, handoff, moves)
+  const { fitness, failover, floatingIps, names } = wireOwnership(wiring, core, handoff, moves, evidence)
   const { supervisor } = host.process
   reloader.connect({ failover, names, cluster, control, drain, datapath, health, log, note, warnings, supervisor })
   const { forgetting, bans } = wireAccess(wiring, core, failover)
@@ -48,6 +48,7 @@ export function makeParts(wiring: Wiring) {
     stranded,
     failover,
     floatingIps,
+    fitness,
     forgetting,
     bans,
     names,

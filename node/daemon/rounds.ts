@@ -34,6 +34,7 @@ import type { PrivateNetwork } from '../features/tunnels/wireguard/private-netwo
 import { ConflictWatch } from '../features/ownership/vips/conflicts.ts'
 import { GroupWatch } from '../features/ownership/vips/neighbour-groups.ts'
 import { watchLoad, type OwnLoad } from '../features/health/load/own-load.ts'
+import type { FitnessWatch } from '../features/ownership/fitness/fitness-watch.ts'
 import type { FailoverRunner } from '../features/ownership/vips/failover-runner.ts'
 import { LOAD_SAMPLE_MS } from '../base/constants.ts'
 import type { FloatingIpParts } from './wiring/floating-ips.ts'
@@ -52,6 +53,7 @@ export interface RoundsParts {
   load: OwnLoad
   sockets: Pick<OwnSockets, 'correct'>
   serviceDrain: Pick<ServiceDrain, 'check'>
+  fitness: Pick<FitnessWatch, 'tick'>
   failover: Pick<FailoverRunner, 'tick'>
   floatingIps: Pick<FloatingIpParts, 'failover'> | undefined
   forgetting: Pick<Forgetting, 'removeReplaced'>
@@ -207,6 +209,7 @@ function fastLoop(parts: RoundsParts, follow: () => void): () => void {
     gates.tick()
     if (control.tick()) deliveryWatch?.tick(nowMs)
     follow()
+    parts.fitness.tick()
     failover.tick()
     parts.floatingIps?.failover.tick()
   }

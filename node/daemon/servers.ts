@@ -124,6 +124,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.evidence.conditions,
     ...parts.drain.conditions(),
     ...parts.deploys.conditions,
+    ...parts.fitness.conditions,
     ...parts.failover.conditions,
     ...(parts.floatingIps?.failover.conditions ?? []),
     ...parts.names.conditions,

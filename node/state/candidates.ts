@@ -12,21 +12,43 @@ export function isCandidate({ status, record }: Member, address: string): boolea
   return status === 'alive' && record.accepts.includes(address)
 }
 
-/** @param preference higher values come first */
+type Hash = (address: string, id: string) => number
+/** Higher values come first. */
+type Preference = (member: Member) => number
+
 export function inCandidateOrder(
   address: string,
   members: readonly Member[],
-  rendezvous: (address: string, id: string) => number,
-  preference: (member: Member) => number = () => 0,
+  rendezvous: Hash,
+  preference: Preference = () => 0,
 ): Member[] {
-  return members
-    .map((member) => {
-      const { id, draining } = member.record
-      const ability = 2 * fitnessOf(member.record, address) - Number(draining)
-      return { member, id, ability, preference: preference(member), hash: rendezvous(address, id) }
-    })
-    .toSorted(
-      (a, b) => b.ability - a.ability || b.preference - a.preference || b.hash - a.hash || (a.id < b.id ? 1 : -1),
-    )
-    .map(({ member }) => member)
+  const ranks = members.map((member) => rankOf(address, member, rendezvous, preference))
+  return ranks.toSorted(compare).map(({ member }) => member)
+}
+
+/** Yields the members that come before this node, in any order. A caller that stops early saves most of the hashes. */
+export function* aheadOfSelf(
+  address: string,
+  members: readonly Member[],
+  rendezvous: Hash,
+  preference: Preference,
+): Generator<Member> {
+  const own = rankOf(
+    address,
+    members.find(({ self }) => self)!,
+    rendezvous,
+    preference,
+  )
+  for (const member of members)
+    if (!member.self && compare(rankOf(address, member, rendezvous, preference), own) < 0) yield member
+}
+
+function rankOf(address: string, member: Member, rendezvous: Hash, preference: Preference) {
+  const { id, draining } = member.record
+  const ability = 2 * fitnessOf(member.record, address) - Number(draining)
+  return { member, id, ability, preference: preference(member), hash: rendezvous(address, id) }
+}
+
+function compare(a: ReturnType<typeof rankOf>, b: typeof a): number {
+  return b.ability - a.ability || b.preference - a.preference || b.hash - a.hash || (a.id < b.id ? 1 : -1)
 }

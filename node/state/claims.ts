@@ -13,7 +13,7 @@ import { isIn, parseIp, type Ip, type IpBlock } from '../base/config/ip.ts'
 import { parseAddress } from '../base/config/ipv4.ts'
 import { someOf } from '../base/format.ts'
 import { segmentFinder } from '../host/links/pool-subnets.ts'
-import { inCandidateOrder, isCandidate } from './candidates.ts'
+import { aheadOfSelf, inCandidateOrder, isCandidate } from './candidates.ts'
 import { claimsOf, floatingIpOf } from './floating-ips.ts'
 
 /**
@@ -50,7 +50,7 @@ const NO_IGNORED_CLAIMS: IgnoredClaims = new Map()
 export interface PreviousVipOwner {
   id: string
   name: string
-  why: 'dead' | 'left' | 'returned' | 'drained' | 'excluded'
+  why: 'dead' | 'left' | 'returned' | 'drained' | 'excluded' | 'unfit'
 }
 
 export function previousOf(
@@ -186,19 +186,18 @@ export function isNearFront(
   most: number,
   but: Member,
 ): boolean {
-  const self = members.find((member) => member.self)
-  if (self === undefined) return false
-  const own = rendezvous(address, self.record.id)
-  let before = 0
-  for (const member of members) {
-    const { record, status } = member
-    if (member.self || record.id === but.record.id || status !== 'alive' || record.draining) continue
-    const isBefore =
-      rendezvous(address, record.id) > own || homes.some((preferred) => preferred.record.id === record.id)
-    if (!isBefore || !record.attachments.some((attachment) => attachment.segment === segment)) continue
-    if (record.accepts.includes(address) && ++before >= most) return false
-  }
-  return true
+  const isOther = (member: Member): boolean =>
+    member.record.id !== but.record.id &&
+    member.record.attachments.some((attachment) => attachment.segment === segment) &&
+    isCandidate(member, address)
+  const preference = ({ record }: Member): number =>
+    Number(homes.some((preferred) => preferred.record.id === record.id))
+  return (
+    aheadOfSelf(address, members, rendezvous, preference)
+      .filter(isOther)
+      .drop(most - 1)
+      .next().done === true
+  )
 }
 
 /**

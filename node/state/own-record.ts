@@ -11,7 +11,7 @@
  */
 import { aliasAddressOf } from '../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
-import type { Claim, FloatingIpsRecord, Member, OwnAddress, OwnRecord } from '../../gossip/types.ts'
+import type { Claim, FloatingIpsRecord, Member, OwnAddress, OwnRecord, Unfit } from '../../gossip/types.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
 import { type Config, flowsFullAt } from '../base/config/keys.ts'
@@ -57,6 +57,9 @@ export interface OwnState {
   /** This node's fixed shares of new connections by service name, 0 to 1. */
   shares?: ReadonlyMap<string, number>
   drainedServices?: DrainedServices
+  unfit?: Unfit | undefined
+  /** The services that this node leaves to others while it is cut off from their clients. */
+  yielded?: DrainedServices
   terms?: NonNullable<Serving['terms']>
 }
 
@@ -95,7 +98,8 @@ export function ownRecord(
   own: OwnState,
 ): OwnRecord {
   const { stage, drained, accepts, routes, claims, withheld, routesIpv6, wireguardKey, dns, floatingIps } = own
-  const { paused = [], withdrawn } = own.drainedServices ?? {}
+  const drains = [own.drainedServices ?? [], own.yielded ?? []].flat()
+  const [paused, withdrawn] = [drains.flatMap((one) => one.paused), drains.flatMap((one) => one.withdrawn)]
   const shares = new Map([...(own.shares ?? []), ...paused.map((name) => [name, 0] as const)])
   const isServing = stage === 'serving' || stage === 'restarting'
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
@@ -139,6 +143,7 @@ export function ownRecord(
     ...(config.publishNodeAddress === true || dns !== undefined ? { witnessed: dns?.witnessed ?? [] } : {}),
     ...privateAddressOf(config),
     ...(floatingIps !== undefined && { floatingIps }),
+    ...(own.unfit !== undefined && { unfit: own.unfit }),
     draining: drained || !isServing,
     restartLeaseMs: stage === 'starting' || stage === 'restarting' ? config.exits.restartLeaseMs : 0,
     capacity: config.capacity,

@@ -6,6 +6,7 @@ import type { Member } from '../../gossip/types.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from './claims.ts'
 import { enforcedServices, Enforcement } from './enforcement.ts'
+import { isFitter } from './fitness.ts'
 import { someOf } from '../base/format.ts'
 import { rendezvous } from './name-hashes.ts'
 import { mayServe, type ClusterState } from './cluster-state.ts'
@@ -63,7 +64,10 @@ export function untakenOf({ addresses, claims, known, members, self, stored }: C
   const back = known.filter(({ isReturning }) => isReturning).map(({ member }) => member)
   const enforcement = new Enforcement(enforcedServices(stored.table), members)
   const hasHeir = (one: Vip): boolean => {
-    const mayOwn = (member: Member): boolean => !member.self && !enforcement.excludes(one.address, member)
+    const mayOwn = (member: Member): boolean =>
+      !member.self &&
+      !enforcement.excludes(one.address, member) &&
+      !isFitter(self.member.record, member.record, one.address)
     return (
       sharedAddresses([one], [self.member, ...back.filter(mayOwn)]).length > 0 ||
       successors(one, segmentsFor(one, self.member), members, rendezvous).some(mayOwn)

@@ -75,7 +75,7 @@ const BUGS: readonly SeededBug[] = [
   },
   {
     name: 'candidates-skip-turns',
-    file: 'node/features/ownership/vips/failover.ts',
+    file: 'node/features/ownership/vips/claim-attempts.ts',
     correct: '?? -Infinity) + delayMs',
     faulty: '?? -Infinity)',
     harm: 'All failover candidates claim a vacant VIP at once, so it has several owners until gossip converges.',

@@ -104,7 +104,7 @@ export const RAISED_CONDITIONS = {
   ),
   'router-unreachable': warning(
     'node',
-    "The node's probes and its router have stopped answering",
+    "The node's router, or every other host on its segment, has stopped answering",
     "check the router, and that node's public interface and switch port",
     { explainedBy: { 'address-failing': ['node'] } },
   ),
@@ -173,6 +173,11 @@ export const RAISED_CONDITIONS = {
     'run `dpr events --cluster` to find that node, and check whether it is compromised',
   ),
   'address-limit': warning('node', 'The node owns the maximum number of VIPs', 'add a node, or use fewer VIPs'),
+  'backends-unreachable': warning(
+    'node',
+    'A node has no path to any backend node of a service',
+    'run `dpr doctor --cluster`',
+  ),
   'claim-ignored': warning(
     'node',
     'A node claims VIPs but does not answer ARP for them',

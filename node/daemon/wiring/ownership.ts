@@ -1,8 +1,12 @@
 /** Wires the features that decide where clients enter: VIP failover, floating IPs and DNS failover. */
 import type { FlowHandoff } from '../../features/flows/sync/flow-handoff.ts'
+import type { ClientEvidence } from '../../features/health/evidence/client-evidence.ts'
 import { type DnsNetwork, DnsUpdates } from '../../features/ownership/dns/dns-updates.ts'
 import { hookProvider } from '../../features/ownership/dns/hook-provider.ts'
+import { FitnessWatch } from '../../features/ownership/fitness/fitness-watch.ts'
 import { FailoverRunner } from '../../features/ownership/vips/failover-runner.ts'
+import { sideOf } from '../../features/ownership/vips/rivals.ts'
+import { servableAt } from '../../routing/backends.ts'
 import { rendezvous } from '../../state/name-hashes.ts'
 import type { Core } from './core.ts'
 import { wireFloatingIps } from './floating-ips.ts'
@@ -10,11 +14,25 @@ import { obstacleOf } from './health.ts'
 import type { PendingMoves } from './maintenance.ts'
 import type { Wiring } from './wiring.ts'
 
-export function wireOwnership(wiring: Wiring, core: Core, handoff: FlowHandoff, moves: PendingMoves) {
+export function wireOwnership(
+  wiring: Wiring,
+  core: Core,
+  handoff: FlowHandoff,
+  moves: PendingMoves,
+  evidence: ClientEvidence,
+) {
   const { host, config, membership, choice, undo, eventLog, log, warnings } = wiring
   const { control, leases, prober } = core
   const { record } = control
   const { boottimeMs } = host.clock
+  const fitness = new FitnessWatch({
+    clusterState: () => control.clusterState,
+    prober,
+    routes: evidence.routes,
+    handshakeMs: (address) => evidence.handshakeMs(address),
+    publish: (unfit, yielded) => record.setUnfit(unfit, yielded),
+    nowMs: boottimeMs,
+  })
   const failover = new FailoverRunner({
     config,
     membership,
@@ -23,6 +41,12 @@ export function wireOwnership(wiring: Wiring, core: Core, handoff: FlowHandoff, 
     leases,
     prober,
     handoff,
+    ability: {
+      isReached: (address, sinceMs) => fitness.isReached(address, sinceMs),
+      isProven: (address) => fitness.isProven(address),
+      hasBackend: (address) => servableAt(control.clusterState, address).length > 0,
+      sideOf: (address) => sideOf(control.clusterState, address),
+    },
     canEnforce: () => obstacleOf(choice) === undefined,
     eventLog,
     log,
@@ -39,5 +63,5 @@ export function wireOwnership(wiring: Wiring, core: Core, handoff: FlowHandoff, 
   }
   const names = new DnsUpdates({ config, record, membership, warnings, eventLog, network, now: boottimeMs })
   undo.add('names', () => names.close())
-  return { failover, floatingIps, names }
+  return { fitness, failover, floatingIps, names }
 }

@@ -1,6 +1,6 @@
 /** Publishes this node's member record (../../state/own-record.ts) whenever one of its inputs changes. */
 import { isDeepStrictEqual } from 'node:util'
-import type { Claim, FloatingIpsRecord, Membership, OwnRecord } from '../../../gossip/types.ts'
+import type { Claim, FloatingIpsRecord, Membership, OwnRecord, Unfit } from '../../../gossip/types.ts'
 import { ipNumber, isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import type { Config } from '../../base/config/keys.ts'
@@ -166,6 +166,12 @@ export class RecordPublisher {
     this.#options.changed()
   }
 
+  setUnfit(unfit: Unfit | undefined, yielded: DrainedServices): void {
+    if (isDeepStrictEqual([unfit, yielded], [this.#own.unfit, this.#own.yielded])) return
+    this.#publishChange({ unfit, yielded })
+    this.#options.changed()
+  }
+
   setTerms(terms: ReadonlyMap<string, number>): void {
     this.#publishChange({ terms })
     this.#options.changed()
@@ -178,7 +184,7 @@ export class RecordPublisher {
 
   /** Returns this node with the real health of the services that it has withdrawn. */
   undrained(self: ServingNode): ServingNode {
-    if (!this.#own.drainedServices?.withdrawn.length) return self
+    if (!this.#own.drainedServices?.withdrawn.length && !this.#own.yielded?.withdrawn.length) return self
     const { unservedOffers: _unserved, ...record } = self.record
     return { ...self, record: { ...record, ...advertise(this.#services.all, this.#config, this.#own) } }
   }
@@ -246,8 +252,8 @@ export class RecordPublisher {
       this.#options.membership.setRecord(record)
     } catch (error) {
       // If the record exceeds its size limit, omit the least important fields.
-      const { sourceAddresses, witnessed, names, ...smaller } = record
-      if (sourceAddresses === undefined && own.dns === undefined) throw error
+      const { sourceAddresses, witnessed, names, unfit, ...smaller } = record
+      if (sourceAddresses === undefined && own.dns === undefined && unfit === undefined) throw error
       const tasks = names?.map(({ task, works }) => ({ task, works }))
       this.#options.membership.setRecord({
         ...smaller,

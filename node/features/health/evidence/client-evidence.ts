@@ -1,6 +1,5 @@
 /**
- * Collects the evidence of whether clients get answers, for each address and service (docs/design/evidence.md). It only
- * reports, and changes neither routing nor ownership.
+ * Collects the evidence of whether clients get answers, for each address and service (docs/design/evidence.md).
  *
  *   handshake counts ─▶ tcp-evidence ─┬─▶ traffic-log ─▶ entry-reports ─▶ peers
  *   UDP samples ──────▶ udp-evidence ─┘        │
@@ -136,6 +135,15 @@ export class ClientEvidence {
     const { length } = this.conditions
     if (length !== this.#conditionCount) this.#onChange?.()
     this.#conditionCount = length
+  }
+
+  get routes(): Pick<ClientRoutes, 'to'> {
+    return this.#routes
+  }
+
+  /** Returns when a client last completed a handshake at an address through this node. */
+  handshakeMs(address: string): number {
+    return this.#traffic.handshakeMs(address)
   }
 
   /** Registers a listener for changes in the number of conditions. */

@@ -43,6 +43,11 @@ export class TrafficLog {
     return this.#addresses.get(address)?.servedMs ?? -Infinity
   }
 
+  /** Returns the time of the latest TCP handshake, which may be up to a second too early. */
+  handshakeMs(address: string): number {
+    return this.#addresses.get(address)?.handshakesMs.at(-1) ?? -Infinity
+  }
+
   serviceServedMs(service: string): number {
     return this.#services.get(service) ?? -Infinity
   }

@@ -6,6 +6,7 @@
  *             └─ per suspect VIP owner: HostProbes
  */
 import type { Member } from '../../../../gossip/types.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import { present } from '../../../state/claims.ts'
 import type { FailoverActions, FailoverInput } from './failover-actions.ts'
@@ -57,6 +58,25 @@ export class ArpChecks {
   /** True for one evaluation after the passive state has ended. The VIPs must then be probed again. */
   get hasRecovered(): boolean {
     return this.#hasRecovered
+  }
+
+  /** @param isAnnouncing whether this node has a VIP */
+  conditionsOf(isAnnouncing: boolean): Condition[] {
+    const found: Condition[] = []
+    // Do not warn about the hold-down period that follows every startup.
+    if (this.lapsed && this.lapses > 0)
+      found.push({
+        code: 'announcing-suspended',
+        text:
+          'this node may be isolated from the network: it announces no VIPs until a peer responds ' +
+          'or a link has been up for 3 s',
+      })
+    else if (this.isPassive && isAnnouncing)
+      found.push({
+        code: 'announcing-passive',
+        text: 'no peer or router responds to this node: it sends no gratuitous ARP for its VIPs until one does',
+      })
+    return found
   }
 
   update({ members, links, lastExchangeAgeMs, unsure: stale }: FailoverInput, nowMs: number): void {

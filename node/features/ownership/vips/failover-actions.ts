@@ -5,7 +5,21 @@ import type { Service } from '../../../state/services/service.ts'
 import type { ClaimProbe } from './claim-verifier.ts'
 import type { PreviousVipOwner, Vip } from '../../../state/claims.ts'
 
-export interface FailoverInput {
+/** How this node's side of a partition compares with the other side. */
+export type Side = 'stronger' | 'equal' | 'weaker'
+
+/** What this node knows about its own ability to serve a VIP. */
+export interface Ability {
+  /** Whether the clients' network has been seen to reach this node since this time. If not, it is tested now. */
+  isReached: (address: string, sinceMs: number) => boolean
+  /** Whether this node has had no fault for long enough to take the VIP from an owner that reports none. */
+  isProven: (address: string) => boolean
+  /** Whether this node reaches a healthy backend node of any service at the VIP. */
+  hasBackend: (address: string) => boolean
+  sideOf: (address: string) => Side
+}
+
+export interface FailoverInput extends Ability {
   members: readonly Member[]
   published: readonly Vip[]
   links: readonly SegmentLink[]

@@ -29,7 +29,7 @@ import type { ServiceTable } from '../../../state/services/table.ts'
 import { NotifyHooks, type Notification, type NotifyPaths } from './notify-hooks.ts'
 import { reasonText } from './own-claims.ts'
 import type { RestartLeases } from '../../../state/restart-leases.ts'
-import type { FailoverAction, FailoverEvent } from './failover-actions.ts'
+import type { Ability, FailoverAction, FailoverEvent } from './failover-actions.ts'
 import { Failover, type FailoverCounts } from './failover.ts'
 import { RELEASE_WAIT_MS } from './vip-transfer.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
@@ -106,6 +106,7 @@ export interface FailoverRunnerOptions {
   leases: RestartLeases
   prober: Pick<Prober, 'neighbour'>
   handoff: FlowSync
+  ability: Ability
   /** Whether this node's datapath can enforce `failClosed` and `targetPort`. Assumed if absent. */
   canEnforce?: () => boolean
   eventLog: Pick<EventLog, 'record'>
@@ -228,6 +229,7 @@ export class FailoverRunner {
     const { members, addresses, own, links, stored, version, unsure: stale, lastExchangeAgeMs } = clusterState
     this.#links = links.claimLinks
     const input = {
+      ...this.#options.ability,
       members,
       published: withWithheld(floatingVips(addresses), own.withheld, members),
       links: links.claimLinks,

@@ -1,11 +1,10 @@
 /**
- * Manages this node's VIP claims after they are made: pausing, resuming, losing and releasing them. failover.ts decides
- * when to claim a VIP and has the state diagram. Pure.
+ * Manages this node's VIP claims after they are made: pausing, resuming, losing and releasing them. failover.ts has the
+ * state diagram. Pure.
  *
  * A paused claim stays in the member record, so that a brief outage causes no failover. A claim is dropped as soon as
  * a reachable peer's claim outranks it.
  */
-import { isDeepStrictEqual } from 'node:util'
 import { VERSION_MAX } from '../../../../gossip/checks.ts'
 import type { Claim, Member } from '../../../../gossip/types.ts'
 import { HOOK_TIMEOUT_MS } from './address-hooks.ts'
@@ -15,11 +14,14 @@ import {
   present,
   type ClaimIndex,
   type Claimants,
+  type HeldClaim,
   type PreviousVipOwner,
   type Vip,
   type Rendezvous,
 } from '../../../state/claims.ts'
-import type { ClaimState } from '../../../state/inputs.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
+import { isFitter } from '../../../state/fitness.ts'
+import type { ContestedClaim } from './rivals.ts'
 import type { FailoverActions, FailoverEvent, FailoverInput } from './failover-actions.ts'
 
 /** Why this node claimed a VIP. See `reasonText`. */
@@ -48,7 +50,7 @@ const HOOK_RETRY_LATER_MS = 10_000
 const GIVEN_UP_MS = 60_000
 const GIVEN_UP_MAX_MS = 960_000
 
-interface Claimed extends OwnClaim {
+interface Claimed extends OwnClaim, Pick<ContestedClaim, 'displaced' | 'overruled'> {
   /** Last known ids of the VIP's preferred owners. */
   homes: ReadonlySet<string>
   segment: string
@@ -61,8 +63,6 @@ interface Claimed extends OwnClaim {
   hookDueMs: number
   /** Time of the last epoch increase. */
   raisedMs: number
-  /** Id of the previous owner, until it is reachable again. */
-  displaced: string | undefined
 }
 
 export class OwnClaims {
@@ -77,8 +77,7 @@ export class OwnClaims {
   readonly #retired = new Set<string>()
   #members: readonly Member[] = []
   #serving = false
-  rivals: ClaimState['rivals']
-  /** Incremented whenever `claims`, `announced`, `rivals` or `formers` changes. */
+  /** Incremented whenever `claims`, `announced` or `formers` changes. */
   version = 0
   /** Number of claims made, by reason. */
   readonly made: Record<ClaimReason, number> = { home: 0, returned: 0, 'took-over': 0, drained: 0 }
@@ -128,14 +127,34 @@ export class OwnClaims {
     return this.#formers
   }
 
-  /** VIPs left to other nodes because the announce hook failed. */
-  get givenUp(): string[] {
-    return [...this.#givenUp.keys()].filter((address) => !this.#held.has(address))
+  get held(): ReadonlyMap<string, ContestedClaim> {
+    return this.#held
   }
 
-  /** VIPs that this node keeps although the announce hook fails, because no other node has taken them. */
-  get keptAsLastResort(): string[] {
-    return [...this.#held].filter(([, claim]) => claim.hookFailures >= HOOK_TRIES).map(([address]) => address)
+  /** Warnings for `dpr status` about failures of the announce hook. */
+  get conditions(): Condition[] {
+    const found: Condition[] = []
+    for (const address of this.#givenUp.keys()) {
+      if (this.#held.has(address)) continue
+      found.push({
+        code: 'announce-hook-failed',
+        subject: address,
+        text:
+          `VIP ${address} is left to other nodes because the announce hook failed on this node; ` +
+          'run dpr node reload to retry',
+      })
+    }
+    for (const [address, { hookFailures }] of this.#held) {
+      if (hookFailures < HOOK_TRIES) continue
+      found.push({
+        code: 'announce-hook-failed',
+        subject: address,
+        text:
+          `the announce hook fails for VIP ${address}, which this node keeps because no other node takes it; ` +
+          'if the hook only notifies, use hooks.notifyMaster instead',
+      })
+    }
+    return found
   }
 
   retire(preferredOwner: string): void {
@@ -194,6 +213,7 @@ export class OwnClaims {
       hookDueMs: Infinity,
       raisedMs: -Infinity,
       displaced: previous?.id,
+      overruled: new Map(),
     })
     this.version++
     this.made[reason]++
@@ -219,6 +239,7 @@ export class OwnClaims {
     const { first } = claimants
     const mine = this.#held.get(address)
     if (mine === undefined) return
+    if (first !== undefined) this.#defend(mine, first, nowMs)
     const ours = { epoch: mine.epoch, id: this.#self }
     // A suspect's claim may have crossed a one-way partition. After a release, this node would retake the VIP.
     const isDeferred = first?.member.status === 'suspect' && !mine.paused && !input.isHooked
@@ -262,6 +283,15 @@ export class OwnClaims {
       mine.hookDueMs = Infinity
       this.#actions.add({ do: 'hook', hook: 'announce', address, epoch: mine.epoch, reason: mine.reason })
     } else this.#actions.wake(mine.hookDueMs)
+  }
+
+  /** Outranks, once, a claim that was made on the weaker side of a partition while this node kept serving. */
+  #defend(mine: Claimed, { member, epoch }: HeldClaim, nowMs: number): void {
+    const { id } = member.record
+    if (mine.paused || epoch < mine.epoch || nowMs >= (mine.overruled.get(id) ?? -Infinity)) return
+    mine.overruled.delete(id)
+    mine.epoch = Math.min(VERSION_MAX, epoch + 1)
+    this.version++
   }
 
   /**
@@ -350,28 +380,6 @@ export class OwnClaims {
   }
 
   /**
-   * Updates `rivals`. An unreachable peer on a VIP's segment may be alive and announce the VIP too. The owner that this
-   * node has displaced is no rival, because it leaves the announcements to the newer claim.
-   */
-  followRivals(): void {
-    const lost = this.#members.filter(({ status }) => status === 'suspect' || status === 'dead')
-    const [addresses, macs] = [new Set<string>(), new Set<string>()]
-    for (const [address, claim] of this.#held) {
-      if (!lost.some(({ record }) => record.id === claim.displaced)) claim.displaced = undefined
-      for (const { record } of lost) {
-        const there = record.attachments.find(({ segment }) => segment === claim.segment)
-        if (there === undefined || record.id === claim.displaced) continue
-        addresses.add(address)
-        macs.add(there.mac)
-      }
-    }
-    const rivals = addresses.size === 0 ? undefined : { addresses: [...addresses], macs: [...macs] }
-    if (isDeepStrictEqual(rivals, this.rivals)) return
-    this.rivals = rivals
-    this.version++
-  }
-
-  /**
    * Releases a VIP if the requesting peer is entitled to it. Call `Failover.evaluate` soon afterwards.
    * @returns the reason for a refusal; undefined if this node no longer announces the VIP
    */
@@ -385,15 +393,13 @@ export class OwnClaims {
     if (epoch <= claim.epoch && epoch < VERSION_MAX) return `epoch ${epoch} is not above ${claim.epoch}`
     if (!asker.record.accepts.includes(address)) return 'the requesting node does not accept packets for the VIP yet'
     const isTheirs = claim.homes.has(from) && !claim.homes.has(this.#self)
-    if (this.#serving && !isTheirs) return 'the owner is not draining, and the requesting node has no higher priority'
+    const { record } = this.#members.find(({ self }) => self)!
+    const isUnfit = isFitter(asker.record, record, address)
+    if (this.#serving && !isTheirs && !isUnfit)
+      return 'the owner is not draining, and the requesting node has no higher priority'
     this.ends.released++
-    this.#drop(
-      address,
-      claim,
-      asker,
-      'released',
-      isTheirs ? 'failback to the preferred owner' : 'this node is draining',
-    )
+    const planned = isTheirs ? 'failback to the preferred owner' : 'this node is draining'
+    this.#drop(address, claim, asker, 'released', isUnfit ? 'this node cannot serve the VIP' : planned)
     return undefined
   }
 
@@ -444,6 +450,7 @@ export class OwnClaims {
 export function reasonText(reason: ClaimReason, previous: PreviousVipOwner | undefined): string {
   if (previous === undefined) return reason === 'home' ? 'preferred owner' : 'no other host answered ARP for the VIP'
   const { name, why } = previous
+  if (why === 'unfit') return `failover from ${name}, which cannot serve the VIP`
   if (why === 'excluded') return `taken over from ${name}, which does not enforce failClosed or targetPort`
   const texts: Record<ClaimReason, string> = {
     home: 'preferred owner',

@@ -1,8 +1,8 @@
 /**
- * One planned VIP move from a live owner to this node: a drain, a failback, or a move away from an excluded owner
+ * One VIP move from a live owner to this node: a drain, a failback, or a move away from an unfit or excluded owner
  * (../../../state/enforcement.ts). An excluded owner sees no reason to release the VIP, so it is outranked instead. Pure.
  *
- *   wait for this node's turn ─▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim (failover.ts)
+ *   wait for this node's turn ─▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim
  *                                                     ▲                    │
  *                                                     └──── refused ───────┘
  */
@@ -12,6 +12,10 @@ import { ACTION_STEP_MS, type FailoverActions, type FailoverInput } from './fail
 
 /** How long each candidate waits for the candidate ahead of it, which must sync the flows first. */
 const TRANSFER_TURN_MS = 6_000
+/** The same if the owner's clients are failing. */
+const UNFIT_TURN_MS = 1_500
+/** Time for an unfit owner to notice the end of a router outage. The flow sync gets no longer, and continues afterwards. */
+const UNFIT_WAIT_MS = 500
 /** Maximum wait for the flow sync in a drain. The sync normally times out earlier by itself. */
 export const PULL_MAX_MS = 4_000
 /**
@@ -43,7 +47,7 @@ export const RELEASES_MAX = 12
 export const FAILBACK_SYNCS_MAX = 16
 const REFUSED_RETRY_MS = 1_000
 
-export type TransferKind = 'returned' | 'drained' | 'excluded'
+export type TransferKind = 'returned' | 'drained' | 'excluded' | 'unfit'
 
 export class VipTransfer {
   readonly from: Member
@@ -105,11 +109,13 @@ export class VipTransfer {
    */
   advance(epoch: number, place: number, mayRequest: () => boolean, input: FailoverInput, nowMs: number): boolean {
     const address = this.#address
-    const dueMs = this.#sinceMs + place * TRANSFER_TURN_MS
+    const dueMs = this.#sinceMs + place * (this.kind === 'unfit' ? UNFIT_TURN_MS : TRANSFER_TURN_MS)
     this.#actions.wake(Math.max(dueMs, nowMs + ACTION_STEP_MS))
     if (nowMs < dueMs) return false
+    // If the router has failed, the owner is merely the first node to notice.
+    if (this.kind === 'unfit' && !input.isReached(address, this.#sinceMs)) return false
     if (this.#pullSinceMs === undefined) {
-      this.#pullSinceMs = this.kind === 'returned' ? nowMs : dueMs
+      this.#pullSinceMs = this.kind === 'returned' || this.kind === 'unfit' ? nowMs : dueMs
       this.#actions.add({ do: 'pull', address, epoch, previous: previousOf(this.from, this.kind) })
       // Until this action has run, the input describes the sync from this node's earlier time as the owner.
       return false
@@ -128,6 +134,7 @@ export class VipTransfer {
   }
 
   #isSynced({ members, isPulled, isPulledFromAll }: FailoverInput, forMs: number, nowMs: number): boolean {
+    if (this.kind === 'unfit') return forMs >= UNFIT_WAIT_MS
     if (this.kind !== 'returned') return isPulled(this.#address) || forMs >= PULL_MAX_MS
     if (nowMs - this.#sinceMs < RECONNECT_MS && members.some(({ status }) => status === 'dead')) return false
     return isPulledFromAll(this.#address) || forMs >= FAILBACK_PULL_MAX_MS

@@ -48,6 +48,7 @@ function run(
     leases: new RestartLeases(),
     prober: fakeProber(ask),
     handoff: { begin: () => undefined, isPulled: () => true, isPulledFromAll: () => true, end: () => undefined },
+    ability: { isReached: () => true, isProven: () => true, hasBackend: () => true, sideOf: () => 'equal' },
     eventLog: { record: () => undefined },
     log: createLogger({ level: 'silent', format: 'json' }, { write: () => undefined }),
   })

@@ -9,7 +9,8 @@ import {
   type FailoverAction,
   type FailoverInput,
 } from '../../../../../node/features/ownership/vips/failover-actions.ts'
-import { Failover, TURN_MS } from '../../../../../node/features/ownership/vips/failover.ts'
+import { TURN_MS } from '../../../../../node/features/ownership/vips/claim-attempts.ts'
+import { Failover } from '../../../../../node/features/ownership/vips/failover.ts'
 import { publishedView } from '../../../../../node/state/claims.ts'
 import { advertise } from '../../../../../node/state/services/advertised.ts'
 import { memberOf } from '../../../members.ts'
@@ -45,6 +46,10 @@ class Driver {
     unsure: false,
     isHooked: false,
     lastExchangeAgeMs: 0,
+    isReached: () => true,
+    isProven: () => true,
+    hasBackend: () => true,
+    sideOf: () => 'equal',
     isPulled: () => false,
     isPulledFromAll: () => false,
   }

@@ -1,0 +1,177 @@
+/**
+ * Finds the addresses that this node could not serve, and advertises them (../../../state/fitness.ts). Peers then take
+ * over those that they can serve better. Floating IPs test the clients' path by themselves, through the provider.
+ */
+import type { Unfit } from '../../../../gossip/types.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
+import { someOf } from '../../../base/format.ts'
+import { Memo } from '../../../base/memo.ts'
+import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
+import { isClaimed } from '../../../state/claims.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import { addressSetOf } from '../../../state/fitness.ts'
+import type { DrainedServices } from '../../../state/own-record.ts'
+import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
+import type { ClientRoutes } from '../../health/evidence/client-routes.ts'
+import { witnessesOn, type ClientRoute, type Prober } from '../../health/evidence/prober.ts'
+import { BackendReach } from './backend-reach.ts'
+import { YieldedServices } from './yielded-services.ts'
+import { Uplink, type UplinkFacts } from './uplink.ts'
+
+/** Intervals between tests. ARP requests are broadcast, so a node without a VIP sends fewer in a large cluster. */
+const TEST_MS = { entryNode: 1_000, other: 3_000, perMember: 60 }
+/** Delay of the failback after a fault. It doubles with each fault that follows within `forgetMs`. */
+const FAILBACK = { firstMs: 5_000, maxMs: 320_000, forgetMs: 600_000 }
+
+export interface FitnessWatchOptions {
+  clusterState: () => ClusterState
+  prober: Pick<Prober, 'neighbour'>
+  routes: Pick<ClientRoutes, 'to'>
+  /** When a client last completed a handshake at an address through this node. */
+  handshakeMs: (address: string) => number
+  publish: (unfit: Unfit | undefined, yielded: DrainedServices) => void
+  nowMs: () => number
+}
+
+interface Watched {
+  uplink: Uplink
+  route: ClientRoute
+  vips: AnnouncedAddress[]
+  intervalMs: number
+}
+
+export class FitnessWatch {
+  readonly #options: FitnessWatchOptions
+  readonly #plan = new Memo<void>()
+  readonly #reach = new BackendReach()
+  readonly #yielded = new YieldedServices()
+  /** By interface and router. */
+  #watched = new Map<string, Watched>()
+  #uplinks = new Map<string, Uplink>()
+  #movable: AnnouncedAddress[] = []
+  #lacking: string[] = []
+  /** Whether the member record is up to date, and lists no fault. */
+  #isAtRest = false
+  readonly #faults = new Map<string, { isOver: boolean; lastMs: number; delayMs: number }>()
+
+  constructor(options: FitnessWatchOptions) {
+    this.#options = options
+  }
+
+  /** Call it ten times per second. */
+  tick(): void {
+    const clusterState = this.#options.clusterState()
+    const { addresses, links, routers, own, unsure } = clusterState
+    if (unsure || !own.announces) return
+    this.#plan.get([addresses, links, routers], () => this.#replan(clusterState))
+    for (const watched of this.#watched.values())
+      if (watched.uplink.isDue(watched.intervalMs)) void watched.uplink.test(this.#factsOf(watched, clusterState))
+    const nowMs = this.#options.nowMs()
+    const cutOff = [...this.#watched.values()].flatMap(({ uplink, vips }) => (uplink.isCutOff ? vips : []))
+    this.#lacking = this.#reach.lacking(clusterState, this.#movable, nowMs)
+    const isFit = cutOff.length + this.#lacking.length === 0
+    if (isFit && this.#isAtRest) return
+    this.#isAtRest = isFit
+    const cut = cutOff.map(({ address }) => address)
+    const { length } = this.#movable
+    this.#noteFaults(new Set([...cut, ...this.#lacking]), nowMs)
+    this.#options.publish(
+      length === 0
+        ? undefined
+        : { cutOff: addressSetOf(cut, length), lacksBackend: addressSetOf(this.#lacking, length) },
+      this.#yielded.update(clusterState, cutOff, sharedIntervalMs(clusterState, TEST_MS.entryNode), nowMs),
+    )
+  }
+
+  /** Whether the clients' network has been seen to reach this node since this time. If not, it is tested now. */
+  isReached(address: string, sinceMs: number): boolean {
+    return this.#uplinks.get(address)?.confirm(sinceMs) ?? true
+  }
+
+  /** Whether this node may take a VIP from an owner that reports no fault. */
+  isProven(address: string): boolean {
+    const { lastMs = -Infinity, delayMs = 0 } = this.#faults.get(address) ?? {}
+    const isPlanned = this.#movable.length > 0
+    return isPlanned && this.#options.nowMs() >= lastMs + delayMs && this.#uplinks.get(address)?.isProven !== false
+  }
+
+  get conditions(): Condition[] {
+    const found: Condition[] = []
+    for (const { uplink, route, vips } of this.#watched.values()) {
+      if (!uplink.isCutOff) continue
+      const seen = route.router === undefined ? 'no other host answers' : `the router ${route.router} does not answer`
+      const addresses = someOf(vips.map(({ address }) => address))
+      const key = `${seen} on ${route.link.name}`
+      const text = `${key}: this node serves ${addresses} only if no other node can`
+      found.push({ code: 'router-unreachable', key, text })
+    }
+    if (this.#lacking.length > 0) {
+      const text = `a service at ${someOf(this.#lacking)} has healthy nodes, but this node has no path to any of them`
+      found.push({ code: 'backends-unreachable', text })
+    }
+    return found
+  }
+
+  #replan(clusterState: ClusterState): void {
+    const { addresses, members, links } = clusterState
+    const isEntry = ({ vipOwners }: AnnouncedAddress): boolean => vipOwners.some(({ self }) => self)
+    this.#isAtRest = false
+    this.#movable = addresses
+      .filter(({ own }) => own === undefined && members.length > 1)
+      .toSorted((a, b) => Number(isEntry(b)) - Number(isEntry(a)))
+    // With several routers, the routing protocol finds those that work.
+    const hasOneRouter = clusterState.isAnycast && links.claimLinks.flatMap(({ gateways }) => gateways).length <= 1
+    const before = this.#watched
+    const uplinksBefore = this.#uplinks
+    this.#watched = new Map()
+    this.#uplinks = new Map()
+    for (const vip of this.#movable.filter((one) => isClaimed(one) || (one.isAnycast && hasOneRouter))) {
+      // A host may hide the addresses and routes of an interface without a carrier.
+      const last = before.values().find(({ uplink }) => uplink === uplinksBefore.get(vip.address))?.route
+      const isDown = links.claimLinks.some(({ ifindex, up }) => !up && ifindex === last?.link.ifindex)
+      const route = isDown ? last : this.#options.routes.to(vip, clusterState)
+      if (route?.isAttached !== true) continue
+      const key = `${route.link.name} ${route.router}`
+      const uplink = before.get(key)?.uplink ?? new Uplink(this.#options.prober, this.#options.nowMs)
+      const watched = this.#watched.get(key) ?? { uplink, route, vips: [], intervalMs: Infinity }
+      const leastMs = isEntry(vip) ? TEST_MS.entryNode : TEST_MS.other
+      const intervalMs = isEntry(vip) && isClaimed(vip) ? leastMs : sharedIntervalMs(clusterState, leastMs)
+      watched.intervalMs = Math.min(watched.intervalMs, intervalMs)
+      watched.vips.push(vip)
+      this.#watched.set(key, watched)
+      this.#uplinks.set(vip.address, watched.uplink)
+    }
+  }
+
+  #factsOf({ route, vips }: Watched, { links, members, config }: ClusterState): UplinkFacts {
+    const { clusterState, handshakeMs } = this.#options
+    const link = links.claimLinks.find(({ ifindex }) => ifindex === route.link.ifindex)
+    const alive = members.filter(({ self, status }) => !self && status === 'alive')
+    return {
+      route,
+      hasCarrier: link?.up !== false,
+      peers: link === undefined ? [] : witnessesOn(link.segment, alive).map(neighbourAddress),
+      neighbours: () => link?.acquaintances ?? [],
+      isHooked: config.hooks.announce !== undefined,
+      servedMs: () => Math.max(...vips.map(({ address }) => handshakeMs(address))),
+      exchangeMs: () => clusterState().nowMs - clusterState().lastExchangeAgeMs,
+    }
+  }
+
+  #noteFaults(addresses: ReadonlySet<string>, nowMs: number): void {
+    for (const [address, fault] of this.#faults) {
+      fault.isOver ||= !addresses.has(address)
+      if (nowMs - fault.lastMs > FAILBACK.forgetMs) this.#faults.delete(address)
+    }
+    for (const address of addresses) {
+      const { isOver = false, delayMs = FAILBACK.firstMs } = this.#faults.get(address) ?? {}
+      const nextMs = isOver ? Math.min(FAILBACK.maxMs, 2 * delayMs) : delayMs
+      this.#faults.set(address, { isOver: false, lastMs: nowMs, delayMs: nextMs })
+    }
+  }
+}
+
+/** Returns the interval of a test that all nodes run. */
+function sharedIntervalMs({ members }: ClusterState, leastMs: number): number {
+  return Math.max(leastMs, members.length * TEST_MS.perMember)
+}

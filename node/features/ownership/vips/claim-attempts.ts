@@ -1,0 +1,412 @@
+/**
+ * Runs this node's attempts to claim VIPs. Pure.
+ *
+ *   owner is suspect ───────────▶ start the checks (ARP probes for the VIP, connectivity test)
+ *   and its host is silent too ─▶ claim before the owner is declared dead (`#takeFromSuspect`)
+ *   VIP has no owner ───────────▶ wait for this node's turn ─▶ checks ─▶ claim (`#takeVacant`)
+ *   owner does not answer ARP ──▶ same as no owner (claim-verifier.ts)
+ *   owner drains, or failback ──▶ sync flows ─▶ request release ─▶ claim (vip-transfer.ts)
+ *   owner cannot serve ─────────▶ the same, once this node has tested its own link (../fitness)
+ *   owner is excluded ──────────▶ the same, but a refusal is overridden (../../../state/enforcement.ts)
+ *
+ * With `hooks.failover: majority`, contact with most nodes replaces the ARP checks (majority.ts).
+ *
+ * Candidates take turns (candidacy.ts). A turn lasts longer than gossip needs to converge. If two nodes still claim the
+ * same VIP, the claim ranking decides.
+ */
+import { VERSION_MAX } from '../../../../gossip/checks.ts'
+import type { GossipConfig } from '../../../../gossip/config.ts'
+import { CLAIMS_MAX } from '../../../../gossip/members/member-record.ts'
+import type { Member } from '../../../../gossip/types.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
+import { present, previousOf, type Claimants, type PreviousVipOwner, type Vip } from '../../../state/claims.ts'
+import { AddressProbes, PROBE_WAIT_MS, type ArpChecks } from './arp-checks.ts'
+import type { Candidacy, CandidacyParts } from './candidacy.ts'
+import { RECHECK_MS } from './claim-verifier.ts'
+import type { FailoverActions, FailoverInput } from './failover-actions.ts'
+import type { Majority } from './majority.ts'
+import type { ClaimReason } from './own-claims.ts'
+import { FAILBACK_SYNCS_MAX, PULL_MAX_MS, RELEASES_MAX, VipTransfer, type TransferKind } from './vip-transfer.ts'
+import type { WithheldVips } from './withheld-vips.ts'
+
+/** How long each failover candidate waits for the candidate ahead of it. */
+export const TURN_MS = 1_000
+/**
+ * Time from the first unanswered gossip probe until the VIPs of a host that answers nothing fail over. With up to 0.4 s
+ * until that probe, the VIP moves before a Linux client's third retransmission, 1.65 s after its first lost segment. The
+ * next retransmission comes only after 3.3 s.
+ */
+const SILENT_HOST_MS = 1_100
+/** Time without a majority after which an event reports it. Load reports arrive within seconds with every preset. */
+const NO_MAJORITY_MS = 3_000
+/** A failover candidate starts its ARP checks this long before it may claim the VIP. */
+const AHEAD_MS = 4 * PROBE_WAIT_MS
+/** Interval at which a postponed failback is reconsidered. */
+const POSTPONED_MS = 200
+
+export interface AttemptParts extends CandidacyParts {
+  actions: FailoverActions
+  arp: ArpChecks
+  majority: Majority
+  withheld: WithheldVips
+  /** Gossip timers, if a VIP may fail over before its owner is declared dead. */
+  fastFailover: Pick<GossipConfig, 'probeDeadlineMs' | 'probeFinalMs' | 'accusersWanted'> | undefined
+}
+
+/** State of a pending attempt to claim one VIP. */
+interface Attempt {
+  segment: string
+  /** Time since which the VIP has had no owner. */
+  vacantMs: number | undefined
+  /** Whether this node ignored a live peer's claim to the VIP in the last evaluation. A change restarts `vacantMs`. */
+  isUnverified: boolean
+  probes: AddressProbes | undefined
+  /** Key of the last reported reason for not claiming the VIP, to avoid duplicate events. */
+  told: string | undefined
+  transfer: VipTransfer | undefined
+  /** Whether the flow sync was started while the dead owner's kernel still answers ARP for the VIP. */
+  pulling: boolean
+}
+
+/** The inputs for the decision about one VIP. */
+interface Situation {
+  candidacy: Candidacy
+  published: Vip
+  claimants: Claimants
+  /** L2 segment on which this node would announce the VIP. */
+  segment: string
+  isHome: boolean
+  /** Epoch that a new claim would have. */
+  epoch: number
+  /** Whether `epoch` is already the maximum, so that a new claim would not outrank the existing claims. */
+  isTop: boolean
+  /**
+   * Whether the VIP is omitted from the member record because a host outside the cluster uses it. Such a VIP is probed
+   * but not claimed.
+   */
+  isWithheld: boolean
+}
+
+/** The reason for claiming a VIP now. */
+interface Ground {
+  reason: ClaimReason
+  previous: PreviousVipOwner | undefined
+}
+
+export class ClaimAttempts {
+  readonly #parts: AttemptParts
+  readonly #attempts = new Map<string, Attempt>()
+  /**
+   * Remaining number of other nodes' VIPs that this node may claim in this evaluation without exceeding `CLAIMS_MAX`.
+   */
+  #freeClaims = 0
+  /** Number of VIPs that the latest evaluation skipped because of the claim limit. */
+  #crowdedOut = 0
+  /** Number of unanswered release requests, counted during an evaluation. */
+  #releases = 0
+  #failbackSyncs = 0
+
+  constructor(parts: AttemptParts) {
+    this.#parts = parts
+  }
+
+  get addresses(): string[] {
+    return [...this.#attempts.keys()]
+  }
+
+  get isIdle(): boolean {
+    return this.#attempts.size + this.#crowdedOut === 0
+  }
+
+  get(address: string): Pick<Attempt, 'probes' | 'transfer'> | undefined {
+    return this.#attempts.get(address)
+  }
+
+  /** Cancels the attempts for all other VIPs. */
+  keepOnly(addresses: ReadonlySet<string>): void {
+    for (const address of this.#attempts.keys()) if (!addresses.has(address)) this.#forget(address)
+  }
+
+  /**
+   * Begins an evaluation, and enforces the limit of `CLAIMS_MAX` claims per member record.
+   * This node's configured VIPs always count toward the limit, claimed or not. If more VIPs are configured later, this
+   * node gives up VIPs of other nodes as needed, and the next failover candidate takes them over.
+   */
+  begin({ published }: FailoverInput): void {
+    const own = published.filter(({ homes }) => homes.some(({ self }) => self)).length
+    this.#freeClaims = Math.max(0, CLAIMS_MAX - own)
+    this.#freeClaims -= this.#parts.claims.keepOthers(this.#freeClaims)
+    this.#crowdedOut = 0
+    const transfers = [...this.#attempts.values()].map(({ transfer }) => transfer)
+    this.#releases = transfers.filter((transfer) => transfer?.isAwaitingRelease).length
+    this.#failbackSyncs = transfers.filter((transfer) => transfer?.isSyncingFailback).length
+  }
+
+  /** Decides whether to claim a VIP that this node does not own, and claims it if so. */
+  consider(published: Vip, claimants: Claimants, candidacy: Candidacy, nowMs: number): void {
+    const { actions, withheld, claims, history } = this.#parts
+    const { input } = candidacy
+    const { address, homes } = published
+    const segment = candidacy.segmentOf(published, claimants)
+    const waitMs = claims.givenUpUntilMs(address)
+    const isTop = history.epoch(address) >= VERSION_MAX
+    const epoch = Math.min(VERSION_MAX, history.epoch(address) + (candidacy.isContested(address) ? 2 : 1))
+    const isWithheld = withheld.addresses.has(address)
+    const isHome = homes.some(({ self }) => self)
+    const isOurs = candidacy.accepts(address) || isWithheld
+    if (segment === undefined || !isOurs || !candidacy.mayClaim(address, claimants, nowMs)) {
+      this.#forget(address)
+      if (nowMs < waitMs) actions.wake(waitMs)
+      return
+    }
+    if (!isHome && this.#freeClaims === 0) {
+      this.#crowdedOut++
+      this.#forget(address)
+      return
+    }
+    const ground = this.#step(
+      { candidacy, published, claimants, segment, isHome, epoch, isTop, isWithheld },
+      input,
+      nowMs,
+    )
+    if (ground === undefined) {
+      withheld.withholdIfDue(address, input.members, nowMs)
+      return
+    }
+    // The attempt ends, but its flow sync continues.
+    this.#attempts.delete(address)
+    withheld.free(address)
+    // A VIP that was withheld is claimed once this host accepts packets for it again.
+    if (isWithheld) return
+    history.noteOwnClaim(address, epoch)
+    if (!isHome) this.#freeClaims--
+    claims.make(published, segment, epoch, ground.reason, ground.previous, nowMs)
+  }
+
+  /**
+   * Advances the attempt to claim a VIP.
+   * @returns the reason for the claim, once the VIP should be claimed
+   */
+  #step(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
+    const { candidacy, published, claimants, isHome } = now
+    const { address } = published
+    const transfer = this.#attempts.get(address)?.transfer
+    // Once the owner has released the VIP or timed out, do not wait for its claim to disappear from gossip.
+    const release = transfer?.releaseState(now.isTop, nowMs)
+    if (release === 'waiting') return undefined
+    if (release === 'released') {
+      const { from, kind } = transfer!
+      const reason = kind === 'returned' || kind === 'drained' ? kind : isHome ? 'home' : 'took-over'
+      return { reason, previous: previousOf(from, kind) }
+    }
+    const { first } = claimants
+    if (first === undefined) return this.#takeVacant(now, input, nowMs)
+    if (first.member.status === 'suspect') return this.#takeFromSuspect(now, first.member, input, nowMs)
+    const kind = candidacy.transferFrom(published, first.member)
+    if (kind !== undefined) this.#transfer(now, first.member, kind, input, nowMs)
+    else this.#forget(address)
+    return undefined
+  }
+
+  /**
+   * Starts the ARP checks while the owner is suspect, so that they are complete when it is declared dead. The first
+   * candidate does not wait for that verdict if the owner's host answers no ARP either. The suspicion timeout protects
+   * stalled daemons, but the kernel of such a host would still reply.
+   */
+  #takeFromSuspect(now: Situation, owner: Member, input: FailoverInput, nowMs: number): Ground | undefined {
+    const { arp, majority, leases, fastFailover } = this.#parts
+    const { published, segment, isHome, isTop } = now
+    const { address } = published
+    const place = placeOf(now, true, nowMs)
+    if (place === undefined || place > 1 || majority.applies) {
+      this.#forget(address)
+      return undefined
+    }
+    const attempt = this.#attempt(address, segment)
+    attempt.vacantMs = undefined
+    attempt.probes ??= new AddressProbes(nowMs)
+    const isFree = arp.isFree(address, segment, attempt.probes, !isHome, nowMs)
+    const timers = fastFailover
+    // Where hooks move the VIPs, hosts may never answer each other's ARP requests.
+    if (timers === undefined || place > 0 || input.isHooked || isTop || leases.leftMs(owner.record.id, nowMs) > 0)
+      return undefined
+    const isSilent = arp.isHostSilent(owner, segment, nowMs)
+    const possibleAccusers = input.members.filter(present).length - 1
+    const isConfirmed = (owner.accusers ?? 0) >= Math.min(timers.accusersWanted, possibleAccusers)
+    // Without a third node for indirect probes, the probe that caused the suspicion took longer.
+    const probedMs = owner.statusSinceMs - (possibleAccusers > 1 ? timers.probeDeadlineMs : timers.probeFinalMs)
+    if (!isFree || !isSilent || !isConfirmed || nowMs - probedMs < SILENT_HOST_MS) return undefined
+    return { reason: isHome ? 'home' : 'took-over', previous: previousOf(owner, 'dead') }
+  }
+
+  /** Takes over a VIP without an owner: the owner is dead or has left, or the VIP was never claimed. */
+  #takeVacant(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
+    const { actions, arp, majority } = this.#parts
+    const { candidacy, published, claimants, segment, isHome } = now
+    const { address } = published
+    const gone = claimants.gone?.member
+    const place = placeOf(now, true, nowMs)
+    const waitMs = candidacy.reservedMs(published, gone, nowMs)
+    if (place === undefined || waitMs > 0) {
+      this.#forget(address)
+      if (place !== undefined) actions.wake(nowMs + waitMs)
+      return undefined
+    }
+    const attempt = this.#attempt(address, segment)
+    attempt.transfer = undefined
+    const isUnverified = claimants.unverified.length > 0
+    if (attempt.vacantMs === undefined || attempt.isUnverified !== isUnverified) attempt.vacantMs = nowMs
+    attempt.isUnverified = isUnverified
+    // Each candidate waits `TURN_MS` for every candidate ahead of it. An ARP reply for the VIP restarts that wait. All
+    // candidates learn of a death together, but one of them can see a claim fail `RECHECK_MS` before the others.
+    const delayMs = place * TURN_MS + (isUnverified && place > 0 ? RECHECK_MS : 0)
+    const dueMs = Math.max(attempt.vacantMs, attempt.probes?.answeredMs ?? -Infinity) + delayMs
+    if (nowMs < dueMs - AHEAD_MS && attempt.probes === undefined) {
+      actions.wake(dueMs - AHEAD_MS)
+      return undefined
+    }
+    attempt.probes ??= new AddressProbes(nowMs)
+    const reason = isHome ? 'home' : 'took-over'
+    const previous = gone && previousOf(gone, gone.status)
+    if (majority.applies) {
+      actions.wakeSoon(nowMs)
+      const turnMs = gone === undefined ? dueMs : Math.max(dueMs, majority.settledMs + delayMs)
+      if (majority.isConfirmed(attempt.probes)) return nowMs < turnMs ? undefined : { reason, previous }
+      // Without a majority, only the preferred owner may claim the VIP, after the usual ARP checks.
+      if (!isHome) {
+        if (nowMs >= dueMs + NO_MAJORITY_MS)
+          this.#reportNotClaimed(address, attempt, 'majority', undefined, 'this node reaches no majority of the nodes')
+        return undefined
+      }
+    }
+    const isFree = arp.isFree(address, segment, attempt.probes, !isHome, nowMs)
+    if (!claimants.unverified.every(({ member }) => candidacy.mayOverrule(address, member, attempt.vacantMs!)))
+      return undefined
+    // The owner's daemon has crashed, but its kernel answers ARP for a little longer. Use that time to sync the flows.
+    const isGoingOn =
+      gone?.deadReason === 'daemon-only' &&
+      gone.record.attachments.some(({ mac }) => mac === attempt.probes!.answeredBy)
+    if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) attempt.probes.expectTimeout()
+    if (nowMs < dueMs) return undefined
+    if (isGoingOn && !attempt.pulling) {
+      attempt.pulling = true
+      actions.add({ do: 'pull', address, epoch: now.epoch, previous })
+    }
+    // Do not wait for the sync, because the next candidate's turn is running out.
+    if (isFree) return { reason, previous }
+    if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
+    if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isHome, input, nowMs)
+    else if (nowMs >= dueMs + TURN_MS && !isHome && !arp.isOn(segment, nowMs)) {
+      const why = 'no router, peer or client on the segment answers ARP, so this node may be isolated'
+      this.#reportNotClaimed(address, attempt, 'wire', undefined, why)
+    }
+    return undefined
+  }
+
+  /** Takes over a VIP from a live owner with a flow sync and a release request. */
+  #transfer(now: Situation, from: Member, kind: TransferKind, input: FailoverInput, nowMs: number): void {
+    const { actions, arp } = this.#parts
+    const { published, segment, isHome, epoch } = now
+    const { address } = published
+    const place = kind === 'returned' ? 0 : placeOf(now, kind === 'unfit', nowMs)
+    if (place === undefined) {
+      this.#forget(address)
+      return
+    }
+    const attempt = this.#attempt(address, segment)
+    attempt.vacantMs = undefined
+    if (kind === 'returned' && !input.isProven(address)) {
+      actions.wake(nowMs + POSTPONED_MS)
+      return
+    }
+    const known = attempt.transfer
+    const isSame = known?.from.record.id === from.record.id && known.kind === kind
+    attempt.transfer = isSame ? known : new VipTransfer(address, from, kind, actions, nowMs)
+    if (kind === 'returned' && !attempt.transfer.isPulling && this.#failbackSyncs++ >= FAILBACK_SYNCS_MAX) {
+      actions.wakeSoon(nowMs)
+      return
+    }
+    const mayRequest = (): boolean => (isHome || arp.isOn(segment, nowMs)) && this.#releases < RELEASES_MAX
+    if (attempt.transfer.advance(epoch, place, mayRequest, input, nowMs))
+      this.#reportNotClaimed(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
+    if (attempt.transfer.isAwaitingRelease) this.#releases++
+  }
+
+  #attempt(address: string, segment: string): Attempt {
+    const known = this.#attempts.get(address)
+    if (known?.segment === segment) return known
+    const made = {
+      segment,
+      vacantMs: undefined,
+      isUnverified: false,
+      probes: undefined,
+      told: undefined,
+      transfer: undefined,
+      pulling: false,
+    }
+    this.#attempts.set(address, made)
+    return made
+  }
+
+  /** Cancels the attempt to claim a VIP, including its flow sync. */
+  #forget(address: string): void {
+    const attempt = this.#attempts.get(address)
+    if (attempt === undefined) return
+    if (attempt.transfer?.isPulling === true || attempt.pulling) this.#parts.actions.add({ do: 'end-pull', address })
+    this.#attempts.delete(address)
+  }
+
+  /**
+   * Reports that another host answers ARP for the VIP. Either the owner is alive and only gossip is partitioned, or the
+   * address belongs to a host outside the cluster.
+   */
+  #reportArpReply(
+    address: string,
+    attempt: Attempt,
+    isHome: boolean,
+    { members, isHooked }: FailoverInput,
+    nowMs: number,
+  ): void {
+    const { majority, withheld } = this.#parts
+    const mac = attempt.probes?.answeredBy
+    if (mac === undefined) return
+    const owner = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
+    if (owner !== undefined) withheld.endConflict(address)
+    else if (isHome) withheld.noteConflict(address, mac, nowMs)
+    const mayOptIn = isHooked && !majority.applies
+    const hint = mayOptIn ? '; if the network replies on behalf of dead hosts, set hooks.failover: majority' : ''
+    const who = owner?.record.name ?? `${mac}, a host outside the cluster,`
+    this.#reportNotClaimed(address, attempt, mac, owner, `${who} answers ARP for the VIP${hint}`)
+  }
+
+  /** Reports why a VIP is not claimed, once per distinct reason. */
+  #reportNotClaimed(address: string, attempt: Attempt, what: string, member: Member | undefined, why: string): void {
+    if (attempt.told === what) return
+    attempt.told = what
+    this.#parts.actions.report({ type: 'not-claimed', address, ...(member && { member: member.record.name }), why })
+  }
+
+  /** Warnings for `dpr status` about VIPs that this node cannot claim. */
+  get conditions(): Condition[] {
+    const found: Condition[] = []
+    for (const [address, { transfer }] of this.#attempts) {
+      if (transfer !== undefined && this.#parts.history.epoch(address) >= VERSION_MAX)
+        found.push({
+          code: 'address-unclaimable',
+          subject: address,
+          text: `VIP ${address} cannot be claimed: another node claims it with the maximum epoch`,
+        })
+    }
+    if (this.#crowdedOut > 0)
+      found.push({
+        code: 'address-limit',
+        text: `${this.#crowdedOut} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`,
+      })
+    return found
+  }
+}
+
+/** @param withDraining whether draining nodes are candidates too, because no working owner is left */
+function placeOf({ candidacy, published, segment, isWithheld }: Situation, withDraining: boolean, nowMs: number) {
+  return isWithheld ? 0 : candidacy.place(published, segment, withDraining, nowMs)
+}

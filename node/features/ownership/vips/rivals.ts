@@ -1,0 +1,112 @@
+/**
+ * Decides which of two owners keeps a VIP if the router hears both sides of a partition. An unreachable peer on the VIP's
+ * segment is a rival: it may be alive and announce the VIP too. The weaker side leaves the periodic announcements to the
+ * stronger one. Between equal sides, the newer claim wins. Pure.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import type { Member } from '../../../../gossip/types.ts'
+import { healthyNodesOf, servicesAt } from '../../../routing/backends.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import type { ClaimState } from '../../../state/inputs.ts'
+import { shareOf, votersOf } from '../../../state/quorum.ts'
+import { groupAt } from '../../../state/service-state.ts'
+import type { FailoverActions, FailoverInput, Side } from './failover-actions.ts'
+
+/** Time after a peer's death in which it may claim a VIP and send its initial announcements. They are not contested. */
+const TAKEOVER_MS = 7_000
+/** A peer's claim arrives within this time of its return. */
+const RETURN_MS = 3_000
+const YIELD_MS = 1_000
+
+/** Compares this node's side with the dead nodes: by whether they serve at all, by size, and then by their services. */
+export function sideOf(clusterState: ClusterState, address: string): Side {
+  const services = servicesAt(clusterState, address).map((state) => {
+    const healthy = healthyNodesOf(clusterState, groupAt(state, address))
+    return {
+      here: healthy.some(({ status }) => status !== 'dead'),
+      there: healthy.some(({ status }) => status === 'dead'),
+    }
+  })
+  const compare = (here: boolean, there: boolean): Side | undefined =>
+    here === there ? undefined : here ? 'stronger' : 'weaker'
+  const share = shareOf(votersOf(clusterState.members), ({ status }) => status !== 'dead')
+  return (
+    compare(
+      services.some(({ here }) => here),
+      services.some(({ there }) => there),
+    ) ??
+    compare(share === 'majority', share === 'minority') ??
+    compare(
+      services.some(({ here, there }) => here && !there),
+      services.some(({ here, there }) => there && !here),
+    ) ??
+    'equal'
+  )
+}
+
+export interface ContestedClaim {
+  readonly segment: string
+  readonly sinceMs: number
+  readonly paused: boolean
+  /** Id of the previous owner, until it is reachable again. */
+  displaced: string | undefined
+  /** The peers from which this node's announcements take the clients back, and until when their claims lose. */
+  readonly overruled: Map<string, number>
+}
+
+export class Rivals {
+  /** Incremented whenever `current` changes. */
+  version = 0
+  current: ClaimState['rivals']
+  readonly #actions: FailoverActions
+  /** Until this time, peers that have returned stay rivals, so that the weaker side does not contest their claims. */
+  #yieldsUntilMs = -Infinity
+
+  constructor(actions: FailoverActions) {
+    this.#actions = actions
+  }
+
+  follow(claims: ReadonlyMap<string, ContestedClaim>, input: FailoverInput, nowMs: number): void {
+    const lost = input.members.filter(({ status }) => status === 'suspect' || status === 'dead')
+    const [addresses, macs] = [new Set<string>(), new Set<string>()]
+    let isWeaker = false
+    for (const [address, claim] of claims) {
+      const macOf = ({ record }: Member) => record.attachments.find(({ segment }) => segment === claim.segment)?.mac
+      if (!lost.some(({ record }) => record.id === claim.displaced)) claim.displaced = undefined
+      for (const [id, untilMs] of claim.overruled) {
+        if (nowMs >= untilMs || claim.paused) claim.overruled.delete(id)
+        else claim.overruled.set(id, Math.min(untilMs, nowMs + RETURN_MS))
+      }
+      const near = lost.filter(macOf)
+      // Where hooks move the VIPs, announcements take nothing back.
+      const side = near.length === 0 || input.isHooked ? 'equal' : input.sideOf(address)
+      isWeaker ||= side === 'weaker'
+      for (const peer of near.filter((one) => this.#isRival(one, claim, side, nowMs))) {
+        addresses.add(address)
+        macs.add(macOf(peer)!)
+      }
+    }
+    this.#yieldsUntilMs = isWeaker ? Infinity : Math.min(this.#yieldsUntilMs, nowMs + YIELD_MS)
+    if (!isWeaker && nowMs < this.#yieldsUntilMs) return this.#actions.wake(this.#yieldsUntilMs)
+    const rivals = addresses.size === 0 ? undefined : { addresses: [...addresses], macs: [...macs] }
+    if (isDeepStrictEqual(rivals, this.current)) return
+    this.current = rivals
+    this.version++
+  }
+
+  #isRival(
+    { record: { id }, status, statusSinceMs }: Member,
+    claim: ContestedClaim,
+    side: Side,
+    nowMs: number,
+  ): boolean {
+    if (id === claim.displaced) return side === 'weaker'
+    if (side !== 'stronger' || status !== 'dead') return true
+    if (nowMs < statusSinceMs + TAKEOVER_MS) {
+      this.#actions.wake(statusSinceMs + TAKEOVER_MS)
+      return true
+    }
+    if (!claim.paused && claim.sinceMs < statusSinceMs) claim.overruled.set(id, Infinity)
+    return false
+  }
+}
