@@ -34,7 +34,7 @@ deb='llvm-objcopy:llvm dpkg-deb:dpkg'
 rpm='llvm-objcopy:llvm rpmbuild:rpm'
 repository="$deb apt-ftparchive:apt-utils gpg:gpg gpg-agent:gpg-agent"
 slow='qemu-system-x86_64:qemu-system-x86 busybox:busybox-static mmdebstrap:mmdebstrap cpio:cpio xz:xz-utils
-  chromium:chromium /usr/lib/frr/bgpd:frr groff:groff-base promtool:prometheus systemd-analyze:systemd'
+  chromium:chromium jq:jq /usr/lib/frr/bgpd:frr groff:groff-base promtool:prometheus systemd-analyze:systemd'
 
 install_npm_packages() {
   # The stamp holds the checksum of the lock file that node_modules was made from.
