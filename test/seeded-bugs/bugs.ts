@@ -58,9 +58,9 @@ const BUGS: readonly SeededBug[] = [
   // Failover and membership
   {
     name: 'half-is-majority',
-    file: 'node/features/ownership/vips/majority.ts',
-    correct: '2 * reached.length > this.#voters.length',
-    faulty: '2 * reached.length >= this.#voters.length',
+    file: 'node/state/quorum.ts',
+    correct: 'Math.floor(voters / 2) + 1',
+    faulty: 'Math.ceil(voters / 2)',
     harm: 'When a partition splits the voters evenly, both halves own the same VIP.',
     caughtBy: 'test/world/vip-settings.test.ts',
     seed: 2265,

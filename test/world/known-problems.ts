@@ -236,12 +236,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     ({ connection: { service, entry, backend }, atMs }, run) =>
       service === 'ftp' && entry !== backend && stepsIn(run, ['remove-service'], 0, atMs).length > 0,
   ),
-  // By `load.fullAt`, the healthy nodes cannot carry all flows, so the failing node stays in service.
-  problem(
-    'panic-mode-uses-hung-server',
-    ['new connections succeed'],
-    ({ atMs }, run) => run.world.spec.load === 'flows' && stepsIn(run, ['hung-server'], atMs).length > 0,
-  ),
   // A server's RST is sent only once.
   problem('lost-reset', ['dead connections are reset'], ({ connection, atMs }, run) =>
     stepsIn(run, ['stop', 'dead-server', 'deploy'], connection.receivedMs, atMs).some(

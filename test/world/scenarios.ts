@@ -50,7 +50,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 0, 35],
     ['reassign', 'h2', 5, 0],
   ]),
-  'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
   'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 75]]),
   'partitioned-vip-owner-dies': plan({ nodes: 2 }, [
     ['partition', 'h1', 0, 10],
@@ -76,6 +75,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
   'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast', hasLastingClients: false }, [
     ['partition', 'h1', 0, 20],
   ]),
