@@ -25,6 +25,7 @@ import type { FlowMisses } from './flow-misses.ts'
 import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
 import { isAddressProbe } from '../packet/address-probe.ts'
 import { transportValid } from '../packet/checksum.ts'
+import { answersBlindProbe } from '../packet/client-probe.ts'
 import * as ip from '../packet/ip-view.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import { EXISTING_FORWARD, FLOW_MISSES_HOLD, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
@@ -558,6 +559,9 @@ export class TcpFlows {
       return
     }
     this.#flowMisses.learn(hash, missPolicy, nowMs)
+    // The entry shows the main thread that a probed client has no connection any more.
+    if (verdict === VERDICT_LOCAL && (flags & ip.TCP_RST) !== 0 && answersBlindProbe(this.#packet.sequence))
+      this.#insert(hash, flow.RST, flow.LOCAL, nowMs)
     // The server's sockets are hidden behind NAT and cannot be listed. Create an entry to avoid repeating the flow
     // lookup.
     const isHere =
