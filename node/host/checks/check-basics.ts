@@ -5,7 +5,8 @@ import { errnoOf } from '../../base/errors.ts'
 
 export type CheckResult =
   | { outcome: 'passed'; answer?: string }
-  | { outcome: 'failed' | 'refused'; why: string; isTimeout?: true }
+  /** `isClosed`: nothing listens on a separate check port. */
+  | { outcome: 'failed' | 'refused'; why: string; isTimeout?: true; isClosed?: true }
   /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
   | { outcome: 'unknown'; why: string }
 

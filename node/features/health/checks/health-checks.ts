@@ -73,7 +73,7 @@ interface Check {
   state: CheckState
   /** Summary of the latest check result. */
   answer: string | undefined
-  isTimeout: boolean
+  latest: CheckResult | undefined
   dueMs: number
   running: AbortController | undefined
 }
@@ -185,9 +185,19 @@ export class HealthChecks {
   /** Maps each service with failing checks to whether all of those timed out in their latest run. */
   failing(): Map<string, boolean> {
     const failing = new Map<string, boolean>()
-    for (const { service, state, isTimeout } of this.#checks.values())
-      if (state.health === 'failing') failing.set(service, isTimeout && failing.get(service) !== false)
+    for (const { service, state, latest } of this.#checks.values())
+      if (state.health === 'failing')
+        failing.set(
+          service,
+          latest?.outcome === 'failed' && latest.isTimeout === true && failing.get(service) !== false,
+        )
     return failing
+  }
+
+  /** Returns the latest result of a service's first check in an address family. */
+  latestOf(name: string, isIpv6: boolean): CheckResult | undefined {
+    return this.#checks.values().find(({ service, address }) => service === name && isIpv6Text(address) === isIpv6)
+      ?.latest
   }
 
   /** Whether every check of a service has a result. */
@@ -247,7 +257,7 @@ export class HealthChecks {
       jitter: new Jitter(hash32(`${this.#seed} ${name} ${address}`)),
       state,
       answer: undefined,
-      isTimeout: false,
+      latest: undefined,
       dueMs: state.sinceMs,
       running: undefined,
     }
@@ -271,7 +281,7 @@ export class HealthChecks {
   #applyResult(check: Check, result: CheckResult): void {
     this.#results[result.outcome]++
     check.answer = result.outcome === 'passed' ? result.answer : result.why
-    check.isTimeout = result.outcome === 'failed' && result.isTimeout === true
+    check.latest = result
     const before = check.state
     check.state = afterResult(before, result, check.spec, this.#nowMs)
     const { health, why } = check.state

@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import type { CheckResult } from '../../../host/checks/check-basics.ts'
 import type { Files } from '../../../host/files.ts'
 import type { Host } from '../../../host/host.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
@@ -253,12 +254,12 @@ export class HealthWatch {
   }
 
   /** Returns the health that this node advertises for a service, and whether this daemon has checked it. */
-  verdictOf(service: Service, isIpv6: boolean): { health: Health; isTested: boolean } {
+  verdictOf(service: Service, isIpv6: boolean): { health: Health; isTested: boolean; latest: CheckResult | undefined } {
     const { name } = service
     const ipv4 =
       this.#serving.health.get(name) ?? (failsClosed(service) || !runsOn(service, this.#config) ? 'failing' : 'healthy')
     const health = isIpv6 ? (this.#serving.ipv6Health.get(name) ?? ipv4) : ipv4
-    return { health, isTested: this.#checks.isTested(name) }
+    return { health, isTested: this.#checks.isTested(name), latest: this.#checks.latestOf(name, isIpv6) }
   }
 
   /** Scans for listeners on the addresses that no health check covers. */

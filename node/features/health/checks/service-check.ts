@@ -37,5 +37,6 @@ export function serviceCheckRunner({ network, program, shown, destinationsOf }: 
 /** Names the check port in the result. A refusal there is only a failure, because the service port may be open. */
 function fromOtherPort(result: CheckResult, port: string): CheckResult {
   if (result.outcome === 'passed') return { outcome: 'passed', answer: `${port}: ${result.answer ?? 'passed'}` }
-  return { ...result, outcome: result.outcome === 'refused' ? 'failed' : result.outcome, why: `${port}: ${result.why}` }
+  const why = `${port}: ${result.why}`
+  return result.outcome === 'refused' ? { outcome: 'failed', why, isClosed: true } : { ...result, why }
 }

@@ -113,7 +113,7 @@ describe('a check of another port', () => {
   it('reports a closed check port as a failure, so that panic mode applies', async () => {
     const port = await closedPort()
     const result = await checker()('tcp', port, `type: udp, port: ${port}, send: PING`)
-    expect(result).toEqual({ outcome: 'failed', why: `udp/${port}: port unreachable` })
+    expect(result).toEqual({ outcome: 'failed', why: `udp/${port}: port unreachable`, isClosed: true })
   })
 
   it('keeps the results of two virtual hosts apart', async () => {
