@@ -43,9 +43,14 @@ describe('an outage is named within 15 s, and ends within 15 s of its repair', (
       "the owner's public port",
       TWO_NICS,
       deadPort('h1'),
-      /h1 address-failing[^]*h2 address-failing: 10.1.0.101 on h1 .*router on eth0/u,
+      /h1 router-unreachable: the router 10.1.0.254 does not answer on eth0/u,
     ],
-    ['that port with only UDP services', { ...TWO_NICS, services: ['voice'] }, deadPort('h1'), /h2 address-failing/u],
+    [
+      'that port with only UDP services',
+      { ...TWO_NICS, services: ['voice'] },
+      deadPort('h1'),
+      /h1 router-unreachable/u,
+    ],
     ["the standby's public port", TWO_NICS, deadPort('h2'), /^(?![^]*address-failing)[^]*h2 router-unreachable/u],
     [
       'a firewall in front of a node IP',

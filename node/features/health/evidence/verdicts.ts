@@ -23,7 +23,11 @@ export interface Collected {
 }
 
 /** Returns the outages that this node's probes show, also those of its own router. */
-export function probeConditions({ clusterState: { addresses, members }, results, reports }: Collected): Condition[] {
+export function probeConditions({
+  clusterState: { addresses, members, self },
+  results,
+  reports,
+}: Collected): Condition[] {
   const found = new Map<string, Condition>()
   const addressDown = (vip: AnnouncedAddress, why: string, mayHaveMoved = false): void => {
     const [subject, { name }] = [shownAddress(vip), entryNodeOf(vip)!.record]
@@ -36,7 +40,9 @@ export function probeConditions({ clusterState: { addresses, members }, results,
     })
   }
   for (const { target, is, why } of results) {
-    if (is === 'cut-off') found.set(why, { code: 'router-unreachable', key: why, text: why })
+    // A node that advertises this fault reports it already.
+    if (is === 'cut-off' && !self.member.record.unfit?.cutOff.length)
+      found.set(why, { code: 'router-unreachable', key: why, text: why })
     else if (is === 'address-down')
       addressDown(target.vip, why, target.vip.own === undefined && members.some(({ status }) => status === 'dead'))
     else if (is === 'port-down') {
