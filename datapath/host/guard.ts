@@ -3,6 +3,7 @@
  * tc filter that redirects to a deleted device drops every frame, so a process that outlives the daemon must remove it.
  *
  *     daemon ──stdin──▶ guard       last LINES             `ip -batch` commands, separated by semicolons
+ *                                   routes LINES           more of them, unless route-watchdog.ts has fired
  *                                   set INTERFACES TABLE   acknowledged with "ok": the guard is armed
  *            ◀─stdout──             done                   clean shutdown: exit without changes
  *                                   end of file            the daemon has died: fire
@@ -33,7 +34,7 @@ import { findTool } from '../../system/linux/command.ts'
 import { deletePreferenceLine, IPV6_PREFERENCES, PREFERENCES } from '../linux/tc.ts'
 
 /** Timeout for the guard to reply or to exit. It is far longer than a shell needs, even on an overloaded host. */
-const GUARD_DEADLINE_MS = 5_000
+export const GUARD_DEADLINE_MS = 5_000
 
 /**
  * Command timeouts in tenths of a second. Filter removal has a longer timeout because there may be thousands of
@@ -46,14 +47,16 @@ const STEERED = [...PREFERENCES, ...IPV6_PREFERENCES]
 
 const TOOLS = ['ip', 'nft', 'tc'] as const
 
+export const IGNORE_SIGNALS = "trap '' HUP INT QUIT ABRT TERM PIPE ALRM USR1 USR2 TSTP TTIN TTOU"
+
 /**
  * The guard script. It runs in any POSIX shell (dash, bash, busybox). $1 to $3 are the full paths of `TOOLS`, because
- * busybox resolves bare names to its own applets.
+ * busybox resolves bare names to its own applets. $4 is the route watchdog's marker file.
  */
 export const GUARD_SCRIPT = `
-trap '' HUP INT QUIT ABRT TERM PIPE ALRM USR1 USR2 TSTP TTIN TTOU
-interfaces= table= last=
-ip=$1 nft=$2 tc=$3
+${IGNORE_SIGNALS}
+interfaces= table= last= routes=
+ip=$1 nft=$2 tc=$3 marker=$4
 within() {
   ticks=$1
   shift
@@ -74,10 +77,12 @@ within() {
 while read -r word first rest; do
   case $word in
     last) last="$first $rest" ;;
+    routes) routes="$first $rest" ;;
     set) interfaces=$first table=$rest; echo ok ;;
     done) exit 0 ;;
   esac
 done
+[ -z "$routes" ] || [ -e "$marker" ] || last="$last;$routes"
 [ -z "$last" ] || (IFS=';'; printf '%s\n' $last) | within ${TOOL_TICKS} "$ip" -force -batch -
 [ -z "$table" ] || printf '%s\n' "$table" | within ${TOOL_TICKS} "$nft" -f -
 IFS=,
@@ -106,6 +111,8 @@ export interface GuardOrders {
   table: string
   /** Lines for `ip -batch`. */
   lines: readonly string[]
+  /** More lines, for the routes that the route watchdog may have withdrawn. */
+  routes: readonly string[]
 }
 
 export interface Guard {
@@ -119,14 +126,15 @@ export interface Guard {
 
 /**
  * @param path PATH in which to look for the tools.
+ * @param markerFile exists if the route watchdog has fired.
  * @param onLost called if an armed guard exits unexpectedly; the caller must arm it again.
  */
-export function createGuard(path: string, onLost: () => void): Guard {
+export function createGuard(path: string, markerFile: string, onLost: () => void): Guard {
   let child: ChildProcess | undefined
 
   async function start(): Promise<ChildProcess> {
     const tools = await Promise.all(TOOLS.map(async (tool) => (await findTool(path, tool)) ?? tool))
-    const started = spawn('/bin/sh', ['-c', GUARD_SCRIPT, 'dpr-guard', ...tools], {
+    const started = spawn('/bin/sh', ['-c', GUARD_SCRIPT, 'dpr-guard', ...tools, markerFile], {
       detached: true,
       cwd: '/',
       env: { PATH: path, LC_ALL: 'C' },
@@ -150,10 +158,12 @@ export function createGuard(path: string, onLost: () => void): Guard {
   }
 
   return {
-    async arm({ interfaces, table, lines }) {
+    async arm({ interfaces, table, lines, routes }) {
       const armed = child ?? (await start())
       const answer = answerOf(armed)
-      armed.stdin!.write(`last ${lines.join(';')}\nset ${interfaces.join(',') || '-'} ${table.replaceAll('\n', ' ')}\n`)
+      armed.stdin!.write(
+        `last ${lines.join(';')}\nroutes ${routes.join(';')}\nset ${interfaces.join(',') || '-'} ${table.replaceAll('\n', ' ')}\n`,
+      )
       await answer
       return { pid: armed.pid!, startTicks: (await startTicksOf(armed.pid!)) ?? 0 }
     },

@@ -17,6 +17,7 @@
  * serialized, and a lock excludes other daemons. This file defines the order; the changes themselves are in
  * interfaces.ts, steering.ts, nft.ts and port-filter.ts.
  */
+import { join } from 'node:path'
 import type { Delivery } from '../delivery/delivery.ts'
 import { hasFilter, isAttached, removeDeliveryFilters } from '../delivery/filters.ts'
 import { ReversePaths } from '../delivery/reverse-paths.ts'
@@ -44,7 +45,8 @@ import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, se
 import { TableWriter } from './table-writer.ts'
 import { checkPlan, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
-import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines } from './routes.ts'
+import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines, withdrawalLines } from './routes.ts'
+import { RouteWatchdog } from './route-watchdog.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 import { QUIET_IPV6, readSettings, writeSysctl } from '../../system/linux/sysctl.ts'
 import { nftGeneration } from '../../system/linux/nft-generation.ts'
@@ -141,7 +143,13 @@ const NOTHING = { interfaces: [], vips: [], anycast: [], clamps: [] } as const
 export function createHostSetup(options: HostSetupOptions): HostSetup {
   const { runtimeDirectory, device, log, classifier, delivery, path } = options
   const commands = createCommands(path)
-  const guard = createGuard(commands.path, () => void restoreGuard())
+  const markerFile = join(runtimeDirectory, 'routes-withdrawn')
+  const watchdog = new RouteWatchdog({
+    path: commands.path,
+    markerFile,
+    onEnded: (hasFired) => void restoreRoutes(hasFired),
+  })
+  const guard = createGuard(commands.path, markerFile, () => void restoreGuard())
   const locked = new LockedJournal(runtimeDirectory, device, log)
   const tables = new TableWriter(commands)
   const context: HostContext = { commands, tables, device, classifier, journal: () => locked.open() }
@@ -190,11 +198,15 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     const { filters, steered, own, guard: known } = entries
     const held = { addresses: steered, own, interfaces: [...handledInterfaces], seconds: 0 }
     const table = resetTables(held)
-    const lines = [
-      ...arp,
-      ...(routes === undefined ? [] : routeLines(entries, routes.addresses, routes.device, routes.leaseSeconds)),
-    ]
-    const identity = await guard.arm({ interfaces: filters.map((entry) => entry.interface), table, lines })
+    const { addresses = [], replaceable = [] } = routes ?? {}
+    const lease = (some: readonly string[]) => routeLines(entries, some, routes?.device, routes?.leaseSeconds)
+    const lines = [...arp, ...lease(addresses.filter((address) => !replaceable.includes(address)))]
+    const identity = await guard.arm({
+      interfaces: filters.map((entry) => entry.interface),
+      table,
+      lines,
+      routes: lease(replaceable),
+    })
     if (known?.pid === identity.pid && known.startTicks === identity.startTicks) return
     await journal.record((draft) => {
       draft.guard = identity
@@ -355,7 +367,25 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     await setPortFilter(context, plan)
     await releaseInterfaces(context, plan)
     await releaseIpv6Settings(context, plan, links)
-    if (steering && routes !== undefined) await addRoutes(context, routes, routes.device)
+    await announceRoutes()
+  }
+
+  async function announceRoutes(): Promise<void> {
+    if (!steering || routes === undefined) return watchdog.disarm()
+    const { entries } = await context.journal()
+    await watchdog.arm(withdrawalLines(entries, routes.replaceable ?? []), routes.leaseSeconds)
+    await addRoutes(context, routes, routes.device)
+  }
+
+  /** If this fails, the next `update` restores the routes. Their removal has caused a netlink notification. */
+  async function restoreRoutes(wereWithdrawn: boolean): Promise<void> {
+    log.warn(
+      {},
+      wereWithdrawn
+        ? 'anycast routes were withdrawn while the daemon stalled; restoring them'
+        : 'the route watchdog process failed; restarting it',
+    )
+    await inTurn(announceRoutes).catch((error: unknown) => log.warn({ error }, 'cannot restore the anycast routes'))
   }
 
   async function openSteering(hold: { holdResets: boolean; holdSeconds?: number }): Promise<void> {
@@ -366,6 +396,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (hold.holdResets) await suppressResets(context, [...handledInterfaces], hold.holdSeconds)
     await releaseFilters(context, NOTHING)
     steering = false
+    await watchdog.disarm()
     if (routes !== undefined) await leaseRoutes(context, routes.addresses, routes.device, routes.leaseSeconds)
     await guard.disarm()
     if (journal.entries.guard === undefined) return

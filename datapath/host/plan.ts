@@ -29,7 +29,9 @@ export interface HostInterface {
 /** Anycast VIPs that the operator's routing daemon should announce from this host. */
 export interface RoutePlan {
   addresses: readonly string[]
-  /** How long the kernel keeps the routes after the daemon exits. */
+  /** Those of `addresses` that a peer can serve. They are withdrawn if the daemon stalls. */
+  replaceable?: readonly string[]
+  /** How long the routes stay after the daemon exits or stalls. */
   leaseSeconds: number
 }
 

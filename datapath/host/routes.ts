@@ -87,10 +87,7 @@ export async function releaseRoutes(context: HostContext, plan: AddressPlan): Pr
   if (stale.length === 0) return
   const staying = loopbackAddresses(plan)
   const hidden = stale.filter((address) => addresses.includes(address) && !staying.includes(address))
-  const lines = [
-    ...hidden.map((address) => addressLine('delete', address, 'lo')),
-    ...stale.map((address) => `route delete ${routeOf(address)}`),
-  ]
+  const lines = withdrawalLines({ addresses: hidden }, stale)
   if (!kept.some(isIpv4)) lines.push(`address delete ${LEASE_ADDRESS}/32 dev lo`)
   await runBatch(context.commands, 'ip', lines, ['-force']).catch(async (error: unknown) => {
     // Some entries may already have expired.
@@ -102,6 +99,16 @@ export async function releaseRoutes(context: HostContext, plan: AddressPlan): Pr
     draft.routes = draft.routes.filter((address) => !stale.includes(address))
     draft.addresses = draft.addresses.filter((address) => !hidden.includes(address))
   })
+}
+
+/** Returns the `ip -batch` commands that undo `routeLines`. */
+export function withdrawalLines(journal: Pick<JournalEntries, 'addresses'>, addresses: readonly string[]): string[] {
+  return [
+    ...addresses
+      .filter((address) => journal.addresses.includes(address))
+      .map((address) => addressLine('delete', address, 'lo')),
+    ...addresses.map((address) => `route delete ${routeOf(address)}`),
+  ]
 }
 
 /**

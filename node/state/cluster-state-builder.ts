@@ -4,12 +4,10 @@
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
-import type { MemberRecord } from '../../gossip/types.ts'
 import { ServiceStateTracker } from './service-states.ts'
 import { VipOwners, type VipOwnerChange } from './vip-owners.ts'
-import { announcedByRoutes } from './anycast.ts'
+import { AnycastRoutes } from './anycast.ts'
 import type { RestartLeases } from './restart-leases.ts'
-import { servesAny } from './services/advertised.ts'
 import { hashesOf, rendezvous } from './name-hashes.ts'
 import type { LeftoverAddresses } from '../host/links/host-facts.ts'
 import { hostPlan } from './host-plan.ts'
@@ -19,7 +17,6 @@ import {
   concludeMembers,
   isUnmet,
   makeMembershipState,
-  mayServe,
   type RoundFacts,
   type MembershipState,
   type Memory,
@@ -56,6 +53,7 @@ export class ClusterStateBuilder {
   #hasReachedPeers = false
   #number = 0
   readonly #services = new ServiceStateTracker()
+  readonly #anycast = new AnycastRoutes()
 
   constructor(options: ClusterStateBuilderOptions) {
     const { startedMs, slowStartMs, leases, indexFile, left } = options
@@ -80,7 +78,7 @@ export class ClusterStateBuilder {
     const services = this.#services.update(facts.stored, membershipState.serviceContext, facts.nowMs)
     const members = concludeMembers(facts, membershipState, services, this.#memory)
     void this.#options.indexFile?.follow(index)
-    const plan = this.#planOf(facts, membershipState, members)
+    const plan = this.#planOf(facts, membershipState, { ...members, services })
     return Object.freeze({
       number: ++this.#number,
       ...facts,
@@ -112,11 +110,11 @@ export class ClusterStateBuilder {
   #planOf(
     facts: RoundFacts,
     membershipState: MembershipState,
-    members: Pick<ClusterState, 'self' | 'known'>,
+    members: Pick<ClusterState, 'self' | 'known' | 'services'>,
   ): HostPlan {
     const { wanted, wgIngress, isAwaiting, config, stored } = facts
     const routes = this.#routes(facts, membershipState, members)
-    const madeOf = [membershipState, wanted, wgIngress, isAwaiting, config, stored.table, routes?.addresses.join(' ')]
+    const madeOf = [membershipState, wanted, wgIngress, isAwaiting, config, stored.table, JSON.stringify(routes)]
     if (this.#plan === undefined || !isMadeOf(this.#plan.madeOf, madeOf)) {
       const { served, anycast } = this.#options.left
       const known = new Set(membershipState.addresses.map(({ address }) => address))
@@ -136,7 +134,7 @@ export class ClusterStateBuilder {
   #routes(
     { own, config, stored, nowMs }: RoundFacts,
     { addresses }: MembershipState,
-    { self, known }: Pick<ClusterState, 'self' | 'known'>,
+    { self, known, services }: Pick<ClusterState, 'self' | 'known' | 'services'>,
   ): RoutePlan | undefined {
     // The previous daemon may have announced addresses that have since been removed from the configuration.
     if (!own.announces || (config.anycast.length === 0 && !this.#hadAnycast)) return undefined
@@ -145,13 +143,7 @@ export class ClusterStateBuilder {
     this.#hasReachedPeers ||=
       !known.some(({ status, path }) => isUnmet(status, path)) || nowMs - this.#readySinceMs >= FIRST_CONTACT_MS
     if (!this.#hasReachedPeers) return undefined
-    const serves = (record: MemberRecord, address: string) => servesAny(record, stored, address)
-    const canServe = config.anycast.some((address) => serves(self.member.record, address))
-    const canTake = canServe || known.some((one) => !one.member.self && mayServe(one))
-    return {
-      addresses: announcedByRoutes(addresses, config.anycast, { isLeaving: own.drained, canTake, serves }),
-      leaseSeconds: Math.ceil(config.exits.restartLeaseMs / 1_000),
-    }
+    return this.#anycast.update({ addresses, config, known, nowMs, own, self, services, stored })
   }
 }
 

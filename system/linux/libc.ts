@@ -131,6 +131,12 @@ const syscall: Call<[number: number, command: number, attributes: number, bytes:
 /** Returns an interface's index, or 0 if the interface does not exist. */
 export const interfaceIndex: (name: string) => number = libc.func('if_nametoindex', 'uint32', ['str'])
 const clockGettime: Call<[clock: number, timespec: number]> = libc.func('clock_gettime', 'int', ['int', 'uintptr_t'])
+const timerfdCreate: Call<[clock: number, flags: number]> = libc.func('timerfd_create', 'int', ['int', 'int'])
+const timerfdSettime: Call<[fd: number, flags: number, value: number, old: number]> = libc.func(
+  'timerfd_settime',
+  'int',
+  ['int', 'int', 'uintptr_t', 'uintptr_t'],
+)
 const mallocTrim: Call<[padBytes: number]> = libc.func('malloc_trim', 'int', ['size_t'])
 const strerror: (errno: number) => string = libc.func('strerror', 'str', ['int'])
 
@@ -220,6 +226,19 @@ const option = new NativeMemory(4)
 export function setIntOption(fd: number, level: number, name: number, value: number): number {
   option.view.setInt32(0, value, true)
   return setsockopt(fd, level, name, option.address, 4)
+}
+
+const itimerspec = new NativeMemory(32)
+
+/** Creates a timerfd, whose reads block until it expires. @returns the descriptor, or -1 with errno set */
+export function createTimer(): number {
+  return timerfdCreate(CLOCK_MONOTONIC, O_CLOEXEC)
+}
+
+/** Makes a timerfd expire once, after a whole number of seconds. */
+export function setTimer(fd: number, seconds: number): void {
+  itimerspec.view.setUint32(16, seconds, true)
+  timerfdSettime(fd, 0, itimerspec.address, 0)
 }
 
 const timespec = new NativeMemory(16)

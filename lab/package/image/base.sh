@@ -9,8 +9,8 @@ root=$1 architecture=$2
 # For Node.js and libbpf; for the daemon; for reading the host's firewall; for the shell scripts.
 packages='libstdc++6 libelf1 zlib1g  iproute2 nftables wireguard-tools wireguard-go netbase  iptables  dash busybox base-files'
 # The scripts and `dpr doctor` need the first line. The second line is for `kubectl exec`.
-applets='cat dirname grep readlink sleep stat tr uname
-  cp env head id kill less ls mkdir ping ps rm sed tail tar wget'
+applets='cat dirname grep head readlink sleep stat tr uname
+  cp env id kill less ls mkdir ping ps rm sed tail tar wget'
 
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 [ -f "$keyring" ] || { echo "$keyring is missing: apt install debian-archive-keyring" >&2; exit 1; }

@@ -4,6 +4,7 @@ import { CRASH_SECONDS, type HostSetup } from '../../../datapath/host/host-setup
 import type { KernelArpFallback } from '../../../datapath/host/interfaces.ts'
 import { RESET_HOLD_SECONDS } from '../../../datapath/host/nft.ts'
 import { checkPlan, type HostPlan } from '../../../datapath/host/plan.ts'
+import { HEARTBEAT_MS, STALL_SECONDS_MIN } from '../../../datapath/host/route-watchdog.ts'
 import { aliasAddressOf } from '../../../system/ip/alias-address.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { Process } from '../machine/kernel.ts'
@@ -34,12 +35,16 @@ export class SimulatedSetup implements HostSetup {
   #isSteering = false
   #routes: HostPlan['routes']
   #announced: readonly string[] = []
+  #disarmWatchdog: (() => void) | undefined
+  /** The routes that the route watchdog has withdrawn. */
+  #withdrawn: readonly number[] = []
 
   constructor(filters: SimulatedFilters, process: Process, loaded: Loaded) {
     this.#filters = filters
     this.#process = process
     this.#loaded = loaded
     process.onExit(() => {
+      this.#disarmWatchdog?.()
       if (this.#isSteering) this.#fireGuard()
     })
   }
@@ -134,7 +139,32 @@ export class SimulatedSetup implements HostSetup {
     }
     await runStage(this.#process)
     filters.loopback = vips
-    if (this.#isSteering && plan.routes !== undefined) filters.anycastRoutes = { addresses: routed, untilMs: Infinity }
+    this.#announceRoutes()
+  }
+
+  #announceRoutes(): void {
+    this.#disarmWatchdog?.()
+    this.#withdrawn = []
+    if (!this.#isSteering || this.#routes === undefined) return
+    const { addresses, replaceable = [], leaseSeconds } = this.#routes
+    this.#filters.anycastRoutes = { addresses: addresses.map(parseIpv4), untilMs: Infinity }
+    if (replaceable.length > 0) this.#armWatchdog(replaceable.map(parseIpv4), Math.max(STALL_SECONDS_MIN, leaseSeconds))
+  }
+
+  #armWatchdog(addresses: readonly number[], seconds: number): void {
+    const filters = this.#filters
+    this.#disarmWatchdog?.()
+    const cancelHeartbeat = this.#process.post(() => this.#armWatchdog(addresses, seconds), HEARTBEAT_MS)
+    const cancelTimer = filters.kernel.after(1_000 * seconds, () => {
+      cancelHeartbeat()
+      this.#withdrawn = addresses
+      filters.anycastRoutes.addresses = filters.routes().filter((address) => !addresses.includes(address))
+      this.#process.post(() => void this.#inTurn(() => this.#announceRoutes()))
+    })
+    this.#disarmWatchdog = () => {
+      cancelHeartbeat()
+      cancelTimer()
+    }
   }
 
   #attach({ ownAddresses = [], hasFloatingIps }: HostPlan): void {
@@ -151,6 +181,8 @@ export class SimulatedSetup implements HostSetup {
   #open(holdSeconds?: number): void {
     const filters = this.#filters
     this.#holdResets(holdSeconds)
+    this.#disarmWatchdog?.()
+    this.#withdrawn = []
     this.#leaseRoutes()
     filters.killGuard?.()
     filters.steering = filters.bypass = filters.killGuard = undefined
@@ -164,7 +196,8 @@ export class SimulatedSetup implements HostSetup {
   #leaseRoutes(): void {
     if (this.#routes === undefined) return
     const untilMs = this.#filters.kernel.now() + 1_000 * Math.max(1, this.#routes.leaseSeconds)
-    this.#filters.anycastRoutes = { addresses: this.#routes.addresses.map(parseIpv4), untilMs }
+    const addresses = this.#routes.addresses.map(parseIpv4).filter((address) => !this.#withdrawn.includes(address))
+    this.#filters.anycastRoutes = { addresses, untilMs }
   }
 
   #fireGuard(): void {

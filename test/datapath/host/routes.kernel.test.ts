@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { hasIpv6 } from '../../../lab/spec.ts'
-import { eventually } from '../../patience.ts'
+import { eventually, untilPasses } from '../../patience.ts'
 import { createTestHost, DEVICE, setUpSteering, type HostProgram, type TestHost } from './namespaces.ts'
 
 const A = '203.0.113.10'
@@ -134,6 +134,33 @@ describe('anycast routes', () => {
       async () => routes().length,
       (left) => left === 0,
     )
+
+  it('are withdrawn during a stall if a peer can serve them, and only a running daemon restores them', async () => {
+    const replaceable = ANYCAST.filter((address) => address !== B)
+    const become = (wanted: readonly string[]) => untilPasses(() => expect(routes()).toEqual(wanted))
+    const processes = () => host.run(`ip netns pids ${host.namespace} | xargs ps -o args= -p`)
+    program = await steer({ ...plan(), routes: { addresses: ANYCAST, replaceable, leaseSeconds: 2 } })
+    program.child.kill('SIGSTOP')
+    await become([B])
+    program.child.kill('SIGCONT')
+    await become(ANYCAST)
+    program.child.kill('SIGSTOP')
+    await become([B])
+    await program.kill()
+    await untilPasses(() => expect(processes()).not.toMatch(/dpr-(guard|watchdog)/u))
+    expect(addressesOn('lo')).not.toContain(A)
+    await areGone()
+
+    program = await steer({ ...plan(), routes: { addresses: [A], replaceable: [A], leaseSeconds: 600 } })
+    await program.must({
+      do: 'update',
+      plan: { ...plan(), routes: { addresses: [A, B], replaceable: [A, B], leaseSeconds: 600 } },
+    })
+    await program.kill()
+    await untilPasses(() => expect(processes()).not.toMatch(/dpr-(guard|watchdog)|head -c/u))
+    expect(routes()).toEqual([A, B])
+    expect(host.run('ip address show dev lo')).toContain('dynamic')
+  })
 
   it('expire after a crash even if other DPR devices exist', async () => {
     otherDevices()

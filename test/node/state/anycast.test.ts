@@ -1,14 +1,11 @@
 /** Which nodes announce an anycast address, and when they withdraw the route. */
 import { describe, expect, it } from 'vitest'
-import type { Member, MemberRecord, MemberStatus } from '../../../gossip/types.ts'
-import { announcedByRoutes, type AnnouncingHost } from '../../../node/state/anycast.ts'
+import type { Member, MemberRecord } from '../../../gossip/types.ts'
+import { AnycastRoutes } from '../../../node/state/anycast.ts'
 import { floatingVips, publishedView, sharedAddresses } from '../../../node/state/claims.ts'
 import { parseIpBlock } from '../../../node/base/config/ip.ts'
-import { servesAny } from '../../../node/state/services/advertised.ts'
-import { ServiceStore } from '../../../node/state/services/store.ts'
-import { servicesFrom } from './services/fixtures.ts'
 import { memberOf } from '../members.ts'
-import { clusterStateOf } from '../cluster-states.ts'
+import { clusterStateOf, factsOf, found } from '../cluster-states.ts'
 
 const A = '203.0.113.10'
 const RANGES = [parseIpBlock('203.0.113.0/24')!]
@@ -31,40 +28,70 @@ describe('an anycast address', () => {
     expect(floatingVips(addresses)).toMatchObject([{ address: A }])
   })
 
-  const serves: AnnouncingHost['serves'] = (record, address) =>
-    servesAny(record, new ServiceStore(servicesFrom('{ protocol: tcp, port: 80 }')).current, address)
-  const serving: AnnouncingHost = { isLeaving: false, canTake: true, serves }
-  const leaving: AnnouncingHost = { isLeaving: true, canTake: true, serves }
-  const broken: AnnouncingHost = { isLeaving: false, canTake: false, serves }
-  const unhealthy: MemberRecord['services'] = [{ protocol: 'tcp', port: 80, health: 'refused' }]
-  const rows: [
-    what: string,
-    host: AnnouncingHost,
-    other: Partial<MemberRecord>,
-    status: MemberStatus,
-    there: boolean,
-  ][] = [
-    ['on a serving node', serving, routes(true), 'alive', true],
-    ['on a draining node', leaving, routes(true), 'alive', false],
-    ['on a node that can neither serve nor redirect', broken, routes(true), 'alive', false],
-    ['on a draining node whose peer is dead', leaving, routes(true), 'dead', true],
-    ['on a draining node whose peer is draining too', leaving, { ...routes(true), draining: true }, 'alive', true],
-    ['on a draining node whose peer does not announce it yet', leaving, routes(false), 'alive', true],
-    [
-      'on a node whose server is down, like that of its peer',
-      broken,
-      { ...routes(true), services: unhealthy },
-      'alive',
-      true,
-    ],
-  ]
-  it.each(rows)('route decision %s', (_what, host, record, status, isThere) => {
-    const members = [self, memberOf('h2', record, { status })]
-    const { addresses } = clusterStateOf({ members, ranges: RANGES })
-    expect(announcedByRoutes(addresses, [A], host)).toEqual(isThere ? [A] : [])
-  })
-
   it('has no route before this host accepts it', () => {
-    expect(announcedByRoutes([], [A], serving)).toEqual([])
+    expect(new AnycastRoutes().update({ ...stateOf([{}]), addresses: [] }).addresses).toEqual([])
   })
+})
+
+type Node = Partial<MemberRecord> & { member?: Partial<Member> }
+const DRAINED: Node = { draining: true }
+const NO_SERVER: Node = { services: [{ protocol: 'tcp', port: 80, health: 'refused' }] }
+const FAILING: Node = { services: [{ protocol: 'tcp', port: 80, health: 'failing' }] }
+const CUT_OFF: Node = { unfit: { cutOff: [A] } }
+const LACKS_BACKEND: Node = { unfit: { lacksBackend: [A] } }
+const BACKEND_ONLY: Node = { homes: [], anycast: [] }
+const LOST: Node = { member: { status: 'dead' } }
+
+/** The first node is this one. All paths to its peers are closed. */
+function stateOf(nodes: readonly Node[], nowMs = 0) {
+  const members = nodes.map(({ member, ...record }, i) =>
+    memberOf(
+      `h${i + 1}`,
+      { ...routes(true), accepts: [A], protocol: { min: 2, max: 2 }, ...record },
+      { self: i === 0, ...member },
+    ),
+  )
+  const { engine, own } = factsOf({ members })
+  const chosen = { members, nowMs, ranges: RANGES, anycast: [A], engine: { ...engine, paths: found('down', 'down') } }
+  return { ...clusterStateOf(chosen), own: { ...own, drained: nodes[0]!.draining === true } }
+}
+
+it.each<[what: string, nodes: Node[], afterMs: number | undefined]>([
+  ['serves', [{}, {}], undefined],
+  ['is drained', [DRAINED, {}], 0],
+  ['is drained, and its peer only redirects', [DRAINED, NO_SERVER, BACKEND_ONLY], 0],
+  ['is drained, and has the only server', [DRAINED, NO_SERVER], undefined],
+  ['is drained, and may be the last survivor', [DRAINED, LOST], undefined],
+  ['is drained, like its peer', [DRAINED, DRAINED], undefined],
+  ['is drained, and its peer has no route yet', [DRAINED, routes(false)], undefined],
+  ['is drained, and its peer is cut off', [DRAINED, CUT_OFF], undefined],
+  ['can neither serve nor redirect', [NO_SERVER, {}], 0],
+  ['has no server, like its peer', [NO_SERVER, NO_SERVER], undefined],
+  ['has no server, and has lost its peer', [NO_SERVER, LOST], 5_000],
+  ['has no server, but a majority', [NO_SERVER, NO_SERVER, LOST], undefined],
+  ['has no server, like its lost peer', [NO_SERVER, { ...NO_SERVER, ...LOST }], undefined],
+  ['has no server, and its peer has left', [NO_SERVER, { member: { status: 'left' } }], undefined],
+  ['fails its check, and may be the last survivor', [FAILING, LOST], undefined],
+  ['fails its check, is drained, and has lost its peer', [{ ...FAILING, ...DRAINED }, LOST], 5_000],
+  ['is cut off', [CUT_OFF, {}], 2_000],
+  ['is cut off, like its peer', [CUT_OFF, CUT_OFF], undefined],
+  ['lacks a backend', [LACKS_BACKEND, {}], 2_000],
+  ['lacks a backend, and its peer is cut off', [LACKS_BACKEND, CUT_OFF], undefined],
+])('time until a node withdraws its route if it %s', (_what, nodes, afterMs) => {
+  const anycast = new AnycastRoutes()
+  anycast.update(stateOf([{}, {}]))
+  const times = [0, 1_999, 2_000, 4_999, 5_000, 60_000]
+  const withdrawn = times.filter((nowMs) => anycast.update(stateOf(nodes, nowMs)).addresses.length === 0)
+  expect(withdrawn).toEqual(times.filter((nowMs) => nowMs >= (afterMs ?? Infinity)))
+  expect(anycast.update(stateOf([{}, {}], 60_000)).addresses).toEqual([A])
+})
+
+it.each<[what: string, peer: Node, replaceable: string[]]>([
+  ['serves', {}, [A]],
+  ['is drained', { ...DRAINED, ...routes(false) }, [A]],
+  ['has no server', NO_SERVER, []],
+  ['does not have the address', BACKEND_ONLY, []],
+  ['is lost', LOST, []],
+])('routes that a stall withdraws if the peer %s', (_what, peer, replaceable) => {
+  expect(new AnycastRoutes().update(stateOf([{}, peer])).replaceable).toEqual(replaceable)
 })
