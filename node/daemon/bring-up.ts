@@ -24,7 +24,8 @@ import { STARTUP_HOLD_MS } from '../base/constants.ts'
 import { waitForPropagation, type ClientResets, servedOf } from './graceful-stop.ts'
 import type { DaemonParts } from './parts.ts'
 import { aliasNumbersByNodeIp, configuredVips } from '../state/own-record.ts'
-import { resetRedirected } from './redirected-resets.ts'
+import { LOAD_SAMPLE_MS } from '../base/constants.ts'
+import type { FlowSelection } from '../features/flows/resets/connections.ts'
 import type { Reloader } from './reload.ts'
 
 /** Interval for checking whether this node or a peer has resumed announcing the previous daemon's VIPs. */
@@ -226,19 +227,24 @@ export class BringUp {
   /** Advertises that this node is leaving, and resets the connections that were redirected from its node IP. */
   async #withdraw(): Promise<void> {
     const { parts, reloader, log } = this.#options
-    const { control, datapath } = parts
+    const { control, endConnections } = parts
+    const aliases = new Set(aliasNumbersByNodeIp(reloader.config).values())
+    const self = control.clusterState.self.index
+    const flows: FlowSelection = {
+      active: true,
+      matches: ({ published, destination }, i) => aliases.has(published[i]!) && destination[i] !== self,
+    }
+    // The control loop has stopped, and the datapath sends no RSTs without a lease.
+    const lease = setInterval(() => control.published.renew(this.#nowMs()), LOAD_SAMPLE_MS)
     try {
-      const ended = await resetRedirected({
-        datapath,
-        aliases: [...aliasNumbersByNodeIp(reloader.config).values()],
-        leave: () => control.record.leave(),
-        renewLease: () => control.published.renew(this.#nowMs()),
-        sleep,
-        nowMs: this.#nowMs,
-      })
+      if (aliases.size === 0) return control.record.leave()
+      const { selected: ended, repeated } = await endConnections({ flows }).finally(() => control.record.leave())
+      await repeated
       if (ended > 0) log.info({ event: 'clients-told', ended }, 'reset the remaining redirected connections')
     } catch (error) {
       log.warn({ event: 'clients-told', error }, 'failed to reset the remaining redirected connections')
+    } finally {
+      clearInterval(lease)
     }
   }
 

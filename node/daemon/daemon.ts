@@ -253,7 +253,7 @@ class Daemon {
     const clients = new ClientResets({
       files: host.files,
       bootId: host.bootId,
-      end: host.sockets.end,
+      end: (sockets) => parts.endConnections({ sockets }),
       isHostEnding: host.process.isHostShuttingDown,
       runtimeDirectory: config.runtimeDirectory,
       log,

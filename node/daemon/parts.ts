@@ -12,7 +12,9 @@ import { wireFlows } from './wiring/flows.ts'
 import { wireHealth } from './wiring/health.ts'
 import { wireDrains, wireDeploys } from './wiring/maintenance.ts'
 import { wireOwnership } from './wiring/ownership.ts'
+import { wireResets } from './wiring/resets.ts'
 import type { Wiring } from './wiring/wiring.ts'
+import { endWithdrawn, type Expired } from './withdrawals.ts'
 
 export type DaemonParts = ReturnType<typeof makeParts>
 
@@ -20,16 +22,31 @@ export function makeParts(wiring: Wiring) {
   const { host, reloader, cluster, membership, mesh, choice, eventLog, log, warnings } = wiring
   const note = (event: RecordedEvent): void => eventLog.note(event)
   const core = wireCore(wiring)
-  const { datapath, prober, control, load, sockets } = core
+  const { datapath, prober, control, load, sockets, endConnections } = core
   const weights = new Weights({ ...core.saved.stored, control, record: control.record, eventLog })
   const drains = wireDrains(wiring, core)
   const { drain, serviceDrain, moves } = drains
   const { health, gates, evidence, deliveryWatch } = wireHealth(wiring, core)
   const deploys = wireDeploys(wiring, core, drains, health)
-  const { stranded, handoff } = wireFlows(wiring, core)
+  const handoff = wireFlows(wiring, core)
+  const resets = wireResets(wiring, core)
   const { fitness, failover, floatingIps, names } = wireOwnership(wiring, core, handoff, moves, evidence)
   const { supervisor } = host.process
-  reloader.connect({ failover, names, cluster, control, drain, datapath, health, log, note, warnings, supervisor })
+  const endExpired = (expired: Expired) => endWithdrawn(expired, control.clusterState, endConnections)
+  reloader.connect({
+    endExpired,
+    failover,
+    names,
+    cluster,
+    control,
+    drain,
+    datapath,
+    health,
+    log,
+    note,
+    warnings,
+    supervisor,
+  })
   const { forgetting, bans } = wireAccess(wiring, core, failover)
   return {
     datapath,
@@ -45,7 +62,9 @@ export function makeParts(wiring: Wiring) {
     gates,
     evidence,
     handoff,
-    stranded,
+    resets,
+    endConnections,
+    probesSent: core.probesSent,
     failover,
     floatingIps,
     fitness,

@@ -31,7 +31,7 @@ import type { DnsUpdates } from '../features/ownership/dns/dns-updates.ts'
 import type { Drain } from '../features/maintenance/drain/drain.ts'
 import type { Supervisor } from '../host/process/supervisor.ts'
 import type { Warnings } from '../base/warnings.ts'
-import { Withdrawals } from './withdrawals.ts'
+import { type Expired, Withdrawals } from './withdrawals.ts'
 
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
@@ -39,6 +39,8 @@ export interface ReloaderParts {
   cluster: Pick<Cluster, 'adopt'> & { policy: Pick<Cluster['policy'], 'isSet'> }
   control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
   drain: Pick<Drain, 'live'>
+  /** Resets the connections that have outlasted their withdrawal. */
+  endExpired: (expired: Expired) => Promise<void>
   datapath: Pick<HostDatapath, 'setProbeKeys'>
   health: Pick<HealthWatch, 'update'>
   log: Logger
@@ -195,15 +197,15 @@ export class Reloader {
       const at = (address: string): number =>
         isAnnouncedElsewhere(parts.control.clusterState, address) ? Infinity : here.at(address)
       const live = { ...here, at }
-      const before = this.#withdrawals.names()
-      if (
-        !this.#withdrawals.finish(
-          live,
-          (address) => isPublishedElsewhere(parts.control.clusterState, address),
-          this.#host.clock.boottimeMs(),
+      const elsewhere = (address: string): boolean => isPublishedElsewhere(parts.control.clusterState, address)
+      const nowMs = this.#host.clock.boottimeMs()
+      await parts
+        .endExpired(this.#withdrawals.expired(elsewhere, nowMs))
+        .catch((error: unknown) =>
+          this.#log.warn({ event: 'withdrawn', error }, 'failed to reset the remaining connections'),
         )
-      )
-        return
+      const before = this.#withdrawals.names()
+      if (!this.#withdrawals.finish(live, elsewhere, nowMs)) return
       this.#adopt(parts, this.#config, this.#withdrawals)
       const still = new Set(this.#withdrawals.names())
       const gone = before.filter((name) => !still.has(name))

@@ -14,7 +14,7 @@ import type { ControlPlane } from '../control/control-plane.ts'
 import { DatapathWatch } from './datapath-watch.ts'
 import type { EventLog } from '../base/event-log.ts'
 import type { FlowHandoff } from '../features/flows/sync/flow-handoff.ts'
-import type { StrandedConnections } from '../features/flows/resets/stranded-connections.ts'
+import type { Resets } from './wiring/resets.ts'
 import type { HealthWatch } from '../features/health/checks/health-watch.ts'
 import type { ClientEvidence } from '../features/health/evidence/client-evidence.ts'
 import type { HostFollower } from '../control/host-follower.ts'
@@ -65,7 +65,7 @@ export interface RoundsParts {
   evidence: Pick<ClientEvidence, 'tick'>
   gates: Pick<ServiceGates, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
-  stranded: Pick<StrandedConnections, 'follow'>
+  resets: Resets
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
   names: Pick<DnsUpdates, 'tick'>
   roles: Pick<RoleWatch, 'follow'>
@@ -99,6 +99,7 @@ export class Rounds {
     })
     this.#stopListening = parts.cluster.membership.onEvent(() => void (this.#soon ??= setImmediate(onChange)))
     this.every(HOUSEKEEPING_MS, this.#housekeeping(parts))
+    this.every(HOUSEKEEPING_MS, () => void parts.resets.tick())
     const { resources } = parts.host
     const releases = new ReleaseSchedule()
     this.every(RELEASE_EVERY_MS, () => {
@@ -217,7 +218,7 @@ function fastLoop(parts: RoundsParts, follow: () => void): () => void {
 
 /** Returns the task that passes a new cluster state to the components that act on it. */
 function stateFollower(parts: RoundsParts): () => void {
-  const { control, cluster, mesh, privateNetwork, handoff, names, stranded, follower, interfaces, eventLog } = parts
+  const { control, cluster, mesh, privateNetwork, handoff, names, resets, follower, interfaces, eventLog } = parts
   const members = (): Member[] => cluster.membership.members()
   let followed: ClusterState | undefined
   let { unsure: wasStale } = control.clusterState
@@ -238,7 +239,7 @@ function stateFollower(parts: RoundsParts): () => void {
     mesh?.tick({ members, version, mtu: smallestMtu(wanted), privateAddresses: privateNetwork.addresses })
     handoff.tick()
     parts.roles.follow(clusterState)
-    void stranded.follow(clusterState)
+    resets.follow(clusterState)
     follower.follow(interfaces.changeCount, nowMs)
   }
 }

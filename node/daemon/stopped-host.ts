@@ -19,6 +19,7 @@ import { linuxSockets } from '../host/linux/sockets.ts'
 import { CONTROL_SOCKET } from '../interfaces/api/control-client.ts'
 import { forgetDatapath } from './datapath-file.ts'
 import { removePinnedClients } from '../features/flows/affinity/pinned-clients.ts'
+import { removeLists } from '../features/flows/resets/list-file.ts'
 import { removeState } from '../features/ownership/floating-ips/saved-state.ts'
 import { writeVerdicts } from '../features/ownership/roles/verdict-file.ts'
 import { openSockets, DrainedFile } from '../features/maintenance/drain/drain.ts'
@@ -119,6 +120,7 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
   await clients.forget()
   new DrainedFile(linuxFiles, runtimeDirectory, '').write(undefined)
   removePinnedClients(linuxFiles, runtimeDirectory)
+  removeLists(linuxFiles, runtimeDirectory)
   writeVerdicts(linuxFiles, runtimeDirectory, '', [])
   for (const address of removeState(linuxFiles, runtimeDirectory)) {
     const why = `the daemon owned the floating IP ${address} when it died; it is down until a peer has moved it`

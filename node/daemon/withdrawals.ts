@@ -1,9 +1,22 @@
-/** Keeps what a reload has removed in service until its connections have finished. */
+/** Keeps what a reload has removed in service until its connections have finished, and resets those that do not. */
+import { ipNumber } from '../../system/ip/ip-text.ts'
+import { SocketScope } from '../../system/sockets/local-sockets.ts'
+import { eachPort } from '../base/config/ports.ts'
+import type { FlowSelection } from '../features/flows/resets/connections.ts'
+import type { EndConnections } from '../features/flows/resets/end-connections.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+import { aliasNumbersByNodeIp } from '../state/own-record.ts'
 import type { Config, ConfigFile } from '../base/config/keys.ts'
 import type { Service } from '../state/services/service.ts'
 import { serviceTableOf } from '../state/services/table.ts'
 import { uncovered, withWithdrawn } from '../state/services/withdrawn.ts'
 import type { LiveFlows } from '../features/maintenance/drain/drain.ts'
+
+/** The VIPs and services whose drain has timed out. */
+export interface Expired {
+  addresses: readonly string[]
+  services: readonly Service[]
+}
 
 interface Pending<T> {
   item: T
@@ -68,6 +81,14 @@ export class Withdrawals {
     )
   }
 
+  /** @param elsewhere as for `finish` */
+  expired(elsewhere: (address: string) => boolean, nowMs: number): Expired {
+    const due = <T>(pending: Pending<T>[]): T[] =>
+      pending.filter(({ untilMs }) => nowMs >= untilMs).map(({ item }) => item)
+    const addresses = due([...this.#addresses, ...this.#anycast]).filter((address) => !elsewhere(address))
+    return { addresses, services: due(this.#services) }
+  }
+
   /**
    * Finishes the withdrawal of VIPs and services that have no connections left or have timed out.
    * @param elsewhere whether a peer also has the VIP configured, in which case the VIP has moved and needs no drain
@@ -99,4 +120,38 @@ export class Withdrawals {
       this.#services.map(({ item }) => item),
     ).all
   }
+}
+
+/**
+ * Resets the connections of VIPs and services that are about to be removed. Direct connections to the node IP stay,
+ * because they do not need DPR.
+ */
+export async function endWithdrawn(
+  expired: Expired,
+  { services: { table }, own, self, config, nowMs }: ClusterState,
+  endConnections: EndConnections,
+): Promise<void> {
+  const direct = new Set(aliasNumbersByNodeIp(config).values())
+  const removed = expired.services
+    .filter(({ protocol }) => protocol === 'tcp')
+    .map((service) => new SocketScope(table.addressesOf(service, own.accepts).map(ipNumber), eachPort(service.ports)))
+  if (expired.addresses.length > 0)
+    removed.push(new SocketScope(expired.addresses.map(ipNumber), eachPort(table.ports('tcp'))))
+  const end = async (scope: SocketScope): Promise<void> => {
+    const sockets = new SocketScope(
+      scope.addresses.filter((address) => !direct.has(address)),
+      scope.servicePorts,
+    )
+    const flows: FlowSelection = {
+      active: true,
+      matches: ({ published, ports, destination }, i) =>
+        (destination[i] === self.index ? sockets : scope).has(published[i]!, ports[i]! & 0xffff),
+    }
+    await (
+      await endConnections({ sockets, flows })
+    ).repeated
+    // Clients that are reset reconnect at once.
+    await endConnections({ sockets, flows: { ...flows, created: { fromMs: nowMs, toMs: Infinity } } })
+  }
+  await Promise.all(removed.map(end))
 }

@@ -1,45 +1,12 @@
-/** Wires the flow sync, and the resets of connections whose entry node is gone. */
-import { setTimeout as sleep } from 'node:timers/promises'
-import { atSocket } from '../../../datapath/delivery/translation-table.ts'
-import type { ProbedConnection } from '../../../datapath/flows/flow.ts'
-import { blindProbe } from '../../../datapath/packet/client-probe.ts'
-import { SocketScope } from '../../../system/sockets/local-sockets.ts'
+/** Wires the flow sync. */
 import { hasPort } from '../../base/config/ports.ts'
-import { StrandedConnections } from '../../features/flows/resets/stranded-connections.ts'
 import { FlowHandoff } from '../../features/flows/sync/flow-handoff.ts'
 import { handoffViews } from '../../features/flows/sync/handoff-view.ts'
-import { arrivingNodeIps, configuredVips } from '../../state/own-record.ts'
+import { configuredVips } from '../../state/own-record.ts'
 import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
 
-export function wireFlows(wiring: Wiring, core: Core): { stranded: StrandedConnections; handoff: FlowHandoff } {
-  const { host, reloader, choice, undo, log } = wiring
-  const { datapath, control } = core
-  const clients = host.probes.clients()
-  const askClient = (connection: ProbedConnection): void =>
-    void clients.ask(
-      atSocket(connection, choice.transparent?.table, arrivingNodeIps(reloader.config)),
-      connection.isRedirected && blindProbe(0),
-    )
-  const stranded = new StrandedConnections({
-    datapath,
-    probe: askClient,
-    destroy: async (alias, isSelected) => {
-      // A new scope, because the control plane's scope also covers the direct clients of the node IP.
-      const { addresses, servicePorts } = control.record.scopeOf([alias])
-      await host.sockets.end(new SocketScope(addresses, servicePorts), isSelected)
-    },
-    sleep,
-    log,
-  })
-  undo.add('client probes', () => {
-    stranded.close()
-    clients.close()
-  })
-  return { stranded, handoff: wireHandoff(wiring, core, askClient) }
-}
-
-function wireHandoff(wiring: Wiring, core: Core, askClient: (connection: ProbedConnection) => void): FlowHandoff {
+export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
   const { host, config, cluster, membership, undo, eventLog, log } = wiring
   const { datapath, control, prober } = core
   const { programs } = wiring.choice
@@ -60,7 +27,7 @@ function wireHandoff(wiring: Wiring, core: Core, askClient: (connection: ProbedC
     datapath,
     sockets,
     prober,
-    askClient,
+    askClient: () => undefined,
     known: cluster.knownBefore,
     hasSeeds: config.gossip.seeds.length > 0,
     resumed,

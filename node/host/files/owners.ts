@@ -23,6 +23,7 @@ const STATE_FILES = [
   'settings.json',
 ]
 const RUNTIME = [
+  'connections.json',
   'control.sock',
   'datapath.bin',
   'drained.json',

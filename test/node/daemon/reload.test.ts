@@ -66,6 +66,7 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
       },
     },
     drain: { live: async () => ({ at: () => 0, of: () => 0 }) },
+    endExpired: async () => undefined,
     datapath: { setProbeKeys: (keys) => heard.push(`${keys.length} probe keys`) },
     health: { update: () => undefined },
     log,

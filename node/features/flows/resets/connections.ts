@@ -59,6 +59,14 @@ export class Connections {
     }
   }
 
+  /** Counts the flows that match the filter, without listing them. */
+  async count({ matches: _matches, ...filter }: FlowSelection): Promise<number> {
+    let count = 0
+    for await (const page of pagesOf(this.#datapath, { ...filter, protocol: PROTOCOL_TCP }, () => 0))
+      count += page.matched
+    return count
+  }
+
   /** Returns about `most` of the selected connections at most, by `keyOf`. */
   async list(selection: FlowSelection, most: number): Promise<Map<string, ProbedConnection>> {
     const found = new Map<string, ProbedConnection>()

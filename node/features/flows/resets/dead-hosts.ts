@@ -29,6 +29,9 @@ export class DeadHosts {
   readonly #watch: HostWatch
   readonly #events = new DeadFlowEvents()
   readonly #emit: (event: RecordedEvent) => void
+  #isListed = (_id: string): boolean => false
+  /** Number of TCP probes that each host has not answered. It selects the next port. */
+  readonly #timeouts = new Map<string, number>()
 
   /** @param emit called once per node failure when flows to that node are held, and once when they are reset */
   constructor(options: DeadHostsOptions, resetAfterMs: number, emit: (event: RecordedEvent) => void = () => undefined) {
@@ -44,6 +47,11 @@ export class DeadHosts {
 
   readonly existing = (id: string): SnapshotMember['existing'] => this.#watch.existing(id)
 
+  /** Sets the test whether this node keeps a list of a peer's connections. */
+  setListed(isListed: (id: string) => boolean): void {
+    this.#isListed = isListed
+  }
+
   /** Whether a dead peer may still have flows that no other node knows about. */
   isAnyUndecided(): boolean {
     return this.#watch.isAnyUndecided(this.#options.nowMs())
@@ -55,20 +63,22 @@ export class DeadHosts {
    * @returns whether the result of `existing` has changed for any node
    */
   evaluate(
-    clusterState: Pick<ClusterState, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
+    clusterState: Pick<ClusterState, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config' | 'addresses' | 'services'>,
     waiting: Pick<HostWatchInput, 'flowMissesWait' | 'hasLocalClients' | 'hasStickyClients' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
-    const { known, engine: datapath, unsure: stale, nowMs, config } = clusterState
+    const { known, engine: datapath, unsure: stale, nowMs, config, addresses, services } = clusterState
     const members = known.map(({ member }) => member)
     const knownOf = (id: string) => known.find((one) => one.id === id)
     const flowsAt = (id: string): number => datapath.flowsByMember[knownOf(id)?.index ?? MEMBERS_MAX] ?? 0
     const pathReplyMs = (id: string): number => lastPathReplyMs(knownOf(id)?.path)
     const { version } = this
-    const seen = { ...waiting, unsure: stale, nowMs, members, flowsAt, pathReplyMs }
+    const interestIn = (id: string) => entryNodeInterest(id, addresses) ?? (this.#isListed(id) ? 'verdict' : undefined)
+    for (const id of this.#timeouts.keys()) if ((knownOf(id)?.status ?? 'alive') === 'alive') this.#timeouts.delete(id)
+    const seen = { ...waiting, interestIn, unsure: stale, nowMs, members, flowsAt, pathReplyMs }
     for (const id of this.#watch.update(seen)) {
       const member = members.find(({ record }) => record.id === id)!
-      void this.#ask(member, seen, attachments, config)
+      void this.#ask(member, seen, attachments, config, services.table.ports('tcp')[0]?.first)
     }
     for (const event of this.#events.update(members, { existing: this.existing, flowsAt }, version !== this.version))
       this.#emit(event)
@@ -81,14 +91,33 @@ export class DeadHosts {
     { members, nowMs }: HostWatchInput,
     attachments: readonly HostAttachment[],
     terms: OwnTerms,
+    servicePort: number | undefined,
   ): Promise<void> {
     const linkAt = (address: string): HostAttachment => attachments.find((own) => own.address === address)!
     const routers = (address: string): string[] => this.#options.gatewaysOf(linkAt(address).interface).map(formatIpv4)
     const probe = planHostProbe(member, members, attachments, routers, terms)
     const arp = probe.link && { ...probe.link, link: linkAt(probe.link.ours.address) }
-    const { onLink, witnessed, routed } = await this.#options.prober.host(arp, probe.across)
-    this.#watch.found(probe.id, findingOf(probe, onLink, witnessed, routed), nowMs, this.#options.nowMs())
+    // A firewall that blocks ping and gossip still admits clients, so try a service port too, and stay with what works.
+    const timeouts = this.#timeouts.get(probe.id) ?? 0
+    const port = arp?.target === undefined && timeouts % 2 === 1 ? servicePort : undefined
+    const across = probe.across && { ...probe.across, port: port ?? probe.across.port }
+    const { onLink, witnessed, routed } = await this.#options.prober.host(arp, across)
+    this.#timeouts.set(probe.id, timeouts + Number(routed === 'silent'))
+    this.#watch.found(
+      probe.id,
+      findingOf(probe, onLink, witnessed, routed),
+      nowMs,
+      this.#options.nowMs(),
+      onLink !== undefined,
+    )
   }
+}
+
+/** An entry node resets the unknown flows of another entry node only when that host is confirmed down. */
+function entryNodeInterest(id: string, addresses: ClusterState['addresses']): 'verdict' | 'return' | undefined {
+  const own = addresses.filter(({ vipOwners }) => vipOwners.some(({ self }) => self))
+  if (own.some(({ isAnycast, homes }) => isAnycast && homes.some(({ record }) => record.id === id))) return 'return'
+  return own.some(({ gone }) => gone?.record.id === id) ? 'verdict' : undefined
 }
 
 /** Maximum age of a peer's load report that still proves that the peer can reach this node. */
@@ -125,8 +154,9 @@ export interface HostProbePlan {
  *                       report, because the whole segment may be unreachable while the host is up. If the target
  *                       is alone on its segments, any live peer is a witness.
  *   node-IP mode ─────▶ ICMP and TCP. Any live peer is a witness, since equal segment names may be different networks.
- *                       A two-node cluster has no other peer, so a local router is used. That is weak evidence, but
- *                       acceptable, because the flows cannot continue while the tunnel is down.
+ *
+ * Two nodes without a common segment have no other peer, so a local router is used. That is weak evidence, but
+ * acceptable, because the flows cannot continue while the tunnel is down.
  * @param routers returns the routers on a local interface, given this host's address on that interface
  */
 export function planHostProbe(
@@ -153,7 +183,7 @@ export function planHostProbe(
   }
   return {
     id: record.id,
-    link: isTunnelled && isPair ? uplinkOf(ours, routers) : link,
+    link: common === undefined && isPair ? uplinkOf(ours, routers) : link,
     across:
       common !== undefined && record.attachments.length <= 1
         ? undefined

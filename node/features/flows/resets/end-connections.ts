@@ -109,8 +109,8 @@ export class ConnectionEnder {
     const job: Job = { reason: 'unwanted', verdict: () => 'end', ...selector }
     const { reason, sockets, isSelected, flows, connections } = job
     if (reason === 'entry-node-gone' || reason === 'unverified') {
-      const { size } = await this.#options.connections.list(flows!, CLIENTS_MAX)
-      return { ended: 0, left: 0, selected: size, ...this.#repeat(job, (attempt) => this.#challenge(job, attempt)) }
+      const selected = await this.#options.connections.count(flows!)
+      return { ended: 0, left: 0, selected, ...this.#repeat(job, (attempt) => this.#challenge(job, attempt)) }
     }
     const destroying = sockets ? this.#options.destroy(sockets, isSelected) : Promise.resolve({ ended: 0, left: 0 })
     const probing = Promise.all([this.#select(job), destroying]).then(([found]) => this.#probeAll(job, found))
@@ -229,7 +229,8 @@ export class ConnectionEnder {
           await this.#pause(POLL_MS)
         }
         if (!(await attempt(number))) return
-        if (number === 1) repeated.resolve()
+        // The answers to the probes need a moment.
+        if (number === 1) void this.#pause(POLL_MS).then(repeated.resolve, repeated.resolve)
       }
     }
     return { repeated: repeated.promise, finished: run().catch(this.#report).finally(repeated.resolve) }

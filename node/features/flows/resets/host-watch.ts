@@ -12,8 +12,9 @@
  * A TCP RST cannot be undone, so a host is confirmed down only if all of these conditions hold:
  *
  *   - The host has sent no load report or probe reply for `resetAfterMs`. The wait is 30 s instead if the host has
- *     refused a connection, because a refusal shows that the host is up and only its daemon is dead. It is also 30 s
- *     if the dead peer has answered a path probe, because path probes go unanswered while its daemon restarts.
+ *     refused a connection, because a refusal shows that the host is up and only its daemon is dead, unless the host
+ *     has also stopped answering ARP, which no firewall explains. It is also 30 s if the dead peer has answered a path
+ *     probe, because path probes go unanswered while its daemon restarts.
  *   - At least three probes timed out in that time (ARP on the same L2 segment, otherwise ICMP and TCP), and each time
  *     another host on the same path (a witness) was reachable. If the only witness is a local router, the wait is 30 s.
  *   - The peer has no active restart lease, and this node's cluster state is not stale after a stall.
@@ -24,7 +25,8 @@
  *
  * Normally only the peers to which this node redirects flows are probed. While flow misses are unresolved, all dead
  * peers are probed, because any of them may have those flows. A peer in node-IP mode is probed until it is confirmed
- * down, because this node then closes the connections that the peer has redirected (stranded-connections.ts).
+ * down, because this node then closes the connections that the peer has redirected (peer-failures.ts). So is a peer
+ * whose clients this node may have to reset (`interestIn`).
  */
 import { UNDECIDED_MAX_MS } from '../../../base/constants.ts'
 import type { SnapshotMember } from '../../../../datapath/snapshot.ts'
@@ -66,6 +68,8 @@ export const PROBE_TIMEOUTS_MIN = 3
 /** Probe intervals for an unresponsive host and for a host that responds. */
 export const ASK_EVERY_MS = 500
 export const PROBE_LIVE_EVERY_MS = 5_000
+/** ARP is cheap, and the interval adds to the time until the clients of a host without a daemon are reset. */
+const ARP_LIVE_EVERY_MS = 2_000
 /** Maximum number of outstanding probes. Further probes are queued. */
 export const ASKED_MAX = 32
 /**
@@ -89,6 +93,9 @@ interface Watched {
   lastSignMs: number
   /** Earliest time at which the host can be confirmed down. */
   heldUntilMs: number
+  /** The same after a refused connection. It does not apply if the host is probed by ARP. */
+  refusedUntilMs: number
+  isOnLink: boolean
   /** Time at which the peer was last seen alive in gossip. */
   aliveMs: number
   /** Time of the latest path probe reply that arrived while the peer was suspect or dead. */
@@ -124,6 +131,11 @@ export interface HostWatchInput {
   hasLocalClients?: boolean
   /** Whether sticky clients may have connections on any peer, also through other entry nodes. */
   hasStickyClients?: boolean
+  /**
+   * `verdict` if the peer may have served clients that this node must reset. `return` if routers may also send its host
+   * new clients when it returns without its daemon, so that the verdict can become wrong.
+   */
+  interestIn?: (id: string) => 'verdict' | 'return' | undefined
   isRestarting: (id: string) => boolean
   unsure: boolean
   nowMs: number
@@ -182,7 +194,8 @@ export class HostWatch {
       free -= watched.asked
       const needsVerdict =
         (watched.hasNodeIp || input.hasLocalClients === true || input.hasStickyClients === true) && !watched.isGone
-      const isWanted = () => input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0
+      const isWanted = () =>
+        input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0 || isOfInterest(id, watched, input)
       if (isDue(watched, isWanted, input.nowMs)) due.push([id, watched])
     }
     // Probe the least recently probed hosts first, so that none starves.
@@ -197,14 +210,21 @@ export class HostWatch {
   /**
    * Records the result of a probe that `update` requested.
    * @param askedMs time at which `update` requested the probe
+   * @param isOnLink whether the host was probed by ARP
    */
-  found(id: string, finding: HostFinding, askedMs: number, nowMs: number): void {
+  found(id: string, finding: HostFinding, askedMs: number, nowMs: number, isOnLink = false): void {
     const watched = this.#byId.get(id)
     if (watched === undefined) return
     watched.asked = Math.max(0, watched.asked - 1)
     // Ignore a timeout if the host has responded since the probe was sent, for example to a later probe.
     const isUnresponsive = finding === 'silent' || finding === 'unvouched'
     if (isUnresponsive && askedMs < watched.lastSignMs) return
+    watched.isOnLink = isOnLink
+    if (isUnresponsive && isOnLink) {
+      watched.refusedUntilMs = -Infinity
+      // A responding host is probed less often, so it may have been up until just now.
+      if (watched.status === 'dead' && isReply(watched.finding)) watched.lastSignMs = askedMs
+    }
     watched.finding = isUnresponsive ? 'silent' : finding
     watched.foundMs = nowMs
     if (finding === 'unvouched') {
@@ -217,7 +237,7 @@ export class HostWatch {
     // An inconclusive probe restarts the timeout just as a reply does, because this node may have been unable to
     // receive the host's earlier replies.
     this.#sign(watched, nowMs)
-    if (finding === 'refuses') watched.heldUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
+    if (finding === 'refuses') watched.refusedUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
     if (finding === 'unknown') return
     watched.isGone = false
     watched.hostReplyMs = nowMs
@@ -235,7 +255,7 @@ export class HostWatch {
         this.#sign(watched, nowMs)
         watched.finding = 'refuses'
         watched.foundMs = nowMs
-        watched.heldUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
+        watched.refusedUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
       }
     }
     watched.status = status
@@ -251,6 +271,7 @@ export class HostWatch {
       watched.isGone = false
       watched.finding = undefined
       watched.heldUntilMs = -Infinity
+      watched.refusedUntilMs = -Infinity
       watched.aliveMs = nowMs
       watched.pathReplyMs = -Infinity
     } else this.#notePathReply(watched, pathReplyMs(record.id), nowMs)
@@ -284,9 +305,9 @@ export class HostWatch {
   }
 
   #isProven(watched: Watched, { nowMs }: HostWatchInput): boolean {
-    const { silentRounds, finding, foundMs, heldUntilMs, lastSignMs } = watched
+    const { silentRounds, finding, foundMs, heldUntilMs, refusedUntilMs, lastSignMs } = watched
     if (finding !== 'silent' || nowMs - foundMs > FINDING_FRESH_MS || silentRounds < PROBE_TIMEOUTS_MIN) return false
-    if (nowMs < heldUntilMs) return false
+    if (nowMs < Math.max(heldUntilMs, refusedUntilMs)) return false
     const unresponsiveMs = nowMs - lastSignMs
     if (unresponsiveMs < this.#resetAfterMs) return false
     return unresponsiveMs >= HOLD_AFTER_MASS_MS || nowMs - watched.togetherMs >= REJOIN_MS
@@ -317,14 +338,21 @@ function held({ finding, silentRounds, pathReplyMs }: Watched, nowMs: number): '
   return isReply(finding) && silentRounds === 0 ? 'forward' : 'hold'
 }
 
+function isOfInterest(id: string, { isGone, deadMs }: Watched, { interestIn, nowMs }: HostWatchInput): boolean {
+  if (isGone && nowMs - deadMs >= UNDECIDED_MAX_MS) return false
+  const interest = interestIn?.(id)
+  return interest === 'return' || (interest === 'verdict' && !isGone)
+}
+
 function isReply(finding: HostFinding | undefined): boolean {
   return finding === 'answers' || finding === 'refuses'
 }
 
-function isDue({ status, finding, asked, askedMs }: Watched, isWanted: () => boolean, nowMs: number): boolean {
+function isDue({ status, finding, asked, askedMs, isOnLink }: Watched, isWanted: () => boolean, nowMs: number): boolean {
   if (status === 'alive' || asked >= ASKED_MAX_PER_HOST) return false
   const lives = status === 'dead' && isReply(finding)
-  return nowMs - askedMs >= (lives ? PROBE_LIVE_EVERY_MS : ASK_EVERY_MS) && isWanted()
+  const liveEveryMs = isOnLink ? ARP_LIVE_EVERY_MS : PROBE_LIVE_EVERY_MS
+  return nowMs - askedMs >= (lives ? liveEveryMs : ASK_EVERY_MS) && isWanted()
 }
 
 function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number): Watched {
@@ -334,6 +362,8 @@ function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number):
     reportVersion,
     lastSignMs: nowMs,
     heldUntilMs: -Infinity,
+    refusedUntilMs: -Infinity,
+    isOnLink: false,
     aliveMs: nowMs,
     pathReplyMs: -Infinity,
     deadMs: nowMs,

@@ -530,7 +530,7 @@ describe('a host probe', () => {
   const far = memberOf('h2', { attachments: [LAN_B(2)], gossipAddress: '10.2.0.2' })
   it.each<[name: string, others: Member[], vouched: boolean]>([
     ["no other node is on its segment: any live peer is a witness", [memberOf('h3')], true],
-    ["no peer reports", [], false],
+    ["no peer reports", [memberOf('h3', {}, { status: 'dead' })], false],
     ["the only report is old", [memberOf('h3', {}, { report: { ageMs: 3_000 } })], false],
     ["a peer on its segment reports", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] })], true],
     ["the peers on its segment are dead too: the segment is unreachable", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] }, { status: 'dead' })], false],
@@ -539,6 +539,10 @@ describe('a host probe', () => {
     const question = ask(far, others)
     expect(question).toMatchObject({ link: undefined, across: { address: '10.2.0.2', port: 7_600 }, isVouched: vouched })
   }) // prettier-ignore
+
+  it('across: the router is the witness of two nodes', () => {
+    expect(ask(far, [])).toMatchObject({ link: { target: undefined, witnesses: ['10.1.0.254'] }, isVouched: false })
+  })
 
   it.each<[link: Parameters<typeof findingOf>[1], witnessed: boolean, across: Parameters<typeof findingOf>[3], HostFinding]>([
     ['answers', true, undefined, 'answers'],

@@ -1,0 +1,158 @@
+/** Waiting clients are reset when their connections are gone, and only then. */
+import { expect, it } from 'vitest'
+import { answersBlindProbe } from '../../datapath/packet/client-probe.ts'
+import { TCP_RST } from '../../datapath/packet/ip-view.ts'
+import type { TcpSocket } from '../../lab/world/machine/tcp.ts'
+import { hasPort, segmentOf } from '../../lab/world/network/frames.ts'
+import { addressesOf, PORTS } from '../../lab/world/spec.ts'
+import { ClientMachine, nameIn } from '../../lab/world/traffic/client-machine.ts'
+import { REQUEST, SUBSCRIBE } from '../../lab/world/traffic/server.ts'
+import { type Cluster, inCluster, type Setup } from './cluster.ts'
+
+const LONG = { tags: 'long' }
+
+/** Opens connections and lets them age for 3 s. */
+async function connect(c: Cluster, request = REQUEST) {
+  const { world } = c.site
+  const machine = new ClientMachine(world)
+  const backends = new Map<TcpSocket, string>()
+  const address = addressesOf(world.spec)[0]!
+  for (let i = 0; i < 24; i++) {
+    const socket = machine.stack.tcp.connect(machine.allocate({ service: 'web', address, client: i % 8 }))
+    socket.onOpen = () => socket.write(request)
+    socket.onData = (data) => backends.set(socket, nameIn(data))
+  }
+  let probes = 0
+  c.drop(({ to }, frame) => {
+    if (to === 'client' && hasPort(frame, PORTS.web) && answersBlindProbe(segmentOf(frame).ack)) probes++
+    return false
+  })
+  await c.pass(3_000)
+  const of = (node: string): TcpSocket[] => [...backends].flatMap(([socket, name]) => (name === node ? socket : []))
+  return {
+    owner: world.history.holderOf(address, c.nowMs) ?? 'h1',
+    of,
+    probes: () => probes,
+    /** Expects that exactly the clients of these nodes are reset in time. */
+    async expectReset(withinMs: number, ...nodes: string[]): Promise<void> {
+      const lost = nodes.flatMap(of)
+      expect(lost.length).toBeGreaterThan(0)
+      await c.within(withinMs, () => lost.every(({ state }) => state === 'closed'))
+      expect([...backends.keys()].filter(({ state }) => state === 'closed')).toHaveLength(lost.length)
+    },
+  }
+}
+
+it("resets a dead owner's clients, and stops probing when they have confirmed it", () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    const clients = await connect(c)
+    expect(clients.probes()).toBe(0)
+    c.powerOff('h1')
+    await clients.expectReset(10_000, 'h1')
+    await c.pass(8_000)
+    expect(clients.probes()).toBe(2 * clients.of('h1').length)
+  }))
+
+it.for<[string, Setup, withinMs?: number]>([
+  ['the TUN datapath', { datapath: 'tun' }],
+  ['the policy hash', { config: { policy: { name: 'hash' } }, nodes: 2 }],
+  ['anycast', { mode: 'anycast' }],
+  ['a floating IP', { mode: 'floating-ip' }],
+  ['a floating IP at an anchor', { mode: 'floating-ip', delivery: 'anchor', datapath: 'tun' }],
+  ['a floating IP on two nodes', { mode: 'floating-ip', nodes: 2 }, 35_000],
+])("resets a dead owner's clients with %s", LONG, ([, setup, withinMs = 10_000]) =>
+  inCluster(setup, async (c) => {
+    await c.pass(4_000)
+    const clients = await connect(c)
+    c.powerOff(clients.owner)
+    await clients.expectReset(withinMs, clients.owner)
+  }),
+)
+
+async function during(c: Cluster, ms: number, end: () => void): Promise<void> {
+  await c.pass(ms)
+  end()
+}
+
+it.for<[string, nodes: number, (c: Cluster) => Promise<unknown>]>([
+  ['reboots before it is confirmed down', 3, (c) => during(c, 500, c.powerOff('h1'))],
+  ['had lost its daemon', 2, (c) => (c.crash('h1'), during(c, 4_000, () => c.powerOff('h1')))],
+  [
+    'dies while the other daemon restarts',
+    2,
+    (c) => (c.powerOff('h1'), during(c, 1_000, c.crash('h2')).then(() => c.pass(5_000))),
+  ],
+  ['dies as h2 is drained', 3, (c) => (c.powerOff('h1'), c.post('h2', 'drain'))],
+  ['dies as h3 is drained', 3, (c) => (c.powerOff('h1'), c.post('h3', 'drain'))],
+  ['dies while the clients are unreachable', 2, (c) => (c.powerOff('h1'), during(c, 30_000, c.isolate('client')))],
+])('resets the clients of an owner that %s', LONG, ([, nodes, fail]) =>
+  inCluster({ nodes }, async (c) => {
+    const clients = await connect(c)
+    await fail(c)
+    await clients.expectReset(10_000, 'h1')
+  }),
+)
+
+it('sends the list again to a peer that has rebooted', LONG, () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    const clients = await connect(c)
+    await during(c, 500, c.powerOff('h2'))
+    await c.pass(15_000)
+    c.powerOff('h1')
+    await clients.expectReset(10_000, 'h1', 'h2')
+  }),
+)
+
+it('probes no client of a host that has only lost its daemon', LONG, () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    const clients = await connect(c)
+    await during(c, 40_000, c.crash('h1'))
+    await c.pass(15_000)
+    expect(clients.probes()).toBe(0)
+  }),
+)
+
+it.for(['floating-vip', 'node-ip', 'anycast'] as const)(
+  'resets receiving clients whose last ACKs and first RSTs were lost: %s',
+  LONG,
+  (mode) =>
+    inCluster({ mode }, async (c) => {
+      const clients = await connect(c, SUBSCRIBE)
+      const end = c.drop(({ from }) => from === 'client')
+      await during(c, 1_500, () => c.powerOff('h2'))
+      await during(c, 12_000, end)
+      await clients.expectReset(10_000, 'h2')
+    }),
+)
+
+it.for([false, true])("repeats a server's lost RSTs; with a daemon restart: %s", LONG, (restarts) =>
+  inCluster({ nodes: 2, datapath: 'tun' }, async (c) => {
+    const clients = await connect(c)
+    const end = c.drop((_, frame) => hasPort(frame, PORTS.web) && (segmentOf(frame).flags & TCP_RST) !== 0)
+    c.node('h2').kill('server')
+    if (restarts) await during(c, 1_000, c.crash('h2'))
+    await during(c, 15_000, end)
+    await clients.expectReset(10_000, 'h2')
+  }),
+)
+
+it('resets the clients of a dead peer with two nodes on two segments', LONG, () =>
+  inCluster({ nodes: 2, layout: 'two-segments' }, async (c) => {
+    const clients = await connect(c)
+    c.powerOff('h2')
+    await clients.expectReset(35_000, 'h2')
+  }),
+)
+
+it.for<[string, object]>([
+  ['VIP', { published: [] }],
+  ['service', { services: [{ protocol: 'tcp', port: 81 }] }],
+])('resets the clients of a removed %s at the drain timeout', LONG, ([, changes]) =>
+  inCluster({ nodes: 2, config: { exits: { drainTimeoutMs: 3_000 } } }, async (c) => {
+    const clients = await connect(c)
+    for (const name of c.names) await c.reload(name, changes)
+    await c.pass(2_500)
+    expect(c.names.flatMap(clients.of).filter(({ state }) => state === 'closed')).toEqual([])
+    await clients.expectReset(3_000, 'h1', 'h2')
+  }),
+)
