@@ -27,6 +27,7 @@ export const FLOATING_IPS = 16
 export const PORT_BITMAP_BYTES = 8192
 export const FLOATING_IS_REMOTE = 1
 export const FLOATING_AT_NODE_IP = 2
+export const FLOATING_DROPS_RESETS = 4
 export const ARRIVED_CLIENT = 1
 export const ARRIVED_PROBE = 2
 export const FLOATING_IP = {

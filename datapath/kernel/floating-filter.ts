@@ -22,6 +22,11 @@ export interface FilteredAddress {
   isAnchorNodeIp: boolean
   /** Whether a peer is the receiver. */
   isRemote: boolean
+  /**
+   * Set while the address is leaving a public anchor. The first replies after the move reach the clients without NAT,
+   * and the RSTs with which the clients answer them would end the floating IP's connections.
+   */
+  dropsResets?: boolean
 }
 
 export class FloatingFilter {
@@ -63,8 +68,11 @@ export class FloatingFilter {
   set(addresses: readonly FilteredAddress[]): void {
     const view = this.#memory?.view
     if (view === undefined) return
-    for (const [i, { address, anchor, isAnchorNodeIp, isRemote }] of addresses.entries()) {
-      const flags = (isRemote ? at.FLOATING_IS_REMOTE : 0) | (isAnchorNodeIp ? at.FLOATING_AT_NODE_IP : 0)
+    for (const [i, { address, anchor, isAnchorNodeIp, isRemote, dropsResets = false }] of addresses.entries()) {
+      const flags =
+        (isRemote ? at.FLOATING_IS_REMOTE : 0) |
+        (isAnchorNodeIp ? at.FLOATING_AT_NODE_IP : 0) |
+        (dropsResets ? at.FLOATING_DROPS_RESETS : 0)
       view.setUint32(entryAt(i) + at.FLOATING_IP.flags, flags, true)
       view.setUint32(entryAt(i) + at.FLOATING_IP.anchor, anchor === undefined ? 0 : ipNumber(anchor))
       view.setUint32(entryAt(i) + at.FLOATING_IP.address, ipNumber(address))

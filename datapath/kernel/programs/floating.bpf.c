@@ -127,6 +127,9 @@ int dpr_float_in(struct __sk_buff *skb)
 		ip->arrivals = ARRIVED_PROBE;
 		return TC_ACT_SHOT;
 	}
+	if ((ip->flags & FLOATING_DROPS_RESETS) && packet->server == ip->anchor && packet->content == WHOLE_HEADER &&
+	    !is_udp(packet) && (packet->tcp_flags & (RST | ACK)) == RST)
+		return TC_ACT_SHOT;
 	/* All CPUs share this word, so write it only after the daemon has cleared it. */
 	if (has_ports(packet) && !ip->arrivals && !is_address_probe(packet))
 		ip->arrivals = ARRIVED_CLIENT;

@@ -88,6 +88,13 @@ describe('an anchor', () => {
     expect(filter.takeArrivals(1)).toEqual(NOTHING)
   })
 
+  it("that the address is leaving drops the RSTs for untranslated replies, but not a client's abort", () => {
+    const verdicts = () => ['R', 'RA', 'A'].map((flags) => arrive(request(ANCHOR, { flags }))[0])
+    expect(verdicts()).toEqual(['passed', 'passed', 'passed'])
+    set({ dropsResets: true })
+    expect(verdicts()).toEqual(['dropped', 'passed', 'passed'])
+  })
+
   it('that is the node IP stays for private clients and unknown fragments', () => {
     set({ isAnchorNodeIp: true })
     for (const source of ['10.9.0.9', '172.31.0.1', '192.168.0.1', '100.64.0.1'])

@@ -44,7 +44,8 @@ struct fallback_settings {
 #define FLOATING_IPS 16
 #define PORT_BITMAP_BYTES 8192
 #define FLOATING_IS_REMOTE 1 /* a peer is the receiver */
-#define FLOATING_AT_NODE_IP 2 /* the anchor is the node IP, which private clients also reach directly */
+#define FLOATING_AT_NODE_IP 2 /* the anchor is the node IP or a public IP, so it has other traffic too */
+#define FLOATING_DROPS_RESETS 4 /* the address is leaving a public anchor */
 #define ARRIVED_CLIENT 1
 #define ARRIVED_PROBE 2
 
