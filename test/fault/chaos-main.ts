@@ -23,8 +23,10 @@ const LAB_NAME = `chaos${process.pid}`
 /** Fewest minutes after which memory is judged: a verdict needs a line, not a few points. */
 const MEMORY_MINUTES_MIN = 20
 const MB_PER_HOUR_MAX = 1
-/** A private IP cannot move between the cluster's two subnets. */
-const CHAOS_CLOUDS = (Object.keys(CLOUDS) as CloudName[]).filter((name) => name !== 'aws-private-ip')
+/** A private IP cannot move between the cluster's two subnets, and its nodes have no public IPs of their own. */
+const CHAOS_CLOUDS = (Object.keys(CLOUDS) as CloudName[]).filter(
+  (name) => name !== 'aws-private-ip' && name !== 'digitalocean-custom-image',
+)
 
 function whole(option: string, text: string): number {
   const value = Number(text)

@@ -103,6 +103,8 @@ export class CloudCluster {
     const flags = {
       dir: paths.directory,
       name: host,
+      // dpr init would prefer the public IP, but the seeds are private.
+      'node-address': this.cloud.network.delivery === 'public-ip' ? lab.host(host).address : undefined,
       seeds: lab.hosts
         .filter(({ name }) => name !== host)
         .map(({ address }) => address)
