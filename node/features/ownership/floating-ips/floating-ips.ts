@@ -100,7 +100,9 @@ export class FloatingIps {
         const id = receiver.sighting?.receiver
         const isRemote = id !== self && view.members.some(({ record, status }) => record.id === id && status !== 'left')
         const isAnchorNodeIp = anchor === nodeAddress || one.isAnchorPublic
-        return { address, anchor: this.#rewrites(one, nowMs) ? anchor : undefined, isAnchorNodeIp, isRemote }
+        const dropsResets = one.isAnchorPublic && view.self.record.draining && one.claim.held === undefined
+        const rewritten = this.#rewrites(one, nowMs) ? anchor : undefined
+        return { address, anchor: rewritten, isAnchorNodeIp, isRemote, dropsResets }
       }),
     )
     for (const { address, claim, timer } of this.#tracked) if (claim.held && timer.takeProbe(nowMs)) probe(address)
