@@ -129,7 +129,9 @@ export class WebCheck {
       target.hasStraggler = true
       void response.finally(() => (target.hasStraggler = false))
     }
-    return times.length === 0 ? timedOut(spec) : { ...timedOut(spec), why: `no response in ${timeoutMs} ms` }
+    return times.length === 0
+      ? timedOut(spec)
+      : { outcome: 'failed', why: `no response in ${timeoutMs} ms`, isTimeout: true }
   }
 
   /** Requests the page, and follows redirects within the site. @returns undefined after a timeout */
