@@ -34,7 +34,8 @@ deb='llvm-objcopy:llvm dpkg-deb:dpkg'
 rpm='llvm-objcopy:llvm rpmbuild:rpm'
 repository="$deb apt-ftparchive:apt-utils gpg:gpg gpg-agent:gpg-agent"
 slow='qemu-system-x86_64:qemu-system-x86 busybox:busybox-static mmdebstrap:mmdebstrap cpio:cpio xz:xz-utils
-  chromium:chromium jq:jq /usr/lib/frr/bgpd:frr groff:groff-base promtool:prometheus systemd-analyze:systemd'
+  chromium:chromium jq:jq /usr/lib/frr/bgpd:frr groff:groff-base promtool:prometheus systemd-analyze:systemd
+  mariadbd:mariadb-server /usr/lib/galera/libgalera_smm.so:galera-4'
 
 install_npm_packages() {
   # The stamp holds the checksum of the lock file that node_modules was made from.
@@ -101,7 +102,8 @@ install_debian_packages() {
   # shellcheck disable=SC2086
   apt-get update -qq >/dev/null && apt-get install -y -qq --no-install-recommends $packages >/dev/null || return 1
   # Do not start these services at boot either.
-  for pair in nginx:nginx-light haproxy:haproxy ipvsadm:ipvsadm bird:bird2 frr:frr prometheus:prometheus; do
+  for pair in nginx:nginx-light haproxy:haproxy ipvsadm:ipvsadm bird:bird2 frr:frr prometheus:prometheus \
+    mariadb:mariadb-server; do
     case "$packages " in *" ${pair#*:} "*) update-rc.d "${pair%%:*}" disable >/dev/null 2>&1 || true ;; esac
   done
 }

@@ -7,12 +7,13 @@ import type { PolicyMember, PolicyView, Selection } from './types.ts'
 /** Returns the nodes that get new flows. It is empty if no node can serve, or none may. */
 export function selectedNodes(
   members: readonly PolicyMember[],
-  { failsClosed, isSingle, isSticky }: Selection,
+  { failsClosed, isSingle, isSticky, needsTerm }: Selection,
 ): PolicyMember[] {
   const up = members.filter(isUp)
   const tiers = (failsClosed ? ['healthy'] : ['healthy', 'failing']).flatMap((health) => {
     const alike = up.filter((member) => member.health === health)
-    return [alike.filter(wantsFlows), alike]
+    const claimants = needsTerm ? alike.filter(({ role }) => role?.term) : []
+    return [claimants, alike].flatMap((some) => [some.filter(wantsFlows), some])
   })
   const pool = (tiers.find((tier) => tier.length > 0) ?? []).toSorted(byRank)
   const claimant = isSticky

@@ -119,6 +119,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
   const all = [
     ...stateConditions(clusterState, parts.mesh?.status().scope, cluster.policy.isSet),
     ...parts.roles.conditions,
+    ...parts.gates.conditions,
     ...warnings.conditions,
     ...parts.health.conditions,
     ...parts.evidence.conditions,

@@ -5,12 +5,14 @@
 import type { ChildProcess } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest'
 import { parse } from 'yaml'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
+import type { StatusJson } from '../../node/base/schema/control-api.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { untilPasses } from '../patience.ts'
 import { untilConverged, SUPERVISED, untilStatus } from './hosts.ts'
@@ -18,6 +20,7 @@ import { LineClients } from './line-clients.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
 const [SERVICE_PORT, REDIS_PORT, SENTINEL_PORT] = [6380, 6379, 26_379]
+const WRITE_GAP_MS = 100
 const REDIS = new DebianPrograms('redis-trixie', 'redis-server')
 const { services } = parse(readFileSync(join(import.meta.dirname, '../../examples/redis/config.yaml'), 'utf8')) as {
   services: unknown[]
@@ -109,6 +112,8 @@ test('after a manual failover, each pooled client gets one error and then writes
   await untilPrimary('h1')
   await untilStatus(lab, 'h1', ({ services: own }) => own![0]!.health === 'failing')
   expect([await write(), await write()]).toEqual([Array(6).fill(1), Array(6).fill(0)])
+  // Sentinel demotes the old primary several seconds after the promotion, and DPR must not wait for that.
+  expect((await lab.exec('h1', ['dpr', 'events', '--json'])).stdout).toContain('has lost its role')
 })
 
 test('after the primary crashes, each pooled client gets one error', async () => {
@@ -118,4 +123,28 @@ test('after the primary crashes, each pooled client gets one error', async () =>
   servers.get(`redis ${old}`)!.kill('SIGKILL')
   await untilPrimary(old)
   expect([await write(), await write()]).toEqual([Array(6).fill(1), Array(6).fill(0)])
+})
+
+test('the old primary returns as a master: every node warns, and no acknowledged write is lost', async () => {
+  const primary = await untilPrimary()
+  const old = HOSTS.find((host) => servers.get(`redis ${host}`)!.killed)!
+  const write = await openPool()
+  let acknowledged = 0
+  async function writeUntil(holds: (status: StatusJson) => boolean, host: string): Promise<void> {
+    do {
+      for (const entry of HOSTS) {
+        const target = { host: lab.host(entry).address, port: SERVICE_PORT }
+        expect((await clients.ask('client', target, 'INCR writes')).trim()).toBe(`:${++acknowledged}`)
+      }
+      await sleep(WRITE_GAP_MS)
+    } while (!holds(await lab.status(host)))
+  }
+  const warns = ({ warnings }: StatusJson): boolean => warnings.some((text) => text.includes('split brain'))
+  // Sentinel cannot demote the server without this command, so the split brain lasts however slow the machine is.
+  start(old, 'redis', ['save ""', 'user default on nopass ~* &* +@all -slaveof -replicaof'])
+  for (const host of HOSTS) await writeUntil(warns, host)
+  expect(await direct(old, REDIS_PORT, 'ACL SETUSER default +@all')).toMatch(/^\+OK/u)
+  for (const host of HOSTS) await writeUntil((status) => !warns(status), host)
+  expect((await direct(primary, REDIS_PORT, 'INCRBY writes 0')).trim()).toBe(`:${acknowledged}`)
+  expect(await write()).toEqual([0, 0, 0, 0, 0, 0])
 })

@@ -8,7 +8,7 @@ import { viewOf } from './views.ts'
 
 const OPEN: Selection = { failsClosed: false, isSingle: false, isSticky: false }
 const ACTIVE = { ...OPEN, isSingle: true }
-const PRIMARY = { failsClosed: true, isSingle: true, isSticky: true }
+const PRIMARY = { failsClosed: true, isSingle: true, isSticky: true, needsTerm: true }
 const role = (rank: number, more = {}) => ({ role: { rank, isBackup: false, term: 0, ...more } })
 const backup = (rank: number) => role(rank, { isBackup: true })
 const failing = { health: 'failing' } as const
@@ -18,6 +18,12 @@ test.each<[string, Selection, Partial<PolicyMember>[], number[]]>([
   ['the higher term', PRIMARY, [role(0, { term: 1 }), role(0, { term: 2 })], [1]],
   ['no term of a failing node', PRIMARY, [role(0, { term: 1 }), { ...role(0, { term: 2 }), ...failing }], [0]],
   ['a drained primary', PRIMARY, [failing, { draining: true }], [1]],
+  [
+    'a drained primary before a server without a term',
+    PRIMARY,
+    [role(0), { ...role(0, { term: 1 }), draining: true }],
+    [1],
+  ],
   ['an unreachable primary', PRIMARY, [role(0, { term: 1 }), { ...role(0, { term: 2 }), reachable: false }], [1]],
   ['no dead primary', PRIMARY, [failing, { status: 'dead' }], []],
   ['the first healthy node in order', ACTIVE, [role(2), { ...role(0), ...failing }, role(1)], [2]],

@@ -139,7 +139,7 @@ const service = a.service({
   }),
   onMarkedDown: key(a.oneOf(['shutdown-sessions', 'keep-sessions']).optional(), {
     otherwise: '`shutdown-sessions` with `single-primary`, otherwise `keep-sessions`',
-    is: "`shutdown-sessions`: reset a node's open TCP connections when its `check` fails",
+    is: "`shutdown-sessions`: reset a node's open TCP connections when its `check` fails or it loses its role",
   }),
   targetPort: key(a.integer(1, 65_535).optional(), {
     otherwise: 'the service port',

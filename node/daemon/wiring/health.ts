@@ -1,5 +1,5 @@
 /** Wires the health of the local servers: their checks, the delivery of their packets, and their gates. */
-import { ipNumber } from '../../../system/ip/ip-text.ts'
+import { formatIpv6, ipNumber } from '../../../system/ip/ip-text.ts'
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { eachPort } from '../../base/config/ports.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
@@ -91,7 +91,7 @@ function wireEvidence(
 
 function wireGates(
   wiring: Wiring,
-  { control, saved }: Core,
+  { control, saved, prober, openSocketReader, endConnections }: Core,
   { health, gates, nodeIpv6 }: Pick<ServiceGatesParts, 'health' | 'gates' | 'nodeIpv6'>,
 ): ServiceGates {
   const { host, choice, exits, undo, eventLog, log, warnings } = wiring
@@ -107,12 +107,26 @@ function wireGates(
   }
   undo.add('verdicts', close)
 
-  async function endSessions(service: Service, addresses: readonly string[]): Promise<void> {
-    const scope = new SocketScope(addresses.map(ipNumber), eachPort(service.ports), aliasNumbersByNodeIp(record.config))
+  const scopeOf = (service: Service, addresses: readonly string[]): SocketScope =>
+    new SocketScope(addresses.map(ipNumber), eachPort(service.ports), aliasNumbersByNodeIp(record.config))
+
+  async function countSessions(service: Service, addresses: readonly string[]): Promise<number | undefined> {
+    const reader = openSocketReader()
     try {
-      const { ended, left } = await host.sockets.end(scope)
+      return (await reader.list(scopeOf(service, addresses))).established
+    } catch (error) {
+      log.warn({ event: 'health', service: service.name, error }, 'failed to count the connections of a service')
+      return undefined
+    } finally {
+      reader.close()
+    }
+  }
+
+  async function endSessions(service: Service, addresses: readonly string[], cause: string): Promise<void> {
+    try {
+      const { ended, left } = await endConnections({ sockets: scopeOf(service, addresses) })
       const failed = left > 0 ? `; ${left} had closed already or could not be reset` : ''
-      const why = `${service.name}: this node is marked down, so ${ended} connections were reset${failed}`
+      const why = `${service.name}: this node ${cause}, so ${ended} connections were reset${failed}`
       if (ended + left > 0) eventLog.record({ type: 'health', member: record.config.name, why })
     } catch (error) {
       log.warn({ event: 'health', service: service.name, error }, 'failed to reset the connections of a service')
@@ -127,7 +141,11 @@ function wireGates(
     const sources = new Set(found.flatMap(({ nodeIp, vip }) => [nodeIp, vip]))
     const scope = new SocketScope(sources, new Set(found.map(({ clientPort }) => clientPort)))
     try {
-      await host.sockets.end(scope, (vip, ports) => wanted.has([vip, ports >>> 16, ports & 0xffff].join()))
+      await endConnections({
+        sockets: scope,
+        isSelected: (vip, ports) => wanted.has([vip, ports >>> 16, ports & 0xffff].join()),
+        connections: [],
+      })
     } catch (error) {
       log.warn({ event: 'flows-reset', error }, 'failed to reset the connections of local clients')
     }
@@ -139,6 +157,9 @@ function wireGates(
     gates,
     obstacle: () => obstacleOf(choice),
     nodeIpv6,
+    prober,
+    ipv6GatewaysOf: (name) => host.interfaces.routes.ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes)),
+    countSessions,
     endSessions,
     endLocalClients,
     publish(verdicts) {

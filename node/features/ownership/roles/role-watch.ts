@@ -9,11 +9,13 @@ import { checksRole } from '../../../state/services/role-checks.ts'
 import { rankOf, type Service } from '../../../state/services/service.ts'
 import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
 import { shownHealth, type ServiceState } from '../../../state/service-state.ts'
-import { activeNodesOf, passingNodesOf, roleOn } from './roles.ts'
+import { activeNodesOf, passingNodesOf, roleOn, termOf } from './roles.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** Time for a verdict to reach all nodes, with a margin. */
 const GOSSIP_MS = 2_000
+/** Time for a node's term to follow its verdict, which may arrive in an earlier member record. */
+const TERM_MS = 300
 
 /** A condition that is normal for a moment during a switchover. */
 interface RoleCondition {
@@ -21,6 +23,8 @@ interface RoleCondition {
   readonly event: RecordedEvent
   /** Text of the event that reports the end of the condition, unless another event does. */
   readonly ended?: string
+  /** Set if no switchover can explain the condition, so that it is reported at once. */
+  readonly isCertain?: boolean
 }
 
 export class RoleWatch {
@@ -78,7 +82,7 @@ export class RoleWatch {
       const key = `${event.type} ${service.name}`
       const { sinceMs = nowMs, isReported: wasReported = false } = known.get(key) ?? {}
       known.delete(key)
-      const isReported = wasReported || nowMs - sinceMs >= overlapMs(service)
+      const isReported = wasReported || nowMs - sinceMs >= (condition.isCertain ? TERM_MS : overlapMs(service))
       if (isReported && !wasReported) this.#eventLog.record(event, event.type === 'split-brain' ? 'error' : 'warn')
       this.#conditions.set(key, { ...condition, sinceMs, isReported })
     }
@@ -109,10 +113,14 @@ function conditionsOf(cluster: ClusterState, state: ServiceState): RoleCondition
     const why = `${name} has no known primary after ${duration(overlapMs(service))}; new connections are refused`
     return [{ service, event: { type: 'primary', why } }]
   }
-  const passing = namesOf(passingNodesOf(cluster, state))
+  const passing = passingNodesOf(cluster, state)
   if (passing.length < 2) return []
-  const why = splitBrainText(name, passing, primary.record.name)
-  return [{ service, event: { type: 'split-brain', why }, ended: `${name} has at most one known primary again` }]
+  const why = splitBrainText(name, namesOf(passing), primary.record.name)
+  // In a switchover both nodes have a term. A server that was not promoted gets none.
+  const isCertain = passing.some(({ member }) => termOf(member, service) === 0)
+  return [
+    { service, event: { type: 'split-brain', why }, isCertain, ended: `${name} has at most one known primary again` },
+  ]
 }
 
 const [BACKUPS, REGULAR] = ['backups', 'regular nodes']

@@ -1,8 +1,10 @@
-/** Derives the role that each node has in a service, for display. The routing decides; this file only names it. Pure. */
+/** Derives the role that each node has in a service. The routing decides; this file only names it. Pure. */
+import type { Member } from '../../../../gossip/types.ts'
+import { hashesOf } from '../../../state/services/advertised.ts'
 import { selectedOf } from '../../../routing/group-table.ts'
 import type { ActiveNodeJson, ServiceJson, ServiceRole } from '../../../base/schema/control-api.ts'
 import { sharesServer } from '../../../state/services/role-checks.ts'
-import { rankOf } from '../../../state/services/service.ts'
+import { rankOf, type Service } from '../../../state/services/service.ts'
 import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
 import { shownHealth, stateOn, type ServiceState } from '../../../state/service-state.ts'
 
@@ -52,7 +54,17 @@ export function roleOn(
   return { ...(role && { role }), ...(isSelected && { selected: true }), ...(isBackup && { backup: true }) }
 }
 
-function hasRoles({ service }: ServiceState): boolean {
+/** Returns the term of a member's claim (terms.ts), or 0. */
+export function termOf({ record }: Member, service: Service): number {
+  return record.roles?.find(([id]) => id === hashesOf(service).id)?.[1] ?? 0
+}
+
+/** Returns the addresses at which this node can have sessions of a service. */
+export function addressesOf(service: Service, { services, own }: ClusterState): string[] {
+  return services.table.addressesOf(service, own.accepts)
+}
+
+export function hasRoles({ service }: ServiceState): boolean {
   return service.mode !== undefined || service.backups !== undefined
 }
 

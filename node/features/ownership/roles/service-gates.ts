@@ -11,22 +11,26 @@ import { runsOn, type Health, type Service } from '../../../state/services/servi
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ServiceState } from '../../../state/service-state.ts'
 import type { GateStates } from './gate-states.ts'
-import { nextTerm } from './terms.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
+import { Contact, type ContactParts } from './contact.ts'
+import { addressesOf } from './roles.ts'
+import { StandbySessions, type StandbySessionsParts } from './standby-sessions.ts'
+import { StandbyWatch } from './standby-watch.ts'
+import { RoleClaim } from './terms.ts'
 import type { Verdict } from './verdict-file.ts'
 
 /** The least time for which a verdict holds in the kernel, so that a stall of the daemon refuses no client. */
 const LEASE_MS_MIN = 2_000
 const FAMILIES = [false, true] as const
+const MARKED_DOWN = 'is marked down'
 
-export interface ServiceGatesParts {
+export interface ServiceGatesParts extends ContactParts, StandbySessionsParts {
   clusterState: () => ClusterState
   health: Pick<HealthWatch, 'verdictOf' | 'setFaults'>
   gates: GateStates
   /** Returns why the kernel cannot enforce a gate on this host, if it cannot. */
   obstacle: () => string | undefined
   nodeIpv6: () => string | undefined
-  /** Resets the connections of a service at these addresses. Never rejects. */
-  endSessions: (service: Service, addresses: readonly string[]) => Promise<void>
   /** Resets the connections from programs on this host to a peer. Never rejects. */
   endLocalClients: (peerIndex: number) => Promise<void>
   /** Saves the verdicts and advertises the terms. */
@@ -37,11 +41,21 @@ export interface ServiceGatesParts {
 export class ServiceGates {
   readonly #parts: ServiceGatesParts
   readonly #states = new Memo<ServiceState[]>()
+  readonly #contact: Contact
+  readonly #sessions: StandbySessions
+  /** By service name. */
+  readonly #roles = new Map<string, { claim: RoleClaim; standby: StandbyWatch }>()
   /** Indices of the peers whose hosts are confirmed down. */
   #down: readonly number[] = []
 
   constructor(parts: ServiceGatesParts) {
     this.#parts = parts
+    this.#contact = new Contact(parts)
+    this.#sessions = new StandbySessions(parts)
+  }
+
+  get conditions(): Condition[] {
+    return this.#sessions.conditions
   }
 
   /** Call it after every change of health, and several times a second. */
@@ -59,16 +73,21 @@ export class ServiceGates {
       'gates',
       own.flatMap(({ service }) => this.#faultsOf(service, state)),
     )
-    for (const { service } of states) this.#enforce(service, state)
+    const nowMs = this.#parts.nowMs()
+    if (own.some(({ group }) => group.selection?.isSticky)) this.#contact.update(state, nowMs)
     const before = gates.verdicts
+    const verdicts = own.map((one) => this.#decide(one, before.get(one.service.name), state))
     for (const { service } of states) {
+      this.#enforce(service, state)
       // Without a check, this node would not notice when its server is demoted.
       if (before.has(service.name) && !runsOn(service, config) && shutsDownSessions(service))
-        void this.#parts.endSessions(service, addressesOf(service, state))
+        void this.#parts.endSessions(service, addressesOf(service, state), MARKED_DOWN)
     }
-    const verdicts = own.map((one) => this.#follow(one, before.get(one.service.name), state))
+    own.forEach(({ service }, at) => this.#endFailed(service, before.get(service.name), verdicts[at]!, state))
+    this.#sessions.tick(state, own, nowMs)
     if (JSON.stringify(verdicts) === JSON.stringify([...before.values()])) return
     gates.verdicts = new Map(verdicts.map((verdict) => [verdict.service, verdict]))
+    for (const name of this.#roles.keys()) if (!gates.verdicts.has(name)) this.#roles.delete(name)
     publish(verdicts)
   }
 
@@ -81,31 +100,47 @@ export class ServiceGates {
 
   #enforce(service: Service, { config }: ClusterState): void {
     if (!failsClosed(service)) return
-    const untilMs = this.#parts.nowMs() + Math.max(LEASE_MS_MIN, config.exits.restartLeaseMs)
+    const nowMs = this.#parts.nowMs()
+    const isOutranked = this.#roles.get(service.name)?.claim.isOutranked === true
+    // Another server may have become the primary while this daemon was away.
+    const mayOpen = service.mode !== 'single-primary' || !this.#contact.isCatchingUp
+    const untilMs = nowMs + Math.max(LEASE_MS_MIN, config.exits.restartLeaseMs)
     for (const isIpv6 of FAMILIES) {
       const { health, isTested } = this.#parts.health.verdictOf(service, isIpv6)
       for (const gate of this.#parts.gates.gatesOf(service)) {
-        if (health !== 'healthy') gate.shut(isIpv6)
+        if (health !== 'healthy' || isOutranked) gate.shut(isIpv6)
         // A verdict of the previous daemon is not renewed, so that a crash loop cannot keep it alive.
-        else if (isTested) gate.open(isIpv6, untilMs)
+        else if (isTested && (mayOpen || gate.isOpen(isIpv6, nowMs))) gate.open(isIpv6, untilMs)
       }
     }
   }
 
-  #follow(state: ServiceState, before: Verdict | undefined, cluster: ClusterState): Verdict {
-    const { health, endSessions } = this.#parts
+  #decide(state: ServiceState, before: Verdict | undefined, cluster: ClusterState): Verdict {
     const { service } = state
-    const [ipv4, ipv6] = FAMILIES.map((isIpv6) => health.verdictOf(service, isIpv6).health) as [Health, Health]
+    const nowMs = this.#parts.nowMs()
+    const verdicts = FAMILIES.map((isIpv6) => this.#parts.health.verdictOf(service, isIpv6))
+    const [ipv4, ipv6] = verdicts.map(({ health }) => health) as [Health, Health]
+    const role = this.#roles.get(service.name) ?? {
+      claim: new RoleClaim(before?.term ?? 0),
+      standby: new StandbyWatch(before?.isStandby ?? (before?.ipv4 === 'failing' && before.term === 0)),
+    }
+    this.#roles.set(service.name, role)
+    const { claim, standby } = role
+    const isHealthy = ipv4 === 'healthy' || ipv6 === 'healthy'
+    claim.update({ cluster, state, contact: this.#contact, isHealthy, wasStandby: standby.isStandby, nowMs })
+    standby.update(service, verdicts, nowMs)
+    return { service: service.name, ipv4, ipv6, term: claim.term, isStandby: standby.isStandby }
+  }
+
+  #endFailed(service: Service, before: Verdict | undefined, { ipv4, ipv6 }: Verdict, cluster: ClusterState): void {
     const hasFailed = (address: string): boolean =>
       isIpv6Text(address)
         ? before?.ipv6 === 'healthy' && ipv6 !== 'healthy'
         : before?.ipv4 === 'healthy' && ipv4 !== 'healthy'
     if (shutsDownSessions(service) && (before?.ipv4 !== ipv4 || before.ipv6 !== ipv6)) {
       const failed = addressesOf(service, cluster).filter(hasFailed)
-      if (failed.length > 0) void endSessions(service, failed)
+      if (failed.length > 0) void this.#parts.endSessions(service, failed, MARKED_DOWN)
     }
-    const term = nextTerm(cluster, state, before?.term ?? 0, ipv4 === 'healthy' || ipv6 === 'healthy')
-    return { service: service.name, ipv4, ipv6, term }
   }
 
   #faultsOf(service: Service, cluster: ClusterState): Fault[] {
@@ -124,8 +159,4 @@ export class ServiceGates {
       .filter(isIpv6Text)
       .map((address) => ({ service: service.name, address, why, remedy }))
   }
-}
-
-function addressesOf(service: Service, { services, own }: ClusterState): string[] {
-  return services.table.addressesOf(service, own.accepts)
 }

@@ -12,7 +12,14 @@ import type { OwnState } from '../../../state/own-record.ts'
 const FILE = 'verdicts.json'
 const BYTES_MAX = 65_536
 const health = z.enum(['healthy', 'failing', 'refused'])
-const verdictSchema = z.object({ service: z.string(), ipv4: health, ipv6: health, term: z.int().min(0) })
+const verdictSchema = z.object({
+  service: z.string(),
+  ipv4: health,
+  ipv6: health,
+  term: z.int().min(0),
+  /** See standby-watch.ts. Older versions omit it. */
+  isStandby: z.boolean().optional(),
+})
 const fileSchema = z.object({ version: z.literal(1), bootId: z.string(), verdicts: z.array(verdictSchema) })
 
 export type Verdict = z.infer<typeof verdictSchema>

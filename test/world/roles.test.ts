@@ -1,0 +1,219 @@
+/** Who has a service's role after partitions, restarts and promotions, and what happens to the loser's sessions. */
+import { describe, expect, it } from 'vitest'
+import { addressesOf, PORTS } from '../../lab/world/spec.ts'
+import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
+import { TcpSession } from '../../lab/world/traffic/sessions.ts'
+import { type Cluster, inCluster, type Setup } from './cluster.ts'
+
+type Fault = (c: Cluster) => () => void
+
+const ACTIVE_PASSIVE: Setup = { services: ['db'], database: 'active-passive' }
+const SINGLE_PRIMARY: Setup = { services: ['db'], database: 'single-primary' }
+/** Time after which no daemon awaits its peers any more. */
+const STARTED_MS = 5_000
+/** CI runs the first row of each table. */
+const optionsOf = (row: number) => (row === 0 ? {} : { tags: 'long' })
+
+function both(...undos: (() => void)[]): () => void {
+  return () => undos.forEach((undo) => undo())
+}
+
+/** Returns the active nodes that some nodes name. */
+async function active(c: Cluster, names = c.running): Promise<string> {
+  const all = await Promise.all(names.map((name) => c.status(name)))
+  return [...new Set(all.map(({ services }) => services![0]!.activeNodes![0]?.name ?? 'none'))].join()
+}
+
+/** Returns a function that opens an idle session, which is undefined if no server answers in time. */
+function clientOf(c: Cluster) {
+  const { world } = c.site
+  const machine = new ClientMachine(world)
+  return async (waitMs = 200) => {
+    const to = { service: 'db', address: addressesOf(world.spec)[0]!, client: 0 } as const
+    const session = new TcpSession(machine, to, 'idle', () => undefined)
+    await c.pass(waitMs)
+    return session.connection
+  }
+}
+
+describe('active-passive without failback', () => {
+  const rows: [title: string, nodes: number, fault: Fault, durationMs: number, winner: string][] = [
+    ['the standby is isolated', 2, (c) => c.isolate('h2'), 7_000, 'h1'],
+    ['the standby is isolated briefly', 2, (c) => c.isolate('h2'), 2_500, 'h1'],
+    ['the standby is unplugged', 2, (c) => c.unplug('h2'), 30_000, 'h1'],
+    ['the next standby is isolated', 3, (c) => c.isolate('h2'), 7_000, 'h1'],
+    ['the last standby is isolated', 3, (c) => c.isolate('h3'), 7_000, 'h1'],
+    ['all nodes are isolated', 3, (c) => c.drop(() => true), 7_000, 'h1'],
+    ['both sides have a witness', 2, (c) => c.partition(['h2']), 25_000, 'h1'],
+    ['both halves have a witness', 4, (c) => c.partition(['h2', 'h3']), 7_000, 'h1'],
+    ['a standby has only a witness', 3, (c) => c.partition(['h2']), 7_000, 'h1'],
+    ['the standby stalls', 2, (c) => c.stall('h2'), 15_000, 'h1'],
+    ['the active node restarts', 2, (c) => c.terminate('h1'), 2_000, 'h1'],
+    ['the active node has only a witness', 3, (c) => c.partition(['h1']), 15_000, 'h2'],
+    ['the active node is isolated', 2, (c) => c.isolate('h1'), 7_000, 'h2'],
+    ['the active node stalls', 2, (c) => c.stall('h1'), 20_000, 'h2'],
+    ["the active node's daemon is down", 2, (c) => c.crash('h1'), 20_000, 'h2'],
+  ]
+  rows.forEach(([title, nodes, fault, durationMs, winner], row) =>
+    it(`${winner} of ${nodes} nodes has the role and the only sessions after ${title}`, optionsOf(row), () =>
+      inCluster({ ...ACTIVE_PASSIVE, nodes }, async (c) => {
+        const open = clientOf(c)
+        const session = await open(STARTED_MS)
+        const repair = fault(c)
+        await c.pass(durationMs)
+        repair()
+        await c.pass(12_000)
+        expect([await active(c), (await open())?.backend]).toEqual([winner, winner])
+        expect([session!.backend, session!.end?.how]).toEqual(['h1', winner === 'h1' ? undefined : 'reset'])
+      }),
+    ),
+  )
+
+  it('a standby that restarts while it is isolated does not keep the role', { tags: 'long' }, () =>
+    inCluster({ ...ACTIVE_PASSIVE, nodes: 2 }, async (c) => {
+      const repair = c.isolate('h2')
+      await c.pass(7_000)
+      c.crash('h2')()
+      await c.pass(20_000)
+      repair()
+      expect(await c.watch(12_000, () => active(c, ['h1']))).toEqual(['h1'])
+      expect(await active(c)).toBe('h1')
+    }),
+  )
+
+  it('the last survivor serves, and keeps the role when the others boot', { tags: 'long' }, () =>
+    inCluster(ACTIVE_PASSIVE, async (c) => {
+      const boot = both(c.powerOff('h1'), c.powerOff('h2'))
+      await c.pass(10_000)
+      const session = await clientOf(c)()
+      boot()
+      await c.pass(20_000)
+      expect([await active(c), session?.backend, session?.end]).toEqual(['h3', 'h3', undefined])
+    }),
+  )
+})
+
+describe('the sessions of a drained node', () => {
+  const SHUTDOWN = { onMarkedDown: 'shutdown-sessions' }
+  const ORDERED = { mode: 'active-passive', nodes: ['h1', 'h2'] }
+  const rows: [title: string, keys: object, end: string | undefined, warning: RegExp][] = [
+    ['are counted by default', ORDERED, undefined, /db still has 1 session on this node, although h2/u],
+    ['are reset with shutdown-sessions', { ...ORDERED, ...SHUTDOWN }, 'reset', /^$/u],
+    ['are reset if backups take over', { nodes: ['h1'], backups: ['h2'], ...SHUTDOWN }, 'reset', /^$/u],
+    ['stay if its equals serve', { nodes: ['h1', 'h2'], backups: ['h3'], ...SHUTDOWN }, undefined, /^$/u],
+  ]
+  rows.forEach(([title, keys, end, warning], row) => {
+    const services = [{ name: 'db', protocol: 'tcp', port: PORTS.db, check: { type: 'http' }, ...keys }]
+    it(`${title}, and so are its successor's after a failback`, optionsOf(row), () =>
+      inCluster({ ...ACTIVE_PASSIVE, policy: 'above-average', config: { services } }, async (c) => {
+        const open = clientOf(c)
+        const first = await open()
+        await c.post('h1', 'drain')
+        await c.pass(1_000)
+        expect([first!.backend, first!.end?.how]).toEqual(['h1', end])
+        expect(/db still.*/u.exec(await c.warnings())?.[0] ?? '').toMatch(warning)
+        const second = await open()
+        await c.post('h1', 'undrain')
+        await c.pass(3_000)
+        expect([second!.backend, second!.end?.how]).toEqual(['h2', end])
+        expect(await c.warnings(['h1'])).not.toContain('db still')
+      }),
+    )
+  })
+})
+
+describe('single-primary', () => {
+  const killServer: Fault = (c) => c.node('h1').kill('server')
+  const hangServer: Fault = (c) => {
+    c.node('h1').server!.stall()
+    return () => c.node('h1').server!.resume()
+  }
+  const startSlowly: Fault = (c) => {
+    const node = c.node('h1')
+    node.isPrimary = false
+    return both(killServer(c), () => void node.stack.after(3_000, () => (node.isPrimary = true)))
+  }
+  const rows: [title: string, nodes: number, fault: Fault][] = [
+    ['its server restarts', 2, killServer],
+    ['its server hangs', 3, hangServer],
+    ['its server fails the check while it starts', 2, startSlowly],
+    ['its host reboots', 2, (c) => c.powerOff('h1')],
+    ['its host reboots', 3, (c) => c.powerOff('h1')],
+    ['its server and daemon restart', 3, (c) => both(killServer(c), c.crash('h1'))],
+  ]
+  rows.forEach(([title, nodes, fault], row) => {
+    it(`the old primary of ${nodes} nodes gets no client after ${title}`, optionsOf(row), () =>
+      inCluster({ ...SINGLE_PRIMARY, nodes }, async (c) => {
+        const open = clientOf(c)
+        const repair = fault(c)
+        await c.pass(5_000)
+        c.node('h2').isPrimary = true
+        await c.pass(9_000)
+        const session = await open()
+        repair()
+        expect(await c.watch(7_000, async () => (await open())?.backend)).toEqual(['h2'])
+        for (const name of c.names) expect(await c.warnings([name])).toMatch(/split brain.* h2 gets/u)
+        expect(session!.end).toBeUndefined()
+      }),
+    )
+    it(`the only primary of ${nodes} nodes serves again after ${title}`, { tags: 'long' }, () =>
+      inCluster({ ...SINGLE_PRIMARY, nodes }, async (c) => {
+        const repair = fault(c)
+        await c.pass(14_000)
+        repair()
+        await c.pass(6_000)
+        expect((await clientOf(c)())?.backend).toBe('h1')
+      }),
+    )
+  })
+
+  const later: [title: string, fault: Fault][] = [
+    ['the primary is isolated', (c) => c.isolate('h2')],
+    ["the primary's daemon restarts", (c) => c.terminate('h2')],
+    ['its own daemon restarts', (c) => c.crash('h1')],
+  ]
+  for (const [title, fault] of later)
+    it(`an old primary does not win because ${title}`, { tags: 'long' }, () =>
+      inCluster(SINGLE_PRIMARY, async (c) => {
+        const start = killServer(c)
+        c.node('h2').isPrimary = true
+        await c.pass(4_000)
+        start()
+        await c.pass(4_000)
+        const repair = fault(c)
+        await c.pass(6_000)
+        repair()
+        await c.pass(10_000)
+        expect([await active(c), (await clientOf(c)())?.backend]).toEqual(['h2', 'h2'])
+      }),
+    )
+
+  it('a promoted standby serves after `rise` checks, and the old primary loses its sessions', () =>
+    inCluster({ ...SINGLE_PRIMARY, nodes: 2 }, async (c) => {
+      const open = clientOf(c)
+      const session = await open()
+      c.node('h2').isPrimary = true
+      await c.within(2_400, async () => (await active(c)) === 'h2')
+      expect((await open())?.backend).toBe('h2')
+      await c.pass(1_000)
+      expect([session!.end?.how, await c.events('split-brain')]).toEqual(['reset', []])
+    }))
+
+  const promotions: [title: string, fault: Fault, winner: string][] = [
+    ['without its daemon', (c) => c.crash('h2'), 'h2'],
+    ['with a witness', (c) => c.partition(['h2']), 'h2'],
+    ['in isolation', (c) => c.isolate('h2'), 'h1'],
+  ]
+  for (const [title, fault, winner] of promotions)
+    it(`${winner} is the primary after h2 was promoted ${title}`, { tags: 'long' }, () =>
+      inCluster({ ...SINGLE_PRIMARY, nodes: 2 }, async (c) => {
+        const repair = fault(c)
+        await c.pass(3_000)
+        c.node('h2').isPrimary = true
+        await c.pass(4_000)
+        repair()
+        await c.pass(10_000)
+        expect(await active(c)).toBe(winner)
+      }),
+    )
+})
