@@ -123,6 +123,16 @@ it('an owner without a path to the only backend node is replaced', () =>
     expect(holders(c)).toHaveLength(2)
   }))
 
+it('a preferred owner leaves its VIP to the only backend node, whose claim it cannot verify', () =>
+  inCluster({}, async (c) => {
+    for (const name of ['h1', 'h2']) c.node(name).kill('server')
+    await c.post('h2', 'drain')
+    c.drop(({ from, to }) => [from, to].includes('h1') && [from, to].includes('h3'))
+    await c.pass(12_000)
+    expect(await c.watch(20_000, () => holders(c).join())).toEqual([expect.stringMatching(/h3$/u)])
+    expect(await c.events('claim-doubted')).toEqual([])
+  }))
+
 it('the majority takes its VIP back from a standby that has lost contact, and keeps it afterwards', () =>
   inCluster({ config: { nopreempt: true } }, async (c) => {
     const heal = c.partition(['h3'])

@@ -32,12 +32,12 @@ export interface UplinkFacts {
   exchangeMs: () => number
 }
 
-/** `doubtful`: an unknown router answers, but no peer does, as in a wrong VLAN. */
-type Outcome = 'connected' | 'doubtful' | 'silent' | 'failed'
+/** `unproven`: an unknown router answers, but no peer does, as in a wrong VLAN. */
+type Outcome = 'connected' | 'unproven' | 'silent' | 'failed'
 
 export class Uplink {
   isCutOff = false
-  /** Whether the latest conclusive test left no doubt. */
+  /** Whether the latest reply came from a known router or another host. */
   isProven = false
   readonly #prober: Pick<Prober, 'neighbour'>
   readonly #nowMs: () => number
@@ -94,7 +94,7 @@ export class Uplink {
       if (reply.mac === this.#routerMac) return 'connected'
       const outcome = isHooked || peers.length === 0 ? 'connected' : await askAny(peers)
       if (outcome === 'connected') this.#routerMac = reply.mac
-      return outcome === 'silent' && this.#routerMac === undefined ? 'doubtful' : outcome
+      return outcome === 'silent' && this.#routerMac === undefined ? 'unproven' : outcome
     }
     if (reply !== undefined && this.#routerMac !== undefined) return reply.is
     // Clients come and go, so their silence alone proves nothing.

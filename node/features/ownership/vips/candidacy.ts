@@ -136,6 +136,11 @@ export class Candidacy {
     return Math.max(0, ...awaited.map(({ record }) => leases.leftMs(record.id, nowMs)))
   }
 
+  /** Whether a claim stands without verification, because this node's own fault would explain the timeouts. */
+  defersTo(claimant: Member, address: string): boolean {
+    return this.#advantageOver(claimant, address) < 0
+  }
+
   /** Returns this node's role in verifying a peer's claim; undefined if other nodes verify it. */
   concernOf(published: Vip, claimants: Claimants, claimant: Member, isOurs: boolean): Concern | undefined {
     const { serving, drained, members } = this.input

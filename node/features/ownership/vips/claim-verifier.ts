@@ -143,6 +143,14 @@ export class ClaimVerifier {
     return this.#ignoredClaims.get(address)?.has(id) === true
   }
 
+  /** Stops ignoring the matching claims, also those that their nodes have withdrawn. */
+  accept(matches: (address: string, claimant: Member) => boolean): void {
+    for (const [address, ids] of this.#ignoredClaims) {
+      for (const { record } of this.#members.filter((member) => ids.has(member.record.id) && matches(address, member)))
+        this.#stopIgnoring(address, record.id, this.#checks.get(address)!.get(record.id)!)
+    }
+  }
+
   // -- evaluation -----------------------------------------------------------------------------------------------------
 
   begin(members: readonly Member[]): void {

@@ -100,6 +100,7 @@ export class Failover {
     // Decide nothing while the cluster state is stale after a stall. Isolation alone does not stop the evaluation,
     // because the state may still be current and show that a VIP has a new owner.
     if (!input.unsure) {
+      verifier.accept((address, claimant) => candidacy.defersTo(claimant, address))
       const board = new ClaimIndex(input.members, rendezvous, verifier.ignoredClaims)
       this.#keepOnly(input, board)
       this.#attempts.begin(input)
@@ -143,6 +144,7 @@ export class Failover {
     if (claiming.length === 0) return
     const isOurs = homes.some(({ self }) => self) || claims.formers.has(address)
     for (const claim of claiming) {
+      if (candidacy.defersTo(claim.member, address)) continue
       const concern = () => candidacy.concernOf(published, claimants, claim.member, isOurs)
       verifier.see(address, claim, isOurs, concern, nowMs)
     }
