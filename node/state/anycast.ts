@@ -12,6 +12,7 @@
  */
 import type { RoutePlan } from '../../datapath/host/plan.ts'
 import type { ClusterState, KnownMember } from './cluster-state.ts'
+import { FailbackDelays } from './failback-delays.ts'
 import { FITNESS, fitnessOf, isFitter } from './fitness.ts'
 import { lastPathReplyMs } from './path-choice.ts'
 import { shareOf, votersOf } from './quorum.ts'
@@ -28,14 +29,18 @@ type View = Pick<ClusterState, 'addresses' | 'config' | 'known' | 'nowMs' | 'own
 export class AnycastRoutes {
   /** For each announced address, since when there is a reason to withdraw it; Infinity if there is none. */
   #announced = new Map<string, number>()
+  readonly #failback = new FailbackDelays()
 
   update(view: View): RoutePlan {
-    const { config, nowMs } = view
+    const { config, nowMs, self } = view
+    const unfit = config.anycast.filter((address) => fitnessOf(self.member.record, address) < FITNESS.fit)
+    this.#failback.note(new Set(unfit), nowMs)
     const before = this.#announced
     this.#announced = new Map()
     for (const { address } of view.addresses) {
       if (!config.anycast.includes(address)) continue
-      const holdMs = withdrawalHoldMs(view, address)
+      const isWaiting = !before.has(address) && this.#failback.isWaiting(address, nowMs)
+      const holdMs = withdrawalHoldMs(view, address, view.own.drained || isWaiting)
       const sinceMs = holdMs === undefined ? Infinity : Math.min(nowMs, before.get(address) ?? -Infinity)
       if (nowMs < sinceMs + (holdMs ?? 0)) this.#announced.set(address, sinceMs)
     }
@@ -48,16 +53,19 @@ export class AnycastRoutes {
   }
 }
 
-/** Returns how long the reason to withdraw a route must last, or undefined if there is no reason. */
-function withdrawalHoldMs(view: View, address: string): number | undefined {
+/**
+ * Returns how long the reason to withdraw a route must last, or undefined if there is no reason.
+ * @param yields whether a peer that serves equally well is a reason
+ */
+function withdrawalHoldMs(view: View, address: string, yields: boolean): number | undefined {
   const { known, own, self } = view
   const { record } = self.member
   const canTake = known.some((one) => isReached(one) && hasServer(view, one, address, own.drained))
-  if (canTake && !own.drained && fitnessOf(record, address) === FITNESS.fit) return undefined
+  if (canTake && !yields && fitnessOf(record, address) === FITNESS.fit) return undefined
   const peers = known.filter((one) => one !== self && !one.policy.draining && routeOf(one, address)?.announced === true)
   const serving = peers.filter((one) => one.status === 'alive' && canEnter(view, one, address))
   const asFit = serving.filter(({ member }) => !isFitter(record, member.record, address))
-  if (asFit.some((one) => own.drained || (!canTake && hasServer(view, one, address)))) return 0
+  if (asFit.some((one) => yields || (!canTake && hasServer(view, one, address)))) return 0
   if (serving.some(({ member }) => isFitter(member.record, record, address))) return UNFIT_HOLD_MS
   return !canTake && peers.some(isLost) && mayOtherSideServe(view, address) ? LOST_PEER_HOLD_MS : undefined
 }

@@ -83,7 +83,7 @@ it.each<[what: string, nodes: Node[], afterMs: number | undefined]>([
   const times = [0, 1_999, 2_000, 4_999, 5_000, 60_000]
   const withdrawn = times.filter((nowMs) => anycast.update(stateOf(nodes, nowMs)).addresses.length === 0)
   expect(withdrawn).toEqual(times.filter((nowMs) => nowMs >= (afterMs ?? Infinity)))
-  expect(anycast.update(stateOf([{}, {}], 60_000)).addresses).toEqual([A])
+  expect(anycast.update(stateOf([{}, {}], 65_000)).addresses).toEqual([A])
 })
 
 it.each<[what: string, peer: Node, replaceable: string[]]>([
@@ -94,4 +94,13 @@ it.each<[what: string, peer: Node, replaceable: string[]]>([
   ['is lost', LOST, []],
 ])('routes that a stall withdraws if the peer %s', (_what, peer, replaceable) => {
   expect(new AnycastRoutes().update(stateOf([{}, peer])).replaceable).toEqual(replaceable)
+})
+
+it('a route returns later after each fault, but at once if the peer is lost', () => {
+  const anycast = new AnycastRoutes()
+  const announces = (nowMs: number, own: Node = {}, peer: Node = {}) =>
+    anycast.update(stateOf([own, peer], nowMs)).addresses.length > 0
+  expect([announces(0, CUT_OFF), announces(4_999), announces(5_000)]).toEqual([false, false, true])
+  expect([announces(6_000, CUT_OFF), announces(8_000, CUT_OFF), announces(17_000)]).toEqual([true, false, false])
+  expect([announces(17_100, {}, LOST), announces(17_200)]).toEqual([true, true])
 })
