@@ -264,6 +264,11 @@ export interface Snapshot {
    */
   guessesUntilMs?: number
   /**
+   * Time (CLOCK_BOOTTIME, ms) until which unknown UDP flows stay local. After a crash of the TUN datapath, the host has
+   * served every flow that reached it, and no flow table records them.
+   */
+  localUdpUntilMs?: number
+  /**
    * Lease expiry (CLOCK_BOOTTIME, ms). After it, the control plane is assumed dead or stuck: new flows are served
    * locally, and the datapath sends no RST or ARP.
    */

@@ -14,6 +14,9 @@ export function lookupsPerSecond(members: number): number {
   return Math.max(LOOKUPS_PER_SECOND_MIN, CLUSTER_LOOKUPS_PER_SECOND_MAX / Math.max(1, members))
 }
 
+/** Lifetime of an idle UDP session (RFC 4787, REQ-5). */
+export const SESSION_IDLE_MS = 300_000
+
 /** How long a negative lookup result is cached. */
 export const ABSENT_MS = 10_000
 /** Timeout of one attempt of a flow lookup. After the last attempt, the flow is treated as not found. */

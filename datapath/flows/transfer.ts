@@ -62,8 +62,9 @@ export interface FlowTransfer {
    */
   end(flows: EndedFlows, member: MemberNumber, sinceMs: number): Promise<number>
   /**
-   * Registers a listener for three kinds of flows: flow misses that need a lookup (answer with `take` or `deny`), new
-   * flows of watched VIPs, and local flows that closed unnoticed by their entry node (`EndedFlows`). The listener also
+   * Registers a listener for four kinds of flows: flow misses that need a lookup (answer with `take` or `deny`), new
+   * flows of watched VIPs, local flows that closed unnoticed by their entry node (`EndedFlows`), and new local UDP
+   * sessions (the same format, ending in the time of the first packet modulo 2^32, or 0 if unknown). The listener also
    * gets the current CLOCK_BOOTTIME in ms. Entries created after that time take precedence over lookup results.
    */
   onFlows(listener: FlowsListener): void
@@ -74,7 +75,7 @@ export type FlowsPlace = 'here' | 'elsewhere'
 /** One client sequence number per flow. */
 export type FlowSequences = Uint32Array<ArrayBuffer>
 
-export type FlowsKind = 'misses' | 'new' | 'ended'
+export type FlowsKind = 'misses' | 'new' | 'ended' | 'sessions'
 
 export type FlowsListener = (kind: FlowsKind, flows: FlowTuples, nowMs: number) => void
 
@@ -97,6 +98,11 @@ export function tuplesAt(flows: FlowTuples, places: readonly number[], words = T
     picked.set(flows.subarray(from * words, (from + 1) * words), to * words)
   }
   return picked
+}
+
+/** Returns the words of each flow. */
+export function rowsOf(flows: Uint32Array, words: number): number[][] {
+  return Array.from({ length: flows.length / words }, (_, i) => [...flows.subarray(i * words, (i + 1) * words)])
 }
 
 export function clientOf(flows: FlowTuples, index: number): number {
@@ -162,6 +168,8 @@ export interface StaleFlows {
   destinations: readonly MemberNumber[]
   /** For a node that joins a flow sync late: the start of that sync. Only its older entries are removed. */
   sinceMs?: number
+  /** Selects the UDP flows instead, whose next packets are then placed like those of new flows. */
+  isUdp?: true
 }
 
 export function createHandoffFlows(count: number, word: HandoffFlows['word'], sinceMs: number): HandoffFlows {

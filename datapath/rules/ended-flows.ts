@@ -4,7 +4,7 @@
  * backend node notifies it:
  *
  *   backend node   local-flows.ts finds no socket ─▶ `FlowNotificationQueue`
- *                  ─▶ node/features/flows/sync/flow-end-notifier.ts ─▶ VIP owner
+ *                  ─▶ node/features/flows/sync/flow-updates.ts ─▶ VIP owner
  *   entry node     node/features/flows/sync/ ─▶ `endFlows` closes the entry, as a client FIN would
  *
  * A peer can close only flows that were redirected to it. A wrong notification is harmless: the flow keeps its backend

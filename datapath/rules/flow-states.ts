@@ -15,6 +15,7 @@
  * The state also determines the eviction order when the table is full. See flow-table.ts.
  */
 import type { FlowState } from '../flows/flow.ts'
+import { SESSION_IDLE_MS } from '../flows/limits.ts'
 
 export const FREE = 0
 /** Half-open for less than a second. Counts toward the local limit, so that a burst of SYNs cannot overshoot it. */
@@ -59,7 +60,7 @@ export const FLOW_TIMEOUT_MS: Readonly<Record<number, number>> = Object.freeze({
   [UDP_YOUNG]: 1_000,
   [UDP_UNCONFIRMED]: 30_000,
   [UDP_CONFIRMED]: 10_000,
-  [UDP_IDLE]: 300_000,
+  [UDP_IDLE]: SESSION_IDLE_MS,
 })
 
 /** A UDP packet confirms its flow if it arrives at least this long after the first packet. */

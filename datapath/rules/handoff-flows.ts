@@ -104,6 +104,12 @@ function takeOne(
       if (flows.ids !== undefined) table.ids.take(known, flows.ids, i * ID_WORDS)
       return true
     }
+    // Only the sequence number of the client's next packet shows whether a handshake or an established socket is real.
+    const isRival = flows.word === 'destination' && destination !== flow.LOCAL && !isGone(table, routing, known)
+    if (isRival && isHandshakeDisputed(table, known, state, flows.sinceMs)) {
+      table.remove(known)
+      return false
+    }
     if (
       times !== undefined
         ? existingUdpEntryWins(table, routing, known, flows, i, times, {
@@ -138,6 +144,15 @@ function takeOne(
   }
   if (flows.ids !== undefined) table.ids.take(entry, flows.ids, i * ID_WORDS)
   return true
+}
+
+/** True if one peer has reported a flow as half-open and another as established, and this node has seen no packet. */
+function isHandshakeDisputed(table: flow.FlowTable, entry: number, handed: number, sinceMs: number): boolean {
+  if (table.destination[entry] === flow.LOCAL || table.initialSequence[entry] !== 0 || table.nextSequence[entry] !== 0)
+    return false
+  if (handed === flow.HALF_OPEN) return table.state[entry] === flow.ESTABLISHED
+  const isOfThisSync = table.createdAtMs(entry) + flow.CREATED_UNIT_MS > sinceMs
+  return handed === flow.ESTABLISHED && table.state[entry] === flow.HALF_OPEN && isOfThisSync
 }
 
 /** Returns the packet times of a handed-off UDP flow. A session without times is assumed to be active. */

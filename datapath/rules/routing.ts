@@ -100,6 +100,8 @@ export class Routing {
    * −Infinity if no peer does.
    */
   guessesUntilMs = -Infinity
+  /** See `Snapshot.localUdpUntilMs`. */
+  localUdpUntilMs = -Infinity
   /** True if a peer shares no L2 segment with this node, so that its packets arrive with a router's MAC. */
   hasRoutedMember = false
   /** Two cursors per service table: the next ring slot, and the next slot of the fixed shares. */
@@ -280,6 +282,7 @@ export class Routing {
     this.isPassive = snapshot.isPassive === true
     this.rivals = snapshot.rivals
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
+    this.localUdpUntilMs = snapshot.localUdpUntilMs ?? -Infinity
     const { restores } = snapshot
     this.restores = restores !== undefined && this.#published.has(restores) ? restores : undefined
     this.#announced = new Set(

@@ -509,7 +509,9 @@ export class TcpFlows {
     }
     // A retransmitted SYN was already counted when it went to the previous backend node.
     const isCounted = opens && entry >= 0 && !this.#disagrees(entry, sentByMember) && this.#isRetransmittedSyn(entry)
-    if (entry >= 0) this.#flows.remove(entry)
+    // The flow lookup compares the sequence number of a local handshake with those of the peers.
+    const isEvidence = verdict === VERDICT_HOLD && !opens && entry >= 0 && isLocalHandshake(this.#flows, entry)
+    if (entry >= 0 && !isEvidence) this.#flows.remove(entry)
     this.#choice.count()
     if (opens) this.#opened(tableIndex, hash, destination, sentByMember, isCounted, nowMs)
     else if (!sentByMember || isFlowMiss(packet.why)) this.#afterFlowMiss(verdict, hash, destination, missPolicy, nowMs)
@@ -692,4 +694,9 @@ function isFlowMiss(why: number): boolean {
 
 function isEnding({ flags }: Packet): boolean {
   return (flags & (ip.TCP_FIN | ip.TCP_RST)) !== 0
+}
+
+/** True if this node has seen the SYN of a local half-open flow. */
+function isLocalHandshake({ state, destination, initialSequence }: flow.FlowTable, entry: number): boolean {
+  return state[entry]! <= flow.HALF_OPEN && destination[entry] === flow.LOCAL && initialSequence[entry] !== 0
 }

@@ -9,6 +9,7 @@
  *   known QUIC connection ID ─────────▶ that connection's backend node: the client's port has changed (quic-ids.ts)
  *   flow table full, VIP failover
  *   or anycast VIP ───────────────────▶ Maglev table, so that all entry nodes choose the same backend node
+ *   just after a crash ───────────────▶ local, because the host has served all flows in the meantime
  *   other new flow ───────────────────▶ local if below the local limit, otherwise the next ring slot
  */
 import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
@@ -204,6 +205,10 @@ export class UdpFlows {
     // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
     if (this.#routing.isAnycast(this.#packet.destination))
       return choice.byMaglev(table, table.affinity ? REASON.affinity : REASON.slot)
+    if (entry < 0 && nowMs < this.#routing.localUdpUntilMs) {
+      const mayServe = !table.isRemote && !table.affinity && !choice.isRefusing(table, flow.LOCAL)
+      if (mayServe) return this.#packet.local(REASON['after-crash'])
+    }
     if (missPolicy === FLOW_MISSES_HOLD && !table.stateless) return choice.byMaglev(table, REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
   }
@@ -279,6 +284,14 @@ export class UdpFlows {
   #seen(entry: number, nowMs: number): void {
     const flows = this.#flows
     const state = flows.state[entry]!
+    // A short flow from before a failover may have become a session on another node since, and must not look older.
+    if (state === flow.UDP_UNCONFIRMED) {
+      const pauseBeganMs = Math.min(
+        nowMs - flow.UDP_CONFIRMED_AFTER_MS,
+        this.#routing.oursSince(flows.published[entry]!),
+      )
+      if (flows.seenAtMs(entry) < pauseBeganMs) flows.initialSequence[entry] = nowMs - flow.UDP_CONFIRMED_AFTER_MS
+    }
     if (state === flow.UDP_CONFIRMED) flows.touch(entry, nowMs)
     else if (state === flow.UDP_IDLE || this.#confirms(entry, nowMs)) flows.setState(entry, flow.UDP_CONFIRMED, nowMs)
     else flows.touch(entry, nowMs)

@@ -3,7 +3,7 @@
  * worker that owns each client, and merges the results. In each worker, `WorkerFlowTransfer` looks up or inserts the
  * flows in the flow table. See rules/handoff-flows.ts for the semantics.
  */
-import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import {
   ENDED_WORDS,
   type EndedFlows,
@@ -174,6 +174,7 @@ interface Removal {
   generations: ReadonlyMap<number, number>
   sinceMs: number
   isLate: boolean
+  protocol: number
   count: number
   done: (count: number) => void
 }
@@ -258,6 +259,7 @@ export class WorkerFlowTransfer {
       generations,
       sinceMs: stale.sinceMs ?? this.#clock(),
       isLate: stale.sinceMs !== undefined,
+      protocol: stale.isUdp ? PROTOCOL_UDP : PROTOCOL_TCP,
       count: 0,
       done,
     }
@@ -292,9 +294,9 @@ export class WorkerFlowTransfer {
     removal.count++
   }
 
-  #isStale(entry: number, { generations, sinceMs, isLate }: Removal): boolean {
+  #isStale(entry: number, { generations, sinceMs, isLate, protocol }: Removal): boolean {
     const { flows, routing } = this.#core
-    if (flows.protocol[entry] !== PROTOCOL_TCP || flows.createdAtMs(entry) >= sinceMs) return false
+    if (flows.protocol[entry] !== protocol || flows.createdAtMs(entry) >= sinceMs) return false
     const [destination, generation] = [flows.destination[entry]!, flows.generation[entry]!]
     // Besides flows to the listed nodes, remove flows to dead hosts. The client may have reused the port for a new
     // connection while another node owned the VIP.
@@ -392,8 +394,8 @@ export class WorkerFlowTransfer {
   }
 
   /**
-   * Reports three kinds of events to `notify`: flow misses that need a lookup on the peers, new flows on the VIPs
-   * passed to `watch`, and local flows that have ended.
+   * Reports four kinds of events to `notify`: flow misses that need a lookup on the peers, new flows on the VIPs
+   * passed to `watch`, local flows that have ended, and new local UDP sessions.
    */
   drainEvents(notify: FlowsListener, nowMs: number): void {
     const flowMisses = this.#core.flowMisses.asked.drain()
@@ -404,5 +406,7 @@ export class WorkerFlowTransfer {
     if (begun !== undefined) notify('new', begun, nowMs)
     const ended = this.#core.ended.drain()
     if (ended !== undefined) notify('ended', ended, nowMs)
+    const sessions = this.#core.sessions.drain()
+    if (sessions !== undefined) notify('sessions', sessions, nowMs)
   }
 }

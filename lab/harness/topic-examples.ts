@@ -3,13 +3,15 @@ import { parseIpv4 } from '../../system/ip/bytes.ts'
 import { packValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { TOPIC_RELEASE } from '../../node/features/ownership/vips/failover-runner.ts'
-import { encodeEnded, TOPIC_OVER } from '../../node/features/flows/sync/flow-end-notifier.ts'
 import {
+  encodeEnded,
   encodePage,
   encodePullRequest,
   type HandedFlow,
   TOPIC_LATE,
+  TOPIC_OVER,
   TOPIC_PULL,
+  TOPIC_SESSIONS,
 } from '../../node/features/flows/sync/flow-messages.ts'
 import { encodeFlows, TOPIC_WHO } from '../../node/features/flows/sync/flow-lookup.ts'
 import { TOPIC_POLICY } from '../../node/features/members/cluster-policy.ts'
@@ -41,6 +43,7 @@ export function topicExamples(published: string): TopicExamples[] {
       ],
       answers: pages,
     },
+    { topic: TOPIC_SESSIONS, questions: pages, answers: [new Uint8Array()] },
     { topic: TOPIC_LATE, questions: pages, answers: [new Uint8Array()] },
     {
       topic: TOPIC_WHO,

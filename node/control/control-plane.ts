@@ -63,8 +63,10 @@ const EXCHANGE_AGE_MS_MAX = 5 * LOAD_SAMPLE_MS
  * Maximum age of the cluster state used for an API response. Requests within this time share one control loop round.
  */
 const ANSWER_MS = 5
+/** How long unknown UDP flows stay local after a crash. An active session sends a datagram in this time. */
+const LOCAL_UDP_MS = 10_000
 /** The part of the flow handoff that decides how flow misses are handled. */
-type FlowMissHandler = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting'>
+type FlowMissHandler = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting' | 'uncheckedReboots'>
 
 const NO_CLAIMS: ClaimState = {
   claims: [],
@@ -86,6 +88,8 @@ export interface ControlPlaneOptions {
   left?: Pick<LeftoverAddresses, 'served' | 'anycast'>
   /** Snapshot of the previous daemon, which the datapath is still using. */
   before?: Snapshot | undefined
+  /** Whether the previous daemon's TUN datapath has ended without saving its flows. */
+  hasLostFlows?: boolean
   membership: Membership
   datapath: Datapath & Pick<FlowAccess, 'traceFlow'>
   /** Measures this host's load. */
@@ -147,6 +151,7 @@ export class ControlPlane {
    * this node starts steering, and while its cluster state may be stale.
    */
   #guessesUntilMs = Infinity
+  #localUdpUntilMs: number | undefined
   #mayLookDead = false
   #staleUntilMs = -Infinity
   /** Cluster state of the latest control loop round; undefined before the first round. */
@@ -184,6 +189,7 @@ export class ControlPlane {
     this.#mesh = options.mesh
     this.#services = options.services
     const { drained = false, mesh, routes, nowMs } = options
+    if (options.hasLostFlows === true && !drained) this.#localUdpUntilMs = Infinity
     this.#routes = routes
     this.#routers = new RouterWatch((links) => readRouters(routes, links))
     const routesIpv6 = (interfaces: readonly number[]): boolean => routes.ipv6(interfaces).toClients
@@ -415,6 +421,8 @@ export class ControlPlane {
       hostsVersion: this.hosts.version,
       flowMissVersion: this.#handoff?.version ?? 0,
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
+      uncheckedReboots: this.#handoff?.uncheckedReboots,
+      localUdpUntilMs: this.#localUdpUntilMs,
       slots: this.#slots.update(clusterState.stored, clusterState.config),
     })
     if (this.published.routing.isBehind) this.#continueSoon()
@@ -456,6 +464,7 @@ export class ControlPlane {
     if (attachments !== this.record.attachments) this.#links = ownLinks(this.#routes, attachments)
     this.record.serve(addresses, attachments, routes)
     this.record.followRoutes()
+    if (this.#localUdpUntilMs === Infinity) this.#localUdpUntilMs = this.#nowMs() + LOCAL_UDP_MS
     if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = this.#nowMs() + GUESSES_MS
   }
 

@@ -19,12 +19,20 @@ const ARRIVAL_LAG_MS = 250
 /** Returns how to handle flow misses (mid-stream packets without a flow entry) for an address. */
 export type FlowMissesOf = (address: string) => SnapshotAddress['flowMisses']
 
-export function buildCluster(clusterState: ClusterState, flowMissesOf: FlowMissesOf): SnapshotCluster {
+/** @param uncheckedReboots peers whose flows from an earlier boot are dropped instead of reset */
+export function buildCluster(
+  clusterState: ClusterState,
+  flowMissesOf: FlowMissesOf,
+  uncheckedReboots: readonly string[] = [],
+): SnapshotCluster {
   const { known, addresses, config, claims, unsure: stale, wireguard } = clusterState
   const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
   const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
   const probed = new Set(probedAt(known).values())
-  for (const one of known) members[one.index] = snapshotMember(one, probed.has(one), clusterState)
+  for (const one of known) {
+    const shown = uncheckedReboots.includes(one.id) ? { ...one, firstGeneration: one.generation } : one
+    members[one.index] = snapshotMember(shown, probed.has(one), clusterState)
+  }
   const stopped = known
     .filter(({ member }) => hasStopped(member))
     .map(({ index, generation, firstGeneration }) => ({ index, generation, firstGeneration }))

@@ -27,6 +27,10 @@ export interface Concluded {
   hostsVersion: number
   flowMissVersion: number
   flowMissesOf: FlowMissesOf
+  /** The rebooted peers whose earlier flows must not be reset yet. */
+  uncheckedReboots?: readonly string[] | undefined
+  /** See `Snapshot.localUdpUntilMs`. */
+  localUdpUntilMs?: number | undefined
   slots: Slots | undefined
 }
 
@@ -140,9 +144,10 @@ export class SnapshotPublisher {
     return limit > 0 && limit < Infinity ? (this.#options.requests.state?.localLimit ?? limit) : limit
   }
 
-  #clusterOf(clusterState: ClusterState, { hostsVersion, flowMissVersion, flowMissesOf }: Concluded): SnapshotCluster {
+  #clusterOf(clusterState: ClusterState, concluded: Concluded): SnapshotCluster {
+    const { hostsVersion, flowMissVersion, flowMissesOf, uncheckedReboots, localUdpUntilMs } = concluded
     const { membershipState, services, unsure, guessesUntilMs, isAwaiting, wireguard, own, engine } = clusterState
-    const versions = [engine.paths?.version, hostsVersion, flowMissVersion]
+    const versions = [engine.paths?.version, hostsVersion, flowMissVersion, uncheckedReboots?.join(), localUdpUntilMs]
     const floatingIps = clusterState.addresses.filter(({ isFloatingIp }) => isFloatingIp)
     const madeOf = [
       floatingIps.map((row) => elsewhereMsOf(row, clusterState)).join(),
@@ -157,7 +162,10 @@ export class SnapshotPublisher {
     ]
     return this.#cluster.get(madeOf, () => {
       const { before } = this.#options
-      const built = buildCluster(clusterState, flowMissesOf)
+      const built = {
+        ...buildCluster(clusterState, flowMissesOf, uncheckedReboots),
+        ...(localUdpUntilMs !== undefined && { localUdpUntilMs }),
+      }
       return before !== undefined && isAwaiting ? withBefore(built, before) : built
     })
   }

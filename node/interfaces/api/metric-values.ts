@@ -212,7 +212,8 @@ export const SOCKET_LIST_MEANINGS: Readonly<Record<keyof SocketCounters, string>
 export const HANDOFF_EVENT_MEANINGS: Meanings = {
   pulls: 'flow syncs started. Each one pulls the flows of one VIP from one peer or from the local kernel',
   pullsAnswered: 'subset of `pulls`: the peer responded',
-  pullsGivenUp: 'subset of `pulls`: the peer did not respond within 15 s. Flow misses are held for at most 3 s',
+  pullsGivenUp:
+    'subset of `pulls`: the peer did not respond within 15 s. The pull is repeated with backoff. Flow misses are held for at most 3 s',
   flowsPulled: 'flows imported by flow syncs',
   flowsRefused: 'flows from peers that were rejected as implausible, or because the local entry takes precedence',
   clientsAsked:

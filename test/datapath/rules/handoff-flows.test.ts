@@ -94,6 +94,18 @@ describe('a handed-off flow', () => {
       { state: 'half-open', sinceMs: 0 },
       'mac b',
     ],
+    [
+      'that a peer has reported as half-open: neither gets it',
+      (h) => void hand(h, { destination: B, state: 'half-open' }),
+      {},
+      'local',
+    ],
+    [
+      'that is half-open, and that a peer has reported as established',
+      (h) => void hand(h, { destination: B }),
+      { state: 'half-open' },
+      'local',
+    ],
     ['that a second backend node also claims: neither gets it', (h) => void hand(h, { destination: B }), {}, 'local'],
     [
       'that a second backend node also claims, after a flow lookup',

@@ -435,6 +435,30 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(query(1))).toBe(then)
     })
 
+    it('does not date a session from a short flow before the failover', () => {
+      const h = new Kind()
+      const become = (role: 'other' | 'announcer') =>
+        h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, role })) })
+      become('other')
+      for (let i = 0; i < 2; i++) h.send(query(1))
+      pass(h, 6_000)
+      become('announcer')
+      h.send(query(1))
+      report(h, [C, 5, 0])
+      expect(h.send(query(1))).toBe('ipip c')
+    })
+
+    // Only the TUN datapath loses its flows in a crash.
+    if (Kind.isAlone)
+      it('keeps unknown flows local after a crash, until a peer reports them', () => {
+        const h = new Kind()
+        h.change({ localUdpUntilMs: h.nowMs + 1_000 })
+        expect([1, 2].map((port) => h.send(query(port)))).toEqual(['local', 'local'])
+        report(h, [C, 60, 5])
+        pass(h, 1_000)
+        expect([1, 2, 3].map((port) => h.send(query(port)))).toEqual(['ipip c', 'local', 'mac b'])
+      })
+
     it("reports the times of a session's first and last packet", () => {
       const h = new Kind()
       const startMs = h.nowMs

@@ -239,6 +239,7 @@ describe('rounds', () => {
     control.setHandoff({
       version: 1,
       isWaiting: false,
+      uncheckedReboots: [],
       flowMissesOf() {
         if (told++ === 0) control.published.setPolicy({ ...control.published.policy, name: 'local' })
         expect(() => control.runRound()).toThrow('must not nest')

@@ -16,6 +16,10 @@
  */
 import { STRAY_WINDOW } from '../../../../datapath/flows/limits.ts'
 import { publishedOf, type FlowSequences, type FlowTuples } from '../../../../datapath/flows/transfer.ts'
+import { formatIpv4 } from '../../../../system/ip/bytes.ts'
+import { formatIpv6 } from '../../../../system/ip/ip-text.ts'
+import type { RecordedEvent } from '../../../base/event-log.ts'
+import { nameOf, type SyncInputs } from './sync-context.ts'
 
 /**
  * Maximum difference between the claimed and the observed TCP sequence number, in bytes, at which a claim is accepted
@@ -54,6 +58,19 @@ export interface Dispute {
   published: number
   /** Whether the loser has lost disputes repeatedly. */
   isRepeated: boolean
+}
+
+export function disputeEvent(inputs: SyncInputs, dispute: Dispute): RecordedEvent {
+  const { winner, loser, flows, published, isProven, isRepeated } = dispute
+  const [right, wrong] = [nameOf(inputs, winner), nameOf(inputs, loser)]
+  const ipv6 = inputs.view().publishedIpv6(published)
+  const address = ipv6 === undefined ? formatIpv4(published) : formatIpv6(ipv6)
+  const what = `${right} and ${wrong} both claim ${flows === 1 ? 'a connection' : `${flows} connections`}`
+  const how = isProven
+    ? `${right} wins because it knows the client's TCP sequence number`
+    : `neither claim can be proven, and ${right} was chosen`
+  const often = isRepeated ? `; ${wrong} has lost such disputes repeatedly` : ''
+  return { type: 'flow-disputed', member: wrong, address, why: `${what}: ${how}${often}` }
 }
 
 export interface FlowDisputesOptions {
@@ -234,6 +251,16 @@ export function likeliestPeer(claims: readonly WeakClaim[], seen: number): strin
     .filter(({ next }) => distance(next, seen) <= STRAY_WINDOW && !TIME_WAIT_JUMPS.has((seen - next) | 0))
     .toSorted((a, b) => distance(a.next, seen) - distance(b.next, seen))
   return (nearest ?? claims.findLast(({ next }) => next === 0))?.id
+}
+
+/** Whether a claimed sequence number is too close to that of the client's packet to be a guess. */
+export function isSureMatch(next: number, seen: number): boolean {
+  return seen !== 0 && distance(next, seen) <= SURE_WINDOW
+}
+
+/** Whether both sequence numbers are known, and belong to different connections. */
+export function isWrong(next: number, seen: number): boolean {
+  return next !== 0 && seen !== 0 && distance(next, seen) > STRAY_WINDOW
 }
 
 function distance(next: number, seen: number): number {

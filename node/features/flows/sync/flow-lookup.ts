@@ -32,11 +32,20 @@ import {
   type FlowTransfer,
   type FlowTuples,
   type HandoffFlows,
+  type MemberNumber,
 } from '../../../../datapath/flows/transfer.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import { PROTOCOL_TCP } from '../../../../system/ip/protocols.ts'
 import { UNDECIDED_MAX_MS } from '../../../base/constants.ts'
-import { type Dispute, FlowClaims, FlowDisputes, likeliestPeer, type WeakClaim } from './flow-disputes.ts'
+import {
+  type Dispute,
+  FlowClaims,
+  FlowDisputes,
+  isSureMatch,
+  isWrong,
+  likeliestPeer,
+  type WeakClaim,
+} from './flow-disputes.ts'
 import { CannotAnswer, type Asking } from './flow-messages.ts'
 import { PeerQuota } from './peer-quota.ts'
 import { ResponseBarrier } from './response-barrier.ts'
@@ -283,6 +292,9 @@ export class FlowLookup {
     /** By flow index: the peer with status 3, and the peers with status 2. */
     const opening = new Map<number, string>()
     const weakClaims = new Map<number, WeakClaim[]>()
+    /** Claims with status 1 and a wrong sequence number, which wait for all responses. */
+    const doubtful: [place: number, id: string, next: number][] = []
+    const matched = new Set<number>()
     let timeouts = 0
     const unversed: string[] = []
     await Promise.all([
@@ -290,6 +302,7 @@ export class FlowLookup {
       ...asked.map(async (id) => {
         const markResponded = others.expect()
         const response = await this.#askOne(id, request, count)
+        const held = await seen
         markResponded()
         if (response === 'silent') timeouts++
         else if (response === 'unversed') unversed.push(id)
@@ -298,7 +311,9 @@ export class FlowLookup {
             const next = response.sequences[place]!
             if (word === FLOW_OPENS_HERE) opening.set(place, id)
             if (word === FLOW_WAS_HERE) weakClaims.set(place, [...(weakClaims.get(place) ?? []), { id, next }])
-            if (word === FLOW_IS_HERE) claims.add(place, id, next)
+            if (word === FLOW_IS_HERE && isWrong(next, held[place]!)) doubtful.push([place, id, next])
+            else if (word === FLOW_IS_HERE) claims.add(place, id, next)
+            else if (word !== 0 && isSureMatch(next, held[place]!)) matched.add(place)
           }
           if (claims.areOpen) await give(false)
           if (!claims.areOpen) return
@@ -308,6 +323,15 @@ export class FlowLookup {
       }),
     ])
     const sequences = await seen
+    if (doubtful.length > 0) {
+      // Such a socket is left from an earlier connection if any node has seen the client's handshake.
+      const own = await handoff.nextSequences(flows, 'here')
+      for (const [place, id, next] of doubtful) {
+        const isRefuted = matched.has(place) || isSureMatch(own[place]!, sequences[place]!)
+        if (!isRefuted || claims.has(place)) claims.add(place, id, next)
+      }
+      await give(true)
+    }
     claims.close(sequences)
     let nobodys = Array.from({ length: count }, (_, place) => place).filter((place) => !claims.has(place))
     // A peer that did not respond may have the real connection: a newer one on the same port, or the one that a
@@ -377,24 +401,29 @@ export class FlowLookup {
   async #take(id: string, flows: FlowTuples, sinceMs: number, state: number): Promise<void> {
     const index = this.#options.indexOf(id)
     if (index === undefined) return
-    const count = tupleCount(flows)
-    const handed: HandoffFlows = createHandoffFlows(count, 'all', sinceMs)
-    for (let i = 0; i < count; i++) {
-      handed.protocol[i] = PROTOCOL_TCP
-      handed.client[i] = clientOf(flows, i)
-      handed.published[i] = publishedOf(flows, i)
-      handed.ports[i] = portsOf(flows, i)
-      handed.state[i] = state
-      handed.destination[i] = index.index
-      handed.generation[i] = index.generation
-    }
-    await this.#options.handoff.take(handed)
+    await this.#options.handoff.take(foundFlows(flows, index, sinceMs, state))
   }
 
   /** Per-node lookup limit, in flows per second. */
   #perSecond(): number {
     return lookupsPerSecond(this.#options.livePeers().length + 1)
   }
+}
+
+/** Converts the flows that a lookup has found on a peer to the datapath's import format. */
+export function foundFlows(flows: FlowTuples, index: MemberNumber, sinceMs: number, state: number): HandoffFlows {
+  const count = tupleCount(flows)
+  const handed: HandoffFlows = createHandoffFlows(count, 'all', sinceMs)
+  for (let i = 0; i < count; i++) {
+    handed.protocol[i] = PROTOCOL_TCP
+    handed.client[i] = clientOf(flows, i)
+    handed.published[i] = publishedOf(flows, i)
+    handed.ports[i] = portsOf(flows, i)
+    handed.state[i] = state
+    handed.destination[i] = index.index
+    handed.generation[i] = index.generation
+  }
+  return handed
 }
 
 export function encodeFlows(flows: FlowTuples, flags = 0): Uint8Array {

@@ -9,6 +9,7 @@
  *   flow      | 4 client | 2 client port | 1 port index | 1 state | redirected flows only: 2 backend node index |
  *             | UDP flows only, on request: 2 time since the first packet | 2 time since the last packet |
  *   QUIC      | 2 flow index | 4, 4 connection id hash | 1 connection id length |
+ *   ended     | 4 version | 16 per flow: client, service address, ports, initial sequence number |
  *
  * Integers are big-endian. At 8 bytes per flow, 100,000 flows take thirteen pages. Version 0.1 nodes do not request
  * local UDP sessions or QUIC connection ids, and get none.
@@ -16,11 +17,13 @@
 
 import { FLOW_STATES } from '../../../../datapath/flows/flow.ts'
 import {
+  ENDED_WORDS,
   ID_WORDS,
   SESSION_AGE_MS_MAX,
   TIME_WORDS,
   createHandoffFlows,
   sliceHandoffFlows,
+  type EndedFlows,
   type HandoffFlows,
 } from '../../../../datapath/flows/transfer.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
@@ -32,7 +35,16 @@ import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../../system/ip/protocols.ts'
 export type Asking = Pick<Membership, 'ask' | 'onAsk'>
 
 /** Maximum size of a response that only acknowledges a request. */
-export const ACK_BYTES = 1_024
+const ACK_BYTES = 1_024
+/** Timeout of a report. The receiver normally responds at once. */
+export const REPORT_MS = 1_000
+/** How long after a pull new flows are reported. Packets reach the old VIP owner until the routers learn the new one. */
+export const SUBSCRIPTION_MS = 10_000
+
+/** Whether a request has failed because the peer's version does not know it. */
+export function isUnsupported(error: unknown): boolean {
+  return (error as { code?: unknown }).code === 'E_ASK_NO_HANDLER'
+}
 
 /** Thrown to reject a request that is invalid or exceeds a rate limit. */
 export class CannotAnswer extends Error {}
@@ -44,6 +56,10 @@ const REQUEST_BYTES = 20
 const HEADER_BYTES = 20
 const FLOW_BYTES = 8
 const REWRITTEN_BYTES = 10
+const ENDED_HEADER_BYTES = 4
+const ENDED_BYTES = ENDED_WORDS * 4
+/** Maximum number of ended flows per message (32 KiB). */
+export const MESSAGE_FLOWS_MAX = 2_048
 /** Maximum size of a request or response. */
 export const MESSAGE_BYTES_MAX = 65_536
 /** Value of `next` on the last page. */
@@ -155,6 +171,50 @@ export const TOPIC_LATE: Topic<PulledFlows> = {
   questionBytes: MESSAGE_BYTES_MAX,
   answerBytes: ACK_BYTES,
   read: decodePage,
+}
+
+/** Request type by which a backend node gives a standby copies of its UDP sessions. */
+export const TOPIC_SESSIONS: Topic<PulledFlows> = {
+  name: 'sessions',
+  questionBytes: MESSAGE_BYTES_MAX,
+  answerBytes: ACK_BYTES,
+  read: decodePage,
+}
+
+export function encodeEnded(flows: EndedFlows): Uint8Array {
+  const view = new DataView(new ArrayBuffer(ENDED_HEADER_BYTES + flows.length * 4))
+  view.setUint8(0, VERSION)
+  for (let i = 0; i < flows.length; i++) view.setUint32(ENDED_HEADER_BYTES + i * 4, flows[i]!)
+  return new Uint8Array(view.buffer)
+}
+
+export function decodeEnded(bytes: Uint8Array): EndedFlows | undefined {
+  const count = (bytes.length - ENDED_HEADER_BYTES) / ENDED_BYTES
+  if (bytes[0] !== VERSION || !Number.isInteger(count) || count <= 0 || count > MESSAGE_FLOWS_MAX) return undefined
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
+  return Uint32Array.from({ length: count * ENDED_WORDS }, (_, i) => view.getUint32(ENDED_HEADER_BYTES + i * 4))
+}
+
+/** Request type by which a backend node reports flows that have ended. */
+export const TOPIC_OVER: Topic<EndedFlows> = {
+  name: 'over',
+  questionBytes: ENDED_HEADER_BYTES + MESSAGE_FLOWS_MAX * ENDED_BYTES,
+  answerBytes: ACK_BYTES,
+  read: decodeEnded,
+}
+
+/** Converts a flow that the datapath has reported (`rowsOf`). */
+export function flowOfRow([client, , ports]: readonly number[], state: number): HandedFlow {
+  return { client: client!, clientPort: ports! >>> 16, publishedPort: ports! & 0xffff, state }
+}
+
+/** Encodes local flows as pages that belong to no list. */
+export function* encodeReports(address: number, flows: readonly HandedFlow[]): Generator<Uint8Array> {
+  for (let left = flows; left.length > 0;) {
+    const { fitting, rest } = fitPage('ends', left)
+    yield encodePage({ word: 'ends', address, list: 0, next: LAST_PAGE, flows: fitting })
+    left = rest
+  }
 }
 
 /** Splits flows into those that fit on one page (at least one, if there are any) and the rest. Order is preserved. */
@@ -331,12 +391,15 @@ export interface ValidationContext {
  * @returns the flows to add to the datapath, and the number of rejected flows
  */
 export function acceptedFlows(
-  page: PulledFlows,
+  page: Pick<PulledFlows, 'word' | 'address' | 'flows'>,
   belief: ValidationContext,
   nowMs = belief.sinceMs,
 ): { flows: HandoffFlows; refused: number } {
+  // Any peer may return its copies of this node's own UDP sessions (session-copies.ts).
+  const isCopy = page.flows.every(({ destination, ages }) => destination === belief.self && ages !== undefined)
   const word = page.word === 'ends' ? 'destination' : 'rewriter'
-  const isRefused = page.address !== belief.address || (page.word === 'rewritten' && !belief.mayHaveRewritten)
+  const isRefused =
+    page.address !== belief.address || (page.word === 'rewritten' && !belief.mayHaveRewritten && !isCopy)
   const flows = createHandoffFlows(isRefused ? 0 : page.flows.length, word, belief.sinceMs)
   const hasIds = page.flows.some(({ id }) => id !== undefined)
   const ids = new Uint32Array(hasIds ? flows.client.length * ID_WORDS : 0)

@@ -9,67 +9,157 @@
  *   there are no peers ───────────────────────────────────▶ local
  */
 import type { SnapshotAddress } from '../../../../datapath/snapshot.ts'
-import type { HandoffView, OnLinkHost } from './handoff-view.ts'
-import type { PullTracker } from './pull-tracker.ts'
+import { STARTUP_HOLD_MS } from '../../../base/constants.ts'
 import { HOST_ARP_TIMEOUT_MS, type Prober } from '../../health/evidence/prober.ts'
+import { type EntryFlows, HOLD_MS } from './entry-flows.ts'
+import type { FlowLookup } from './flow-lookup.ts'
+import type { OnLinkHost } from './handoff-view.ts'
+import { memberOf, type SyncContext } from './sync-context.ts'
 
-export interface FlowMissFacts {
-  nowMs: number
-  view: Pick<HandoffView, 'isAnycast' | 'isOwn' | 'indexOf'>
-  pulls: PullTracker
-  previous: PreviousVipOwners
-  /** Whether any peer is alive. `isAlone` is true if there are no peers or all have left. */
-  isAnyLiving: boolean
-  isAlone: boolean
-  /** Whether this node has seeds, but has met no peer. */
-  isJoining: boolean
-  /** Whether the socket may be on a peer that is dead but not confirmed down. */
-  isAnyUndecided: boolean
-  /** Whether the socket may be on a live peer that is slow to answer lookups. */
-  isAnyLate: boolean
+/** After startup, a previously known peer that has not been seen counts as a dead peer with flows for this long. */
+const UNSEEN_MS = 30_000
+/**
+ * How long an unresolved flow miss keeps this node probing the hosts of dead peers. A client whose retransmissions are
+ * further apart than this is about to give up.
+ */
+const WAITING_MS = 10_000
+
+export interface FlowMissInputs {
+  prober: Pick<Prober, 'neighbour'>
+  /** Ids of the peers known before this daemon started. */
+  known: Iterable<string>
+  hasSeeds?: boolean
+  /** Whether a dead peer may still have flows because its host is not confirmed down. */
+  isAnyUndecided: () => boolean
 }
 
-export function flowMissAction(address: string, facts: FlowMissFacts): SnapshotAddress['flowMisses'] {
-  const { nowMs, view, pulls, isAnyLiving, isAlone } = facts
-  const isAnybodyOut = facts.isAnyUndecided || facts.isAnyLate
-  if (view.isAnycast(address)) {
-    // With anycast, flow misses come in bursts, so a lookup may time out although a peer has the flow. Reset a flow
-    // only after all peers have responded that they do not have it.
-    if (pulls.isStarting(nowMs)) return { do: 'hold', elsewhere: true }
-    if (!isAlone) return { do: 'wait' }
-    // Routers may reach a new node before its seeds do.
-    return facts.isJoining ? { do: 'ask' } : { do: 'local' }
-  }
-  if (view.isOwn(address)) {
-    // After startup, wait until the peers have reported which of this node's clients they serve.
-    if (pulls.isStarting(nowMs)) return { do: 'hold' }
-    if (isAlone) return { do: 'local' }
-    return isAnybodyOut ? { do: 'wait' } : { do: 'ask' }
-  }
-  // Do not reset flows on an address that a peer owns, because the connection may still work. The sender may soon
-  // switch to the owner, or may be a router that spreads the address over several nodes by ECMP.
-  if (!pulls.has(address)) return isAnyLiving ? { do: 'wait' } : { do: 'hold', elsewhere: true }
-  if (pulls.isHolding(address, nowMs)) return { do: 'hold' }
-  const previous = pulls.previousOf(address)
-  const state = previous === undefined ? undefined : facts.previous.stateOf(previous.id)
-  // Hold the packets until the probe of the previous owner's host has a result, which takes a few milliseconds.
-  if (state === 'unknown' && pulls.isFresh(address, nowMs)) return { do: 'hold' }
-  // A daemon that is back resets the connections that it does not know. If they may be another peer's, ask instead.
-  const isOtherUnknown = facts.isAnyUndecided || pulls.isAnyUnseen(nowMs) || pulls.isAwaited(address, previous?.id)
-  const isAmbiguous = pulls.isAlive(previous?.id) && isOtherUnknown
-  if (state === 'answers' && !isAmbiguous) {
-    const index = view.indexOf(previous!.id)
-    if (index !== undefined) return { do: 'previous', member: index.index }
-  }
-  // Keep holding the packets even if no live peer claims the flow: a dead peer may have the socket, or a peer that has
-  // returned may not have synced its flows yet.
-  if (isAnybodyOut || pulls.isAnyUnseen(nowMs) || pulls.isAwaited(address)) return { do: 'wait' }
-  return isAlone ? { do: 'local' } : { do: 'ask' }
-}
+export class FlowMissActions {
+  /** Incremented whenever the result of `of` may have changed. */
+  version = 0
+  readonly #context: SyncContext & FlowMissInputs
+  readonly #entry: EntryFlows
+  readonly #lookup: FlowLookup
+  readonly #previous: PreviousVipOwners
+  readonly #startedMs: number
+  /** Previously known peers that have not reported their flows since startup. */
+  readonly #unseen: Set<string>
+  #hasMetPeer = false
+  #actions = ''
 
-export function isSameAction(a: SnapshotAddress['flowMisses'], b: SnapshotAddress['flowMisses'] | undefined): boolean {
-  if (a.do === 'previous') return b?.do === 'previous' && a.member === b.member
-  return a.do === 'hold' ? b?.do === 'hold' && a.elsewhere === b.elsewhere : a.do === b?.do
+  constructor(context: SyncContext & FlowMissInputs, entry: EntryFlows, lookup: FlowLookup) {
+    this.#context = context
+    this.#entry = entry
+    this.#lookup = lookup
+    this.#previous = new PreviousVipOwners(context.prober)
+    this.#startedMs = context.now()
+    this.#unseen = new Set(context.known)
+    this.#unseen.delete(context.membership.id)
+  }
+
+  /** Whether a node that cannot be asked may have flows. */
+  get isAnyAbsent(): boolean {
+    return this.#context.isAnyUndecided() || this.#isAnyUnseen(UNSEEN_MS) || this.#isJoining
+  }
+
+  /** Whether recent flow misses may belong to a dead peer. */
+  get isWaiting(): boolean {
+    return this.#context.now() - this.#lookup.openMs < WAITING_MS
+  }
+
+  of(address: string): SnapshotAddress['flowMisses'] {
+    const { reconciler, view, isAnyUndecided, now } = this.#context
+    const isStarting = this.#isAnyUnseen(STARTUP_HOLD_MS)
+    if (view().isAnycast(address)) {
+      // With anycast, flow misses come in bursts, so a lookup may time out although a peer has the flow. Reset a flow
+      // only after all peers have responded that they do not have it.
+      if (isStarting) return { do: 'hold', elsewhere: true }
+      if (!this.#isAlone) return { do: 'wait' }
+      // Routers may reach a new node before its seeds do.
+      return this.#isJoining ? { do: 'ask' } : { do: 'local' }
+    }
+    if (view().isOwn(address)) {
+      // After startup, wait until the peers have reported which of this node's clients they serve.
+      if (isStarting) return { do: 'hold' }
+      if (this.#isAlone) return { do: 'local' }
+      return this.#isAnybodyOut ? { do: 'wait' } : { do: 'ask' }
+    }
+    const sync = this.#entry.syncs.get(address)
+    // Do not reset flows on an address that a peer owns, because the connection may still work. The sender may soon
+    // switch to the owner, or may be a router that spreads the address over several nodes by ECMP.
+    if (sync === undefined) return reconciler.peers.length > 0 ? { do: 'wait' } : { do: 'hold', elsewhere: true }
+    if (!this.#entry.isPulled(address) || isStarting) return { do: 'hold' }
+    const awaited = this.#entry.awaited(address)
+    const isAnyUnseen = this.#isAnyUnseen(UNSEEN_MS)
+    if (sync.previous !== undefined) {
+      const { id } = sync.previous
+      const state = this.#previous.stateOf(id)
+      // Hold the packets until the probe of the previous owner's host has a result, which takes a few milliseconds.
+      if (state === 'unknown' && now() - sync.sinceMs < HOLD_MS) return { do: 'hold' }
+      // A daemon that is back resets the connections that it does not know. If they may be another peer's, ask instead.
+      const isOtherUnknown = isAnyUndecided() || isAnyUnseen || awaited.some((other) => other !== id)
+      const isAmbiguous = reconciler.peerOf(id) !== undefined && isOtherUnknown
+      const member = view().indexOf(id)?.index
+      if (state === 'answers' && !isAmbiguous && member !== undefined) return { do: 'previous', member }
+    }
+    // Keep holding the packets even if no live peer claims the flow: a dead peer may have the socket, or a peer that has
+    // returned may not have synced its flows yet.
+    if (this.#isAnybodyOut || isAnyUnseen || awaited.length > 0) return { do: 'wait' }
+    return this.#isAlone ? { do: 'local' } : { do: 'ask' }
+  }
+
+  /** Call it every control loop round, and whenever a flow sync has changed. */
+  update(): void {
+    const { reconciler, now } = this.#context
+    if (this.#isAnyUnseen(UNSEEN_MS)) {
+      const awaited = new Set(this.#entry.syncs.keys().flatMap((address) => this.#entry.awaited(address)))
+      for (const { id } of reconciler.peers) if (!awaited.has(id)) this.#unseen.delete(id)
+    }
+    this.#previous.watch(this.#hostsToProbe(), () => this.update(), now())
+    // The addresses without a flow sync depend on these values.
+    const conditions = [
+      this.#isAnyUnseen(STARTUP_HOLD_MS),
+      reconciler.peers.length > 0,
+      this.#isAlone,
+      this.#isJoining,
+      this.#isAnybodyOut,
+    ]
+    const actions = JSON.stringify([conditions, ...this.#entry.syncs.keys().map((one) => [one, this.of(one)])])
+    if (actions !== this.#actions) this.version++
+    this.#actions = actions
+  }
+
+  /** A dead previous owner is probed until its next daemon's flows are synced. Its kernel would reset any other flow. */
+  #hostsToProbe(): Map<string, OnLinkHost> {
+    const { reconciler, view } = this.#context
+    const hosts = new Map<string, OnLinkHost>()
+    for (const [address, { previous }] of this.#entry.syncs) {
+      if (previous === undefined || hosts.has(previous.id)) continue
+      const { id } = previous
+      if (this.#previous.stateOf(id) === undefined && memberOf(this.#context, id)?.status !== 'dead') continue
+      if (reconciler.peerOf(id) !== undefined && !this.#entry.awaited(address).includes(id)) continue
+      const host = view().arpQueryTo(id)
+      if (host !== undefined) hosts.set(id, host)
+    }
+    return hosts
+  }
+
+  #isAnyUnseen(withinMs: number): boolean {
+    return this.#unseen.size > 0 && this.#context.now() - this.#startedMs < withinMs
+  }
+
+  /** Whether the socket may be on a dead peer, or on a live peer that is slow to answer lookups. */
+  get #isAnybodyOut(): boolean {
+    return this.#context.isAnyUndecided() || this.#lookup.isAnyLate
+  }
+
+  get #isJoining(): boolean {
+    this.#hasMetPeer ||= this.#context.membership.members().some(({ self }) => !self)
+    return this.#context.hasSeeds === true && !this.#hasMetPeer
+  }
+
+  get #isAlone(): boolean {
+    return this.#context.membership.members().every(({ self, status }) => self || status === 'left')
+  }
 }
 
 const EVERY_MS = 500
@@ -93,7 +183,7 @@ interface Watched {
  * sockets, and flow misses may belong to them. A host is probed by ARP every half second while its node is dead and
  * this node owns its VIP.
  */
-export class PreviousVipOwners {
+class PreviousVipOwners {
   readonly #prober: Pick<Prober, 'neighbour'>
   readonly #byMember = new Map<string, Watched>()
 

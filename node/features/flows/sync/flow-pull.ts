@@ -9,11 +9,10 @@
  * The client limits time, pages and flows, whatever the peer sends. The server limits the number, size and lifetime of
  * its lists, and a peer that opens too many lists evicts only its own.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import type { FlowAccess } from '../../../../datapath/flows/access.ts'
 import { FLOW_STATES } from '../../../../datapath/flows/flow.ts'
 import type { FlowFilter, FlowPage } from '../../../../datapath/flows/pages.ts'
-import { ID_WORDS, TIME_WORDS, type FlowTransfer, type HandoffFlows } from '../../../../datapath/flows/transfer.ts'
+import { ID_WORDS, TIME_WORDS, type HandoffFlows } from '../../../../datapath/flows/transfer.ts'
 import type { LocalSockets } from '../../../../system/sockets/local-sockets.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../../../gossip/topic.ts'
 import {
@@ -26,7 +25,6 @@ import {
   PAGE_FLOWS_MAX,
   CannotAnswer,
   TOPIC_PULL,
-  type Asking,
   type ValidationContext,
   type PulledFlows,
   type HandedFlow,
@@ -34,75 +32,57 @@ import {
 } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { stateOfSocket } from './own-flows.ts'
+import type { SyncInputs } from './sync-context.ts'
 
 // -- client ----------------------------------------------------------------------------------------------------------
 
 /**
- * Timeouts for one page and for all attempts together, ms. They are generous because the first page requires a scan of
+ * Timeouts for one page and for all pages, ms. They are generous because the first page requires a scan of
  * all the peer's sockets, and a retry would cost a CPU-starved peer more than finishing. A long timeout does not delay
  * packets, because flow misses have a shorter hold timeout of their own.
  */
 const ANSWER_MS = 3_000
-const GIVE_UP_MS = 15_000
-const RETRY_MS = 250
+export const PULL_MS = 15_000
 /**
  * Maximum number of flows per pull: twice the default flow table size. `PAGES_MAX` stops an endless series of empty
  * pages.
  */
 const FLOWS_MAX = 2 ** 21
 const PAGES_MAX = 2_048
-const UNWANTED = 'the peer is gone, or this node no longer needs the flows'
 
-export interface PullResult {
-  outcome: 'answered' | 'given up'
+export interface PullProgress {
   pages: number
   /** Number of flows that the datapath imported. `refused` counts those that failed validation or were not imported. */
   taken: number
   refused: number
-  /** Why the pull failed. */
-  reason?: string
 }
 
-export interface MemberPullOptions {
-  asking: Asking
-  handoff: FlowTransfer
+interface PullOptions {
   belief: ValidationContext
-  question: Pick<PullRequest, 'address' | 'epoch' | 'rewritten' | 'udpSessions'>
+  question: Pick<PullRequest, 'epoch' | 'rewritten' | 'udpSessions'>
   /** Filters a page down to the flows to import, and resolves once they may be imported. Never rejects. */
   admit: (flows: HandoffFlows) => Promise<HandoffFlows>
   /** Whether the flows are still needed. */
   isWanted: () => boolean
-  now: () => number
 }
 
-/** Pulls flows from a peer, and retries until the pull succeeds or times out. Never rejects. */
-export async function pullFrom(options: MemberPullOptions): Promise<PullResult> {
-  const { now, isWanted } = options
-  const untilMs = now() + GIVE_UP_MS
-  const result: PullResult = { outcome: 'given up', pages: 0, taken: 0, refused: 0 }
-  // The pull may have waited in pull-queue.ts.
-  if (!isWanted()) return { ...result, reason: UNWANTED }
-  for (;;) {
-    try {
-      await pullOnce(options, result, untilMs)
-      result.outcome = 'answered'
-      delete result.reason
-      return result
-    } catch (error) {
-      result.reason = error instanceof Error ? error.message : String(error)
-    }
-    if (!isWanted() || now() + RETRY_MS > untilMs || result.pages > PAGES_MAX) return result
-    await sleep(RETRY_MS)
-  }
+export function exceedsLimits({ taken, pages }: PullProgress): boolean {
+  return taken > FLOWS_MAX || pages > PAGES_MAX
 }
 
-async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs: number): Promise<void> {
-  const { admit, asking, handoff, belief, question: request, isWanted, now } = options
+/** Makes one attempt to pull a peer's flows, and adds its pages to `result`. */
+export async function pullFrom(
+  { asking, datapath, now }: SyncInputs,
+  result: PullProgress,
+  options: PullOptions,
+): Promise<void> {
+  const { admit, belief, question: request, isWanted } = options
+  const untilMs = now() + PULL_MS
   const ask = (list: number, page: number): Promise<Uint8Array> => {
     const asked = asking.ask(
       belief.from,
       TOPIC_PULL,
-      encodePullRequest({ ...request, ages: true, list, page }),
+      encodePullRequest({ ...request, address: belief.address, ages: true, list, page }),
       ANSWER_MS,
     )
     // Avoid an unhandled rejection if the pull ends before this response is awaited.
@@ -118,14 +98,13 @@ async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs:
     if (answer.next !== LAST_PAGE) next = ask(answer.list, answer.next)
     const { flows, refused } = acceptedFlows(answer, belief, now())
     const admitted = await admit(flows)
-    const sum = await handoff.take(admitted)
+    const sum = await datapath.transfer.take(admitted)
     result.pages++
     result.taken += sum.taken
     result.refused += refused + flows.client.length - admitted.client.length + sum.refused
-    if (result.taken > FLOWS_MAX || result.pages > PAGES_MAX)
-      throw new Error('the peer exceeded the flow or page limit')
+    if (exceedsLimits(result)) throw new Error('the peer exceeded the flow or page limit')
     if (now() > untilMs) throw new Error('the pull timed out')
-    if (!isWanted()) throw new Error(UNWANTED)
+    if (!isWanted()) throw new Error('the peer is gone, or this node no longer needs the flows')
     list = answer.list
     page = answer.next
   }
@@ -175,6 +154,8 @@ export interface FlowListsOptions {
   datapath: Pick<FlowAccess, 'exportFlows'>
   /** Returns a fresh list of the service sockets on at least this address; undefined while the node is not serving. */
   listSockets: (address: number, cpuAccount: CpuAccount) => Promise<LocalSockets | undefined>
+  /** Returns this node's copies of a peer's UDP sessions, which that peer may have lost in a crash. */
+  copiesOf: (id: string, address: number) => HandedFlow[]
   /** Returns the current mapping from node indices to ids. */
   members: () => Pick<HandoffView, 'self' | 'idOf'>
   now: () => number
@@ -220,6 +201,11 @@ export class FlowLists {
     if (page !== 0) throw new CannotAnswer('a new flow list must start at page 0')
     const sockets = request.udpSessions === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
     if (sockets === undefined && request.udpSessions !== 'only') throw new CannotAnswer('this node is not serving yet')
+    const copies =
+      request.udpSessions === 'only' && request.ages
+        ? cpuAccount.work(() => this.#options.copiesOf(asker, address))
+        : []
+    const flows = copies.map((flow) => ({ ...flow, destination: asker }))
     this.#evictLists(asker, address)
     this.#lastList = (this.#lastList % 0x7fff_ffff) + 1
     this.#lists.set(this.#lastList, {
@@ -231,7 +217,7 @@ export class FlowLists {
       rewritten,
       udpSessions,
       ages: request.ages === true,
-      left: undefined,
+      left: flows.length > 0 ? { word: 'rewritten', flows } : undefined,
       page: -1,
       given: new Uint8Array(),
       usedMs: this.#options.now(),
@@ -320,6 +306,12 @@ export class FlowLists {
         flows.push({ ...flowOf(page, i), state, destination, ...(id && { id }), ...(ages && { ages }) })
     }
   }
+}
+
+/** Converts a UDP session of the flow table. */
+export function sessionAt(page: FlowPage, i: number, nowMs: number): HandedFlow {
+  const id = idAt(page, i)
+  return { ...flowOf(page, i), state: CONFIRMED, ages: agesAt(page, i, nowMs)!, ...(id && { id }) }
 }
 
 function flowOf(page: FlowPage, i: number): Pick<HandedFlow, 'client' | 'clientPort' | 'publishedPort'> {

@@ -1,9 +1,21 @@
 /** The view of the cluster state that the flow handoff needs. Pure. */
 import { parseIpv4 } from '../../../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../../system/ip/ip-text.ts'
+import type { Member } from '../../../../gossip/types.ts'
+import { inCandidateOrder, isCandidate } from '../../../state/candidates.ts'
 import type { PreviousVipOwner } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
+import { rendezvous } from '../../../state/name-hashes.ts'
 import type { ProbeLink } from '../../health/evidence/prober.ts'
+
+/** Number of peers that get copies of an address's UDP sessions. Routers may choose any node for an anycast VIP. */
+const STANDBYS_MAX = { floating: 4, anycast: 16 }
+
+/** `daemons` is a text that changes whenever a standby may have lost its copies. */
+interface Standbys {
+  ids: readonly string[]
+  daemons: string
+}
 
 /** A peer's address, and the local interface on the same L2 segment. */
 export interface OnLinkHost {
@@ -28,7 +40,14 @@ export interface HandoffView {
    * move to this node: the live nodes and the VIP owners of an anycast address, or the epoch of a floating VIP.
    */
   entryNodes: ReadonlyMap<string, string>
+  /** Returns the peers that are most likely to become an address's entry node. */
+  standbysOf: (published: number) => Standbys
+  /** Returns whether a peer's host has shown that it is up, whatever the state of its daemon. */
+  hostOf: (id: string) => 'up' | 'unknown' | 'gone'
+  /** Whether flow entries may refer to an earlier boot of a peer's host. */
+  hasRebooted: (id: string) => boolean
   isAnycast: (address: string) => boolean
+  isFloatingIp: (published: number) => boolean
   /** Whether an address is the alias of this node's IP, which cannot fail over. */
   isOwn: (address: string) => boolean
   /** Returns the previous owner of a VIP, if that node is dead. */
@@ -47,12 +66,30 @@ export function handoffViews(clusterState: () => ClusterState): () => HandoffVie
   return () => {
     const now = clusterState()
     if (last?.membershipState !== now.membershipState)
-      last = { membershipState: now.membershipState, view: handoffView(now) }
+      last = { membershipState: now.membershipState, view: handoffView(clusterState) }
     return last.view
   }
 }
 
-function handoffView({ known, addresses, self, links }: ClusterState): HandoffView {
+function standbysAmong({ members, addresses }: ClusterState, published: number): Standbys {
+  const row = addresses.find(({ address }) => ipNumber(address) === published)
+  // A node IP never moves. Only its own node needs copies, for its next daemon.
+  if (row === undefined || (row.own !== undefined && !row.homes.some(({ self }) => self)))
+    return { ids: [], daemons: '' }
+  const segments = new Set(row.homes.flatMap(({ record }) => record.attachments.map(({ segment }) => segment)))
+  const isOnLink = ({ record }: Member): number =>
+    Number(row.isFloatingIp === true || record.attachments.some(({ segment }) => segments.has(segment)))
+  const candidates = members.filter((member) => !member.self && isCandidate(member, row.address))
+  const records = inCandidateOrder(row.address, candidates, rendezvous, isOnLink)
+    .slice(0, STANDBYS_MAX[row.isAnycast ? 'anycast' : 'floating'])
+    .map(({ record }) => record)
+  const daemons = records.map(({ id, incarnation }) => `${id} ${incarnation}`)
+  return { ids: records.map(({ id }) => id), daemons: daemons.toSorted().join() }
+}
+
+function handoffView(latest: () => ClusterState): HandoffView {
+  const { known, addresses, self, links } = latest()
+  const standbys = new Map<number, Standbys>()
   const byId = new Map(known.map((one) => [one.id, one]))
   const byIndex = new Map(known.map((one) => [one.index, one]))
   const ours = new Set(addresses.map(({ address }) => ipNumber(address)))
@@ -76,10 +113,21 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
   for (const { address, vipOwners, isAnycast, epoch, receiver } of addresses) {
     const owners = vipOwners.map(({ record }) => record.id)
     if (isAnycast === true) entryNodes.set(address, `${live.toSorted().join()} ${owners.toSorted().join()}`)
-    else if (owners.includes(self.id)) entryNodes.set(address, [epoch, ...(receiver?.self ? ['here'] : [])].join(' '))
+    else if (owners.includes(self.id) || receiver?.self === true)
+      entryNodes.set(address, [epoch, ...(receiver?.self ? ['here'] : [])].join(' '))
   }
   return {
     entryNodes,
+    standbysOf(published) {
+      if (!standbys.has(published)) standbys.set(published, standbysAmong(latest(), published))
+      return standbys.get(published)!
+    },
+    hostOf(id) {
+      const one = latest().known.find((other) => other.id === id)
+      if (one === undefined || one.status === 'left' || one.existing === 'reset') return 'gone'
+      return one.status !== 'suspect' && one.existing === 'forward' ? 'up' : 'unknown'
+    },
+    hasRebooted: (id) => byId.get(id)?.generation !== byId.get(id)?.firstGeneration,
     self: { id: self.id, index: self.index },
     indexOf(id) {
       // The result is copied to the packet thread.
@@ -92,6 +140,7 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
     },
     othersAnnouncing: (published) => others.get(published) ?? [],
     isAnycast: (address) => rows.get(address)?.isAnycast === true,
+    isFloatingIp: (published) => addresses.some((row) => row.isFloatingIp && ipNumber(row.address) === published),
     isOwn(address) {
       const row = rows.get(address)
       return row?.own !== undefined && row.homes.some((preferredOwner) => preferredOwner.self)

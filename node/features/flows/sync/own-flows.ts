@@ -87,11 +87,26 @@ export class OwnFlows {
   }
 
   /**
-   * Imports the flows of the listed sockets into the datapath.
-   * @param address restricts the import to one service address
+   * Loads the sockets of one address. Never rejects.
+   * @param before runs before the flows are imported
+   * @returns the number of flows that the datapath imported
    */
-  async take(listed: LocalSockets, sinceMs = this.#options.now(), address?: number): Promise<number> {
-    const flows = flowsOfSockets(listed, this.#options.view().self.index, sinceMs, address)
+  async load(address: number, sinceMs: number, before: (flows: HandoffFlows) => Promise<unknown>): Promise<number> {
+    try {
+      const listed = await this.#options.lists.list(address)
+      if (listed === undefined) return 0
+      const flows = flowsOfSockets(listed, this.#options.view().self.index, sinceMs, address)
+      await before(flows)
+      return (await this.#options.datapath.transfer.take(flows)).taken
+    } catch (error) {
+      this.#options.reportError(error)
+      return 0
+    }
+  }
+
+  /** Imports the flows of the listed sockets into the datapath. */
+  async take(listed: LocalSockets): Promise<number> {
+    const flows = flowsOfSockets(listed, this.#options.view().self.index, this.#options.now())
     const { taken } = await this.#options.datapath.transfer.take(flows)
     return taken
   }
@@ -155,7 +170,7 @@ const UNKNOWN_MAX = 16
 /**
  * Shares one socket scan between concurrent requests, because after a node failure several peers pull several addresses
  * at once. A scan is reused only for requests that arrive before or just after it starts. Connections that appear later
- * are reported by new-flow-notifier.ts.
+ * are reported by flow-updates.ts.
  *
  * A node that has just started may be asked about a VIP that it has not learned yet. Its kernel may have sockets on
  * that VIP, so the scan includes it.

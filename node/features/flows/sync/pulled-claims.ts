@@ -6,12 +6,16 @@
  *   one peer claims a connection ──▶ that peer gets it
  *   two peers claim it ────────────▶ neither gets it; the next packet triggers a flow lookup (flow-lookup.ts)
  *   a second peer claims it later ─▶ the datapath removes it from the first peer (rules/handoff-flows.ts), once
+ *
+ * A half-open socket conflicts with an established one, because either may be left over: one from a SYN that the client
+ * repeated elsewhere, the other from an earlier connection on the same port.
  */
 import { FLOW_STATES } from '../../../../datapath/flows/flow.ts'
 import { handoffFlowsAt, type HandoffFlows } from '../../../../datapath/flows/transfer.ts'
 import { PROTOCOL_TCP } from '../../../../system/ip/protocols.ts'
 import { ResponseBarrier } from './response-barrier.ts'
 
+const HALF_OPEN = FLOW_STATES.indexOf('half-open')
 const ESTABLISHED = FLOW_STATES.indexOf('established')
 /**
  * Maximum number of tracked connections (20 MiB). Beyond this limit, the datapath still removes flows that two peers
@@ -19,10 +23,12 @@ const ESTABLISHED = FLOW_STATES.indexOf('established')
  */
 const CLAIMS_MAX = 2 ** 19
 const DISPUTED = -1
+/** Added to the node index of a claimant whose socket is half-open. */
+const OPENING = 0x1_0000
 
 export class PulledClaims {
   readonly #others = new ResponseBarrier()
-  /** Node index of the claimant of each established connection, or `DISPUTED`. Keyed by client address and port. */
+  /** Node index of the claimant of each connection, or `DISPUTED`. Keyed by client address and port. */
   readonly #claimants = new Map<number, number>()
 
   /**
@@ -31,6 +37,11 @@ export class PulledClaims {
    */
   expect(): () => void {
     return this.#others.expect()
+  }
+
+  /** Records this node's half-open sockets. Its established ones take precedence anyway. */
+  noteHandshakes(flows: HandoffFlows): void {
+    for (const [i, state] of flows.state.entries()) if (state === HALF_OPEN) this.#note(flows, i)
   }
 
   /**
@@ -45,7 +56,7 @@ export class PulledClaims {
     const places = all.filter((i) => {
       if (flows.protocol[i] !== PROTOCOL_TCP) return true
       const claimant = this.#claimants.get(keyOf(flows, i))
-      return claimant === undefined || claimant === flows.destination[i] || contested.has(i)
+      return claimant === undefined || claimant >= OPENING || claimant === flows.destination[i] || contested.has(i)
     })
     return places.length === all.length ? flows : handoffFlowsAt(flows, places)
   }
@@ -55,14 +66,16 @@ export class PulledClaims {
    * @returns whether this is the first claim that conflicts with an earlier one
    */
   #note(flows: HandoffFlows, i: number): boolean {
-    if (flows.word !== 'destination' || flows.state[i] !== ESTABLISHED) return false
+    const isHalfOpen = flows.state[i] === HALF_OPEN
+    if (flows.word !== 'destination' || (flows.state[i] !== ESTABLISHED && !isHalfOpen)) return false
     const key = keyOf(flows, i)
+    const index = flows.destination[i]!
     const claimant = this.#claimants.get(key)
-    if (claimant === undefined) {
-      if (this.#claimants.size < CLAIMS_MAX) this.#claimants.set(key, flows.destination[i]!)
+    if (claimant === undefined || (isHalfOpen ? claimant >= OPENING : claimant === OPENING + index)) {
+      if (this.#claimants.size < CLAIMS_MAX) this.#claimants.set(key, isHalfOpen ? OPENING + index : index)
       return false
     }
-    if (claimant === DISPUTED || claimant === flows.destination[i]) return false
+    if (claimant === DISPUTED || claimant === index) return false
     this.#claimants.set(key, DISPUTED)
     return true
   }

@@ -32,6 +32,7 @@ import {
   type PullRequest,
 } from '../../../../../node/features/flows/sync/flow-messages.ts'
 import { fakeProber } from '../../../fake-prober.ts'
+import { PLAIN_VIEW } from './sync-bench.ts'
 
 const P = '10.1.0.101'
 const CLIENT = '10.9.0.9'
@@ -84,17 +85,13 @@ class TestNode {
       isService: (protocol, port) => port === (protocol === PROTOCOL_TCP ? 80 : 53),
       speaksUdp: () => this.speaksUdp,
       view: () => ({
+        ...PLAIN_VIEW,
         self: { id, index: 0 },
         indexOf: (of) => ({ index: NAMES.indexOf(of.slice(3) as Name), generation: 1 }),
         idOf: (index) => `id-${NAMES[index]!}`,
         othersAnnouncing: () => ['id-b'],
         entryNodes: new Map([[textOf(P), '']]),
         isAnycast: () => this.isAnycast,
-        isOwn: () => false,
-        isOurs: () => false,
-        arpQueryTo: () => undefined,
-        deadVipOwnerOf: () => undefined,
-        publishedIpv6: () => undefined,
       }),
       isAnyUndecided: () => this.isAnyUndecided,
       log: LOG,
@@ -148,6 +145,7 @@ class TestNode {
 }
 
 let a: TestNode
+afterEach(() => a.handoff.close())
 
 const flowOf = (clientPort: number, state: FlowState = 'established'): HandedFlow => ({
   client: numberOf(CLIENT),

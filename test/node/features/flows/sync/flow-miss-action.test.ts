@@ -1,11 +1,7 @@
-/** Where a new VIP owner sends flow misses while the previous owner's host is up. */
+/** What happens to flow misses after startup, and while the previous owner's host is up. */
 import { expect, it } from 'vitest'
-import { flowMissAction } from '../../../../../node/features/flows/sync/flow-miss-action.ts'
-import { HOLD_MS, PullTracker } from '../../../../../node/features/flows/sync/pull-tracker.ts'
-import { memberOf } from '../../../members.ts'
-
-const VIP = '10.1.0.101'
-const LATER_MS = 5 * HOLD_MS
+import { STARTUP_HOLD_MS } from '../../../../../node/base/constants.ts'
+import { never, SyncBench, VIP } from './sync-bench.ts'
 
 it.each([
   ['dead', 'synced', 'previous'],
@@ -13,27 +9,36 @@ it.each([
   ['alive', 'synced', 'previous'],
   ['alive', 'dead', 'wait'],
   ['alive', 'not synced', 'wait'],
-  ['alive', 'not seen yet', 'wait'],
-] as const)('the previous owner is %s, and another peer is %s: %s', (status, other, action) => {
-  const self = memberOf('h3', {}, { self: true })
-  const previous = memberOf('h1', {}, { status })
-  const peer = memberOf('h2', {}, { status: other === 'dead' ? 'dead' : 'alive' })
-  const pulls = new PullTracker(self.record.id, [peer.record.id], 0)
-  pulls.begin(VIP, 1, { id: previous.record.id, name: 'h1', why: 'dead' }, 0)
-  const members = other === 'not seen yet' ? [self, previous] : [self, previous, peer]
-  for (const pull of pulls.due(members, 0)) {
-    if (other === 'synced' && pull.member === peer.record.id) pulls.done(pull, 'answered', 0)
-  }
-  const chosen = flowMissAction(VIP, {
-    nowMs: LATER_MS,
-    view: { isAnycast: () => false, isOwn: () => false, indexOf: () => ({ index: 1, generation: 1 }) },
-    pulls,
-    previous: { stateOf: () => 'answers' } as never,
-    isAnyLiving: true,
-    isAlone: false,
-    isJoining: false,
-    isAnyUndecided: status === 'dead' || other === 'dead',
-    isAnyLate: true,
+  ['alive', 'forgotten', 'wait'],
+] as const)('the previous owner is %s, and another peer is %s: %s', async (status, other, action) => {
+  const a = await SyncBench.start({
+    known: ['id-c'],
+    isAnyUndecided: () => status === 'dead' || other === 'dead',
+    prober: { neighbour: async () => ({ is: 'answers' }) as never },
   })
-  expect(chosen.do).toBe(action)
+  a.view.arpQueryTo = () => ({}) as never
+  a.set('b', 'dead')
+  a.asks.prepare('id-b', 'pull', never)
+  if (other === 'not synced') a.asks.prepare('id-c', 'pull', never)
+  else if (other !== 'synced') a.set('c', other)
+  a.handoff.begin(VIP, 1, { id: 'id-b', name: 'b', why: 'dead' })
+  a.set('b', status)
+  await a.pass(STARTUP_HOLD_MS)
+  expect(a.handoff.flowMissesOf(VIP).do).toBe(action)
+})
+
+it.each([
+  ['has reported its flows', 0, 'ask'],
+  ['is slow', STARTUP_HOLD_MS - 1, 'hold'],
+  ['is missing', STARTUP_HOLD_MS - 1, 'hold'],
+  ['is missing', STARTUP_HOLD_MS, 'wait'],
+  ['is missing', 29_999, 'wait'],
+  ['is missing', 30_000, 'ask'],
+])('a previously known peer %s %i ms after startup: %s', async (peer, ms, action) => {
+  const a = await SyncBench.start({ known: ['id-b', 'id-c'] })
+  if (peer === 'is missing') a.set('c', 'dead')
+  if (peer === 'is slow') a.asks.prepare('id-c', 'pull', never)
+  a.handoff.begin(VIP, 1)
+  await a.pass(ms)
+  expect(a.handoff.flowMissesOf(VIP).do).toBe(action)
 })

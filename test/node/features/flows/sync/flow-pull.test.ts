@@ -31,6 +31,7 @@ class Answering {
   readonly lists = new FlowLists({
     datapath: { exportFlows: async ({ from, limit }) => this.#page(from, limit) },
     listSockets: async () => this.sockets(),
+    copiesOf: () => [],
     members: () => ({ self: { id: idOf(0), index: 0 }, idOf }),
     now: () => this.nowMs,
   })

@@ -22,6 +22,7 @@ import { socketsOn } from '../../../../system/sockets/socket-lists.ts'
 import { Cleanups } from '../../../../gossip/links/loopback-cluster.ts'
 import { untilPasses } from '../../../../patience.ts'
 import { fakeProber } from '../../../fake-prober.ts'
+import { PLAIN_VIEW } from './sync-bench.ts'
 
 const cleanups = new Cleanups()
 afterEach(cleanups.undoAll)
@@ -58,17 +59,13 @@ class Host {
       isService: (_protocol, port) => port === 80,
       speaksUdp: () => true,
       view: () => ({
+        ...PLAIN_VIEW,
         self: { id: ids[self]!, index: self },
         indexOf,
         idOf: (index) => ids[index],
         othersAnnouncing: () => (self === ASKER ? [] : [ids[ASKER]!]),
         entryNodes: new Map(),
         isAnycast: () => false,
-        isOwn: () => false,
-        isOurs: () => false,
-        arpQueryTo: () => undefined,
-        deadVipOwnerOf: () => undefined,
-        publishedIpv6: () => undefined,
       }),
       isAnyUndecided: () => false,
       log: createLogger({ level: 'silent', format: 'json' }, { write: () => undefined }),

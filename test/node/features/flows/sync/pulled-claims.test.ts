@@ -44,11 +44,7 @@ describe('flows that peers report during a flow sync', () => {
 
   it.each<[string, Named, string[]]>([
     ['go to the only claimant, and to neither of two claimants', {}, ['a: 1', 'b: 3']],
-    [
-      'go to the peer with an established connection instead of a half-open one',
-      { state: 'half-open' },
-      ['a: 1 2', 'b: 3'],
-    ],
+    ['go to neither peer if one has a half-open socket', { state: 'half-open' }, ['a: 1', 'b: 3']],
     [
       'go to the peer that has the socket instead of the redirect target that another peer reports',
       { word: 'rewriter' },
@@ -69,6 +65,13 @@ describe('flows that peers report during a flow sync', () => {
     heard[1]!()
     await vi.advanceTimersByTimeAsync(0)
     expect(taken).toEqual(then)
+  })
+
+  it('do not replace a handshake on this node', async () => {
+    claims.noteHandshakes(flowsOf(0, [2], { state: 'half-open' }))
+    claims.expect()()
+    await name(flowsOf(A, [1, 2]))
+    expect(taken).toEqual(['a: 1'])
   })
 
   it('do not wait for an unresponsive peer; its late claim removes the flow from the first claimant, once', async () => {

@@ -101,6 +101,18 @@ describe.each(Object.entries(SEQUENCES))('a handshake with a %s sequence number'
   })
 })
 
+it.each([
+  [SELF, B],
+  [C, B],
+  [B, C],
+] as const)('a handshake stays on node %i although node %i still has an earlier socket', async (backend, earlier) => {
+  const nodes = cluster(backend)
+  nodes[earlier]!.open(EARLIER)
+  nodes[earlier]!.send(segment('A', EARLIER + 1))
+  for (const index of new Set([SELF, backend])) nodes[index]!.open(SEQUENCES.far)
+  expect(await nodes[SELF]!.afterResuming(SEQUENCES.far + 1)).toBe(VERDICTS[backend])
+})
+
 it('a handshake whose SYN was retransmitted through another entry node follows that SYN', async () => {
   const nodes = cluster(SELF)
   for (const index of [SELF, B]) nodes[index]!.open(EARLIER)

@@ -1,0 +1,114 @@
+import { beforeEach, describe, expect, it, vi } from 'vitest'
+import { udpPacket } from '../../../../../lab/harness/packets.ts'
+import {
+  decodePage,
+  encodePullRequest,
+  LAST_PAGE,
+  type HandedFlow,
+} from '../../../../../node/features/flows/sync/flow-messages.ts'
+import { PEER_COPIES_MAX } from '../../../../../node/features/flows/sync/session-copies.ts'
+import { acknowledge, ADDRESS, flowOf, pageOf, SyncBench, VIP } from './sync-bench.ts'
+
+let a: SyncBench
+beforeEach(async () => {
+  a = await SyncBench.start()
+  await a.pass()
+})
+
+const sessionOf = (port: number): HandedFlow => ({ ...flowOf(port, 'confirmed'), ages: { firstMs: 9_000, lastMs: 0 } })
+
+async function takeAddress(): Promise<string[]> {
+  a.view.entryNodes = new Map([[VIP, '2']])
+  await a.pass(1_500)
+  return await a.flows()
+}
+
+/** Returns the client ports of the copies that a peer gets back. */
+async function returnedTo(id: string): Promise<number[]> {
+  const ports: number[] = []
+  const request = { address: ADDRESS, epoch: 0, rewritten: false, udpSessions: 'only', ages: true } as const
+  for (let [list, page] = [0, 0]; page !== LAST_PAGE;) {
+    const response = decodePage(await a.asks.ask(id, 'pull', encodePullRequest({ ...request, list, page })))!
+    ports.push(...response.flows.map(({ clientPort }) => clientPort))
+    list = response.list
+    page = response.next
+  }
+  return ports
+}
+
+it('a local session is reported at once, and again to a restarted standby; a short flow never is', async () => {
+  a.view.standbysOf = () => ({ ids: ['id-b'], daemons: 'first' })
+  a.asks.prepare('id-b', 'sessions', acknowledge)
+  for (const [sourcePort, ageMs] of [
+    [1, 2_500],
+    [1, 0],
+    [2, 0],
+  ] as const) {
+    const packet = udpPacket({ source: '10.9.0.9', sourcePort, destination: VIP, destinationPort: 80 })
+    a.datapath.core.decide(packet, 0, packet.length, true, true, a.now() - ageMs)
+  }
+  const reported = () => a.sent('sessions').flatMap(({ bytes }) => decodePage(bytes)!.flows)
+  a.emit('sessions', a.datapath.core.sessions.drain()!, a.now())
+  expect(reported()).toMatchObject([{ clientPort: 1 }])
+  await a.pass(1_000)
+  reported()
+  await a.pass(5_000)
+  expect(reported()).toEqual([])
+  a.view.standbysOf = () => ({ ids: ['id-b'], daemons: 'second' })
+  await a.pass()
+  expect(reported()).toMatchObject([{ clientPort: 1 }])
+})
+
+describe("the copy of a dead peer's session", () => {
+  beforeEach(async () => {
+    await a.asks.ask('id-b', 'sessions', pageOf([sessionOf(1), flowOf(2), { ...sessionOf(3), publishedPort: 22 }]))
+    a.set('b', 'dead')
+    await a.pass()
+  })
+
+  it('is used once the address has moved and the host has responded', async () => {
+    a.view.hostOf = () => 'unknown'
+    expect([await takeAddress(), a.handoff.isWaiting]).toEqual([[], true])
+    a.view.hostOf = () => 'up'
+    expect([await takeAddress(), a.handoff.isWaiting]).toEqual([['1 b confirmed'], false])
+  })
+
+  it.each<[string, () => unknown]>([
+    ['its host is confirmed down', () => (a.view.hostOf = () => 'gone')],
+    ['its host has rebooted', () => a.publish(2)],
+    ['it has expired', () => vi.advanceTimersByTime(301_000)],
+  ])('is not used if %s', async (_name, change) => {
+    change()
+    expect([await takeAddress(), a.handoff.isWaiting]).toEqual([[], false])
+  })
+
+  it.each([
+    ['dead', 1],
+    ['alive', 0],
+  ] as const)('at a floating IP is released after a minute: the peer is %s', async (status, count) => {
+    const forget = vi.spyOn(a.datapath.transfer, 'forget')
+    a.view.isFloatingIp = () => true
+    await takeAddress()
+    a.set('b', status)
+    await a.pass(58_000)
+    expect(forget).not.toHaveBeenCalled()
+    await a.pass(1_000)
+    expect(await a.flows()).toHaveLength(1 - count)
+  })
+})
+
+it("a peer gets its latest copies back, and cannot evict another peer's", async () => {
+  await a.asks.ask('id-c', 'sessions', pageOf([sessionOf(7)]))
+  for (let from = 1; from < 20_000; from += 4_000)
+    await a.asks.ask('id-b', 'sessions', pageOf(Array.from({ length: 4_000 }, (_, i) => sessionOf(from + i))))
+  const ports = await returnedTo('id-b')
+  expect([ports.length, ports.at(-1), await returnedTo('id-c')]).toEqual([PEER_COPIES_MAX, 20_000, [7]])
+})
+
+it.each([
+  ['id-a', ['1 a confirmed']],
+  ['id-c', []],
+])("a peer may return only this node's sessions: %s", async (destination, flows) => {
+  a.asks.prepare('id-b', 'pull', () => pageOf([{ ...sessionOf(1), destination }], { word: 'rewritten' }))
+  expect(await takeAddress()).toEqual(flows)
+})
