@@ -107,13 +107,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       run.world.spec.mode === 'anycast' &&
       stepsIn(run, ['power-loss'], connection.receivedMs, atMs).some(({ node }) => node === connection.backend),
   ),
-  // A node that loses the role while its check passes keeps its sessions.
-  problem(
-    'standby-blip-takes-over',
-    ['sessions are on one node'],
-    ({ atMs }, run) =>
-      run.world.spec.database === 'active-passive' && stepsIn(run, [...LOOKS_DEAD, 'drain'], 0, atMs).length > 0,
-  ),
   // The node still gossips, so it keeps the VIP and its share of the clients.
   problem(
     'public-port-dead-with-carrier',
@@ -216,12 +209,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       run.world.history.outages.some(
         ({ host, fromMs, toMs = Infinity }) => host === backend && fromMs < atMs && isUnreported(atMs, toMs),
       ),
-  ),
-  // The newest claim wins, also that of a server that has come back from the dead.
-  problem(
-    'redis-old-primary-returns',
-    ['moves are bounded'],
-    ({ subject, atMs }, run) => subject.startsWith('db') && stepsIn(run, ['old-primary'], atMs).length > 0,
   ),
   // An entry node that cannot reach the active node tries no other, and keeps its clients.
   problem(

@@ -30,7 +30,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['no-transmit', 'h1', 0, 0.5],
     ['dead-server', 'h1', 0.1, 1],
   ]),
-  'standby-blip-takes-over': plan(ACTIVE_PASSIVE, [['isolation', 'h3', 0, 8]]),
   'public-port-dead-with-carrier': plan({ nodes: 2, layout: 'two-nics' }, [['dead-port', 'h1', 0, 45]]),
   'drained-node-takes-address': plan(CLOUD, [
     ['drain', 'h3', 0, 40],
@@ -55,7 +54,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['partition', 'h1', 0, 10],
     ['power-loss', 'h2', 9, 30],
   ]),
-  'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
   'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
   'receiver-without-dpr-resets': plan(AWS, [['power-loss', 'h1', 0, 1]]),
   'udp-session-not-reported': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
@@ -75,6 +73,8 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
+  'standby-blip-takes-over': plan(ACTIVE_PASSIVE, [['isolation', 'h3', 0, 8]]),
   'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
   'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast', hasLastingClients: false }, [
     ['partition', 'h1', 0, 20],
