@@ -314,8 +314,6 @@ const READS_RECORDED_CLAIMS = [
   ...WORKS_OUT_VIP_OWNERS,
   // Status shows what each member says of itself, as it is.
   'node/interfaces/status/status.ts',
-  // Pulls begin with the flows of whoever ever had the address.
-  'node/features/flows/sync/pull-tracker.ts',
 ]
 
 describe('VIP ownership', () => {

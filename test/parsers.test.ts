@@ -34,13 +34,15 @@ import * as deploy from '../node/features/maintenance/deploy/messages.ts'
 import { PEERS_MAX, readPathTestResponse, TOPIC_PATH_TEST } from '../node/interfaces/doctor/path-test-messages.ts'
 import { TOPIC_HANDSHAKE } from '../node/features/health/ejection/diagnosis.ts'
 import { decodePorts, encodePorts } from '../node/features/kubernetes/port-reports.ts'
-import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/features/flows/sync/flow-end-notifier.ts'
 import {
   acceptedFlows,
+  decodeEnded,
   decodePage,
   decodePullRequest,
+  encodeEnded,
   encodePage,
   encodePullRequest,
+  MESSAGE_FLOWS_MAX,
 } from '../node/features/flows/sync/flow-messages.ts'
 import {
   decodeFlowsAnswer,
@@ -539,6 +541,7 @@ function evidenceParser(schema: Parameters<typeof evidence.readMessage>[0], mess
 const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_PULL: ['a flow sync request', 'a flow sync page'],
   TOPIC_LATE: ['a flow sync page'],
+  TOPIC_SESSIONS: ['a flow sync page'],
   TOPIC_WHO: ['a flow lookup request', 'a flow lookup response'],
   TOPIC_OVER: ['a closed-flow notification'],
   TOPIC_CLUSTER_QUERY: ['a cluster query', ...clusterQuery.SUBJECTS.map(answerAbout)],

@@ -47,6 +47,7 @@ export function wireCore(wiring: Wiring) {
     bootId,
     left,
     before: early?.left.snapshot,
+    hasLostFlows: choice.programs === undefined && early === undefined && saved.indexFile.read().length > 0,
     membership,
     datapath,
     load,

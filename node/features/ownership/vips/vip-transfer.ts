@@ -41,7 +41,7 @@ export const HANDOVER_MAX_MS = TRANSFER_TURN_MS + PULL_MAX_MS + RELEASE_WAIT_MS
  */
 export const RELEASES_MAX = 12
 /**
- * Maximum number of failbacks whose flows are synced at once. Further pulls would only queue (../../flows/sync/pull-queue.ts),
+ * Maximum number of failbacks whose flows are synced at once. Further pulls would only queue (../../flows/sync/reconciler.ts),
  * and a stall cancels all transfers, so a busy host would repeat hundreds of syncs without finishing one.
  */
 export const FAILBACK_SYNCS_MAX = 16
