@@ -13,6 +13,9 @@
  * A node that stops cleanly resets its own connections if its kernel supports that, and most of them have already
  * closed. The entry node therefore sends no proactive RST for a flow of a stopped node if the client has sent a FIN.
  *
+ * This is the first step, which needs every packet's ACK number. The main thread continues until the clients confirm
+ * the reset (node/features/flows/resets/end-connections.ts).
+ *
  * A RST is never answered, and a SYN opens a new flow (tcp-flows.ts). No RSTs are sent while the control plane's lease
  * is expired.
  */

@@ -77,11 +77,6 @@ async function during(c: Cluster, ms: number, end: () => void): Promise<void> {
 it.for<[string, nodes: number, (c: Cluster) => Promise<unknown>]>([
   ['reboots before it is confirmed down', 3, (c) => during(c, 500, c.powerOff('h1'))],
   ['had lost its daemon', 2, (c) => (c.crash('h1'), during(c, 4_000, () => c.powerOff('h1')))],
-  [
-    'dies while the other daemon restarts',
-    2,
-    (c) => (c.powerOff('h1'), during(c, 1_000, c.crash('h2')).then(() => c.pass(5_000))),
-  ],
   ['dies as h2 is drained', 3, (c) => (c.powerOff('h1'), c.post('h2', 'drain'))],
   ['dies as h3 is drained', 3, (c) => (c.powerOff('h1'), c.post('h3', 'drain'))],
   ['dies while the clients are unreachable', 2, (c) => (c.powerOff('h1'), during(c, 30_000, c.isolate('client')))],
@@ -90,6 +85,15 @@ it.for<[string, nodes: number, (c: Cluster) => Promise<unknown>]>([
     const clients = await connect(c)
     await fail(c)
     await clients.expectReset(10_000, 'h1')
+  }),
+)
+
+it('keeps the list through a crash, after which flow lookups wait 30 s for the missing peer', LONG, () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    const clients = await connect(c)
+    c.powerOff('h1')
+    await during(c, 1_000, c.crash('h2'))
+    await clients.expectReset(40_000, 'h1')
   }),
 )
 

@@ -41,12 +41,18 @@ export function wireResets(wiring: Wiring, { datapath, control, connections, end
     Uint8Array.of(Number(lists.receive(from, batch))),
   )
   let [isScanning, isClosed] = [false, false]
-  const close = (last: 'remove' | 'leave') => (): Promise<void> => {
+  const close = (isKept: boolean): Promise<void> => {
     isClosed = true
     stopReceiving()
-    return file[last]()
+    return isKept ? file.leave() : file.remove()
   }
-  undo.add('lasting connections', close('remove'), close('leave'))
+  // The RSTs of a stop may be lost too if the peers do not learn of it. The next daemon then repeats them.
+  const isUnnoticed = (): boolean => lasting.all.size > 0 && !control.clusterState.isCalm
+  undo.add(
+    'lasting connections',
+    () => close(isUnnoticed()),
+    () => close(true),
+  )
   return {
     follow(state) {
       failures.follow(state)

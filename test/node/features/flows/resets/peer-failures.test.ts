@@ -156,7 +156,7 @@ it('destroys only the sockets that are older than a reboot of the entry node', (
     s.unanswered = Infinity
     await s.see([ALIVE])
     await s.see([DEAD], 5_000, 'hold')
-    s.h.change({ localLimit: Infinity })
+    s.h.change({ tables: [{ ...s.h.snapshot.tables[0]!, localLimit: Infinity }] })
     s.open(5)
     expect(await s.see([REBOOTED])).toEqual(['destroyed 1', 'destroyed 2'])
   }))
