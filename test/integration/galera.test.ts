@@ -9,6 +9,7 @@ import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
+import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { controlPost } from '../../node/interfaces/api/control-client.ts'
 import { uniqueName } from '../lab/labs.ts'
@@ -114,8 +115,8 @@ async function expectWritesOn(host: string, old: readonly Session[] = []): Promi
 }
 
 async function expectReset(host: string, pool: readonly Session[]): Promise<void> {
-  const sessions = "SELECT COUNT(*) FROM information_schema.processlist WHERE command = 'Sleep' AND host LIKE '%:%'"
-  await untilPasses(async () => expect(await query(host, sessions)).toBe('0'))
+  const sessions = `ss -Htn state established dst ${CLIENT_ADDRESS}`
+  await untilPasses(async () => expect((await sh(lab, host, sessions)).trim()).toBe(''))
   for (const result of await write(pool)) expect(result).toMatch(/gone away|Lost connection/u)
 }
 

@@ -68,15 +68,21 @@ export class Contact {
     return isRecent && this.#missing.size > 0 && this.reach !== 'nothing' && this.#quorum.confirmedMs > sinceMs
   }
 
-  /** Call it several times a second. */
-  update(state: ClusterState, nowMs: number): void {
+  /** Detects starts and stalls. Call it several times a second. */
+  tick(nowMs: number): void {
     const last = this.#lastMs
     if (nowMs - last.update > STALL_MS) last.resumed = nowMs
     last.update = nowMs
+  }
+
+  /** Call it after `tick` while some service needs a claim. */
+  update(state: ClusterState, nowMs: number): void {
+    const last = this.#lastMs
     if (state !== this.#state) this.#followMembers(state, nowMs)
     const isCurrent = !state.unsure && state.nowMs >= last.resumed
     const isWhole = state.isCalm && state.members.length > 1
-    this.isCatchingUp = nowMs - last.resumed < CATCH_UP_MS && !(isCurrent && isWhole)
+    const expectsPeers = state.members.length > 1 || state.config.gossip.seeds.length > 0
+    this.isCatchingUp = expectsPeers && nowMs - last.resumed < CATCH_UP_MS && !(isCurrent && isWhole)
     if (isWhole) [last.minority, last.isolated] = [-Infinity, -Infinity]
     else if (this.#quorum.share !== 'majority' || state.members.length === 1) last.minority = nowMs
     const reach = isWhole ? 'majority' : this.#provenReach(nowMs)

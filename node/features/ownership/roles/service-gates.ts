@@ -66,6 +66,8 @@ export class ServiceGates {
     const states = this.#states.get([services, config], () =>
       services.table.hasGates ? services.states.filter(({ service }) => hasGate(service)) : [],
     )
+    const nowMs = this.#parts.nowMs()
+    this.#contact.tick(nowMs)
     if (states.length === 0 && gates.verdicts.size === 0) return
     this.#followDownHosts(state)
     const own = states.filter(({ service }) => runsOn(service, config))
@@ -73,7 +75,6 @@ export class ServiceGates {
       'gates',
       own.flatMap(({ service }) => this.#faultsOf(service, state)),
     )
-    const nowMs = this.#parts.nowMs()
     if (own.some(({ group }) => group.selection?.isSticky)) this.#contact.update(state, nowMs)
     const before = gates.verdicts
     const verdicts = own.map((one) => this.#decide(one, before.get(one.service.name), state))
