@@ -37,8 +37,8 @@ type Node = Partial<MemberRecord> & { member?: Partial<Member> }
 const DRAINED: Node = { draining: true }
 const NO_SERVER: Node = { services: [{ protocol: 'tcp', port: 80, health: 'refused' }] }
 const FAILING: Node = { services: [{ protocol: 'tcp', port: 80, health: 'failing' }] }
-const CUT_OFF: Node = { unfit: { cutOff: [A] } }
-const LACKS_BACKEND: Node = { unfit: { lacksBackend: [A] } }
+const CUT_OFF: Node = { unfit: { cutOff: [A], lacksBackend: [] } }
+const LACKS_BACKEND: Node = { unfit: { cutOff: [], lacksBackend: [A] } }
 const BACKEND_ONLY: Node = { homes: [], anycast: [] }
 const LOST: Node = { member: { status: 'dead' } }
 
