@@ -15,6 +15,8 @@ export function selectedNodes(
     const claimants = needsTerm ? alike.filter(({ role }) => role?.term) : []
     return [claimants, alike].flatMap((some) => [some.filter(wantsFlows), some])
   })
+  // The last verdict of a node without gossip is safe to use, because its gate enforces the current one.
+  if (failsClosed) tiers.push(members.filter(({ health, lacksOnlyGossip }) => lacksOnlyGossip && health === 'healthy'))
   const pool = (tiers.find((tier) => tier.length > 0) ?? []).toSorted(byRank)
   const claimant = isSticky
     ? pool.filter(({ role }) => role?.term).toSorted((a, b) => b.role!.term - a.role!.term)[0]

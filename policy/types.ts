@@ -69,6 +69,8 @@ export interface PolicyMember {
   forwarding?: 'yes' | 'starting'
   /** Set if the member is dead, but its daemon has been gone for less than the restart lease. */
   isLeased?: true
+  /** Set for a dead node whose daemon still answers path probes. */
+  lacksOnlyGossip?: true
   /** Set if the service has a `Selection`. */
   role?: Role
   /** Whether the member is in another region. Set only with least-requests balancing (`PolicyView.isLive`). */

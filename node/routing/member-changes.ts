@@ -49,6 +49,7 @@ function hasSameState(a: PolicyMember, b: PolicyMember): boolean {
     a.served === b.served &&
     a.forwarding === b.forwarding &&
     a.isLeased === b.isLeased &&
+    a.lacksOnlyGossip === b.lacksOnlyGossip &&
     a.isDistant === b.isDistant
   )
 }

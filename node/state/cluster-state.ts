@@ -391,6 +391,7 @@ function conclude(
     member.deadReason === 'daemon-only' || isUnmetPeer || (status !== 'dead' && mayReopen(path, isAwaiting, nowMs))
   const isUsable = isOpen || (mayWork && last !== undefined)
   const isForwarding = mode !== undefined && existingFlows === 'forward' && (isStarting || (isUsable && acceptsOurs))
+  const lacksOnlyGossip = status === 'dead' && isOpen && lastPathReplyMs(path) > member.statusSinceMs
   const isLeased =
     status === 'dead' && (isReturning || isUnmetPeer || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)
   return {
@@ -422,6 +423,7 @@ function conclude(
       eligibleForMs: ableForMs,
       ...(isForwarding && { forwarding: isStarting ? ('starting' as const) : ('yes' as const) }),
       ...(isLeased && { isLeased }),
+      ...(lacksOnlyGossip && { lacksOnlyGossip }),
       ...(isAnycast && { served: history.served(member, nowMs) }),
     },
   }

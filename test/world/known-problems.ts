@@ -118,14 +118,17 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     const { able } = attemptAt(run, atMs)
     const holder = holderOf(run, target, atMs)
     const down = stepsIn(run, ['power-loss', 'crash', 'stall', 'stop', 'isolation', 'no-transmit', 'no-receive'], atMs)
-    if (run.world.spec.mode === 'anycast') return able!.length + down.length < run.world.spec.nodes
     return holder !== undefined && !able!.includes(holder) && down.every(({ node }) => node !== holder)
   }),
-  // Only a running daemon or its guard withdraws a route.
+  // A node that still serves another service at the VIP cannot tell whether it is the last survivor.
   problem(
-    'stalled-node-keeps-route',
+    'anycast-node-without-primary',
     ['new connections succeed'],
-    ({ atMs }, run) => run.world.spec.mode === 'anycast' && stepsIn(run, ['stall'], atMs).length > 0,
+    ({ service, atMs }, run) =>
+      run.world.spec.mode === 'anycast' &&
+      run.world.spec.database === 'single-primary' &&
+      service === 'db' &&
+      stepsIn(run, run.world.spec.nodes === 2 ? ['partition', 'one-way'] : ['partition', 'split'], atMs).length > 0,
   ),
   // Without ARP, ping, the gossip port and a daemon that answers path probes, a host cannot be told from a dead one.
   problem('host-answers-no-probe', ['connections survive'], ({ connection, atMs }, run) => {

@@ -66,13 +66,15 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 5, 10],
   ]),
   'dead-host-returns-without-daemon': randomPlan(11_509),
-  'stalled-node-keeps-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
+  'anycast-node-without-primary': randomPlan(1_281),
   'host-answers-no-probe': plan({ mode: 'node-ip' }, [
     ['stall', 'h3', 0, 8],
     ['gossip-and-ping', 'h3', 0, 8],
   ]),
 
   // These must pass.
+  'stalled-node-loses-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
+  'primary-without-gossip': randomPlan(753),
   'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
   'standby-blip-takes-over': plan(ACTIVE_PASSIVE, [['isolation', 'h3', 0, 8]]),
   'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),

@@ -9,6 +9,7 @@ import { Memo } from '../../../base/memo.ts'
 import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import { isClaimed } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
+import { FailbackDelays } from '../../../state/failback-delays.ts'
 import { addressSetOf } from '../../../state/fitness.ts'
 import type { DrainedServices } from '../../../state/own-record.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
@@ -20,8 +21,6 @@ import { Uplink, type UplinkFacts } from './uplink.ts'
 
 /** Intervals between tests. ARP requests are broadcast, so a node without a VIP sends fewer in a large cluster. */
 const TEST_MS = { entryNode: 1_000, other: 3_000, perMember: 60 }
-/** Delay of the failback after a fault. It doubles with each fault that follows within `forgetMs`. */
-const FAILBACK = { firstMs: 5_000, maxMs: 320_000, forgetMs: 600_000 }
 
 export interface FitnessWatchOptions {
   clusterState: () => ClusterState
@@ -52,7 +51,7 @@ export class FitnessWatch {
   #lacking: string[] = []
   /** Whether the member record is up to date, and lists no fault. */
   #isAtRest = false
-  readonly #faults = new Map<string, { isOver: boolean; lastMs: number; delayMs: number }>()
+  readonly #failback = new FailbackDelays()
 
   constructor(options: FitnessWatchOptions) {
     this.#options = options
@@ -74,7 +73,7 @@ export class FitnessWatch {
     this.#isAtRest = isFit
     const cut = cutOff.map(({ address }) => address)
     const { length } = this.#movable
-    this.#noteFaults(new Set([...cut, ...this.#lacking]), nowMs)
+    this.#failback.note(new Set([...cut, ...this.#lacking]), nowMs)
     this.#options.publish(
       length === 0
         ? undefined
@@ -90,9 +89,9 @@ export class FitnessWatch {
 
   /** Whether this node may take a VIP from an owner that reports no fault. */
   isProven(address: string): boolean {
-    const { lastMs = -Infinity, delayMs = 0 } = this.#faults.get(address) ?? {}
+    const isWaiting = this.#failback.isWaiting(address, this.#options.nowMs())
     const isPlanned = this.#movable.length > 0
-    return isPlanned && this.#options.nowMs() >= lastMs + delayMs && this.#uplinks.get(address)?.isProven !== false
+    return isPlanned && !isWaiting && this.#uplinks.get(address)?.isProven !== false
   }
 
   get conditions(): Condition[] {
@@ -155,18 +154,6 @@ export class FitnessWatch {
       isHooked: config.hooks.announce !== undefined,
       servedMs: () => Math.max(...vips.map(({ address }) => handshakeMs(address))),
       exchangeMs: () => clusterState().nowMs - clusterState().lastExchangeAgeMs,
-    }
-  }
-
-  #noteFaults(addresses: ReadonlySet<string>, nowMs: number): void {
-    for (const [address, fault] of this.#faults) {
-      fault.isOver ||= !addresses.has(address)
-      if (nowMs - fault.lastMs > FAILBACK.forgetMs) this.#faults.delete(address)
-    }
-    for (const address of addresses) {
-      const { isOver = false, delayMs = FAILBACK.firstMs } = this.#faults.get(address) ?? {}
-      const nextMs = isOver ? Math.min(FAILBACK.maxMs, 2 * delayMs) : delayMs
-      this.#faults.set(address, { isOver: false, lastMs: nowMs, delayMs: nextMs })
     }
   }
 }
