@@ -96,7 +96,7 @@ export class HetznerProvider implements FloatingIpProvider {
     return { byAddress, requests: pages + checks }
   }
 
-  async assign(address: string, serverId: string, signal: AbortSignal): Promise<void> {
+  async assign(address: string, serverId: string, signal: AbortSignal, isRepair = false): Promise<void> {
     const server = this.#api.numberOf(serverId)
     const cached = this.#known.get(address)
     if (cached === undefined || cached instanceof NodeError) await this.#read(signal)
@@ -107,7 +107,7 @@ export class HetznerProvider implements FloatingIpProvider {
       const code = error instanceof Rejection ? error.reason.code : undefined
       if (code !== 'floating_ip_assigned' && code !== 'not_found') throw error
       await this.#read(signal)
-      if (this.#find(address).server === server) return
+      if (this.#find(address).server === server && !isRepair) return
       if (code === 'not_found') throw error
       // The API reference does not say whether "already assigned" can also refer to another server.
       await this.#run(address, `/floating_ips/${id}/actions/unassign`, {}, signal)

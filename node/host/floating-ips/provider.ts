@@ -38,8 +38,9 @@ export interface FloatingIpProvider {
   /**
    * Assigns an address to a server, also if another server has it. Resolves when the provider reports that the move has
    * finished, which may be before packets follow. Succeeds if the server has the address already.
+   * @param isRepair whether the server has the address but gets no packets, so that it may be unassigned first
    */
-  assign(address: string, server: string, signal: AbortSignal): Promise<void>
+  assign(address: string, server: string, signal: AbortSignal, isRepair?: boolean): Promise<void>
   /**
    * Tests whether the credentials may assign the addresses to a server, without moving anything.
    * @returns false if the provider offers no way to test that

@@ -96,11 +96,12 @@ export class ProviderCalls {
   }
 
   /** Moves an address to this host. Call it only after a successful read. Never rejects. */
-  async assign(address: string, signal: AbortSignal): Promise<Failure | undefined> {
+  async assign(address: string, signal: AbortSignal, isRepair = false): Promise<Failure | undefined> {
     const { moveTimeoutMs } = this.#options
     const deadline = AbortSignal.timeout(moveTimeoutMs)
     try {
-      await this.#provider!.assign(address, this.server!, AbortSignal.any([this.#closing.signal, deadline, signal]))
+      const ended = AbortSignal.any([this.#closing.signal, deadline, signal])
+      await this.#provider!.assign(address, this.server!, ended, isRepair)
       this.counts.assign.ok++
       return undefined
     } catch (error) {
