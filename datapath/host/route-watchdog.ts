@@ -67,13 +67,13 @@ export class RouteWatchdog {
     if (lines.length === 0) return
     const ip = (await findTool(this.#options.path, 'ip')) ?? 'ip'
     const dismissal = new AbortController()
-    const ended = this.#run(ip, lines, Math.max(STALL_SECONDS_MIN, leaseSeconds), dismissal.signal)
-      .catch(() => false)
-      .then((hasFired) => {
-        this.#armed = undefined
-        if (!dismissal.signal.aborted) setTimeout(this.#options.onEnded, hasFired ? 0 : RETRY_MS, hasFired).unref()
-      })
-    this.#armed = { orders, dismissal, ended }
+    const seconds = Math.max(STALL_SECONDS_MIN, leaseSeconds)
+    const watch = async (): Promise<void> => {
+      const hasFired = await this.#run(ip, lines, seconds, dismissal.signal).catch(() => false)
+      this.#armed = undefined
+      if (!dismissal.signal.aborted) setTimeout(this.#options.onEnded, hasFired ? 0 : RETRY_MS, hasFired).unref()
+    }
+    this.#armed = { orders, dismissal, ended: watch() }
   }
 
   /** Waits until the process has exited. Idempotent. */
