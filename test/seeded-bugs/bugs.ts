@@ -224,8 +224,7 @@ const REVERTS: readonly SeededBug[] = [
     correct: '!isProbe && this.#pass === 1',
     faulty: 'false',
     harm: 'A receiving client whose last ACK was lost ignores the RST for its dead backend node.',
-    caughtBy: 'test/world/seeds-even.test.ts',
-    seed: 536,
+    caughtBy: 'test/datapath/rules/rules.test.ts',
   },
 ]
 

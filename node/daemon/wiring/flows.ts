@@ -27,7 +27,6 @@ export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
     datapath,
     sockets,
     prober,
-    askClient: () => undefined,
     known: cluster.knownBefore,
     hasSeeds: config.gossip.seeds.length > 0,
     resumed,

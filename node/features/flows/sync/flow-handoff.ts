@@ -8,7 +8,6 @@
  *   flow-miss-action.ts   decides what the datapath does with a mid-stream packet that has no flow entry
  *   flow-lookup.ts        asks all peers which one has that packet's connection
  */
-import type { ProbedConnection } from '../../../../datapath/flows/flow.ts'
 import type { SnapshotAddress } from '../../../../datapath/snapshot.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import type { SocketScope } from '../../../../system/sockets/local-sockets.ts'
@@ -24,13 +23,10 @@ import { OwnFlows, SocketLists } from './own-flows.ts'
 import { Reconciler } from './reconciler.ts'
 import { SessionCopies } from './session-copies.ts'
 import { memberOf, type SyncContext, type SyncInputs } from './sync-context.ts'
-import { VanishedClients } from './vanished-clients.ts'
 
 export interface FlowHandoffOptions extends SyncInputs, FlowMissInputs {
   /** Socket source reserved for the handoff, because a source runs only one scan at a time. */
   sockets: SocketSource
-  /** Makes the kernel probe whether a client still has its connection. */
-  askClient: (connection: ProbedConnection) => void
   /** This node's addresses whose flow entries the eBPF datapath kept across the daemon restart. */
   resumed?: Iterable<string>
   /** Socket filter for the local services; undefined while the node is not serving. */
@@ -45,7 +41,6 @@ export class FlowHandoff {
   readonly #copies: SessionCopies
   readonly #lookup: FlowLookup
   readonly #misses: FlowMissActions
-  readonly #vanished: VanishedClients
   readonly #resumed: Set<string>
   readonly #endings: (() => void)[]
   #seenVersion = -1
@@ -80,14 +75,6 @@ export class FlowHandoff {
       reportError: (error) => reportError(error, 'flow misses'),
     })
     this.#misses = new FlowMissActions(context, this.#entry, this.#lookup)
-    this.#vanished = new VanishedClients({
-      datapath,
-      self: () => options.view().self.index,
-      publishedIpv6: (published) => options.view().publishedIpv6(published),
-      ownAliases: () => options.scope()?.own.values() ?? [],
-      ask: options.askClient,
-      now,
-    })
     datapath.transfer.onFlows((kind, flows, nowMs) => {
       if (kind === 'new') this.#updates.reportNew(flows)
       else if (kind === 'ended') this.#updates.reportEnded(flows)
@@ -163,7 +150,6 @@ export class FlowHandoff {
     this.#copies.tick()
     this.#misses.update()
     void this.#own.loadNewAddresses()
-    this.#vanished.tick().catch((error: unknown) => this.#context.reportError(error, 'vanished clients'))
   }
 
   /**
@@ -181,7 +167,6 @@ export class FlowHandoff {
     return {
       ...this.#entry.counters,
       ...this.#updates.counters,
-      clientsAsked: this.#vanished.asked,
       orphansAsked: counters.asked,
       orphansFound: counters.found,
       orphansDenied: counters.denied,
@@ -206,7 +191,6 @@ export class FlowHandoff {
     if (membership.version() === this.#seenVersion) return
     this.#seenVersion = membership.version()
     reconciler.see(membership.members())
-    this.#vanished.see(membership.members())
   }
 
   /** Registers the request handlers. @returns the functions that remove them */

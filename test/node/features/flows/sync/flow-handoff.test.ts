@@ -79,7 +79,6 @@ class TestNode {
       datapath: this.datapath,
       sockets: source,
       prober: fakeProber(),
-      askClient: () => undefined,
       known: [],
       scope: () => new SocketScope([numberOf(P)], [80]),
       isService: (protocol, port) => port === (protocol === PROTOCOL_TCP ? 80 : 53),

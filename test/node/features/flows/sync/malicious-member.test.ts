@@ -53,7 +53,6 @@ class Host {
         close: () => undefined,
       },
       prober: fakeProber(),
-      askClient: () => undefined,
       known: [],
       scope: () => new SocketScope([ipNumber(P)], [80]),
       isService: (_protocol, port) => port === 80,

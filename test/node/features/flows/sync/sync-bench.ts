@@ -103,7 +103,6 @@ export class SyncBench {
         close: () => undefined,
       },
       prober: fakeProber(),
-      askClient: () => undefined,
       known: [],
       scope: () => scope,
       isService: (_protocol, port) => port === 80,
