@@ -10,6 +10,7 @@ import type { HandoffFlows } from '../../datapath/flows/transfer.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import { UntrustedFile } from '../../system/files/stored-file.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
+import { removeSessionFile } from '../features/flows/sync/session-file.ts'
 import type { Files } from '../host/files.ts'
 
 const FILE = 'datapath.bin'
@@ -62,9 +63,10 @@ export function saveDatapath(
   files.write(path, serialize(stored), { mode: 0o600 })
 }
 
-/** Removes the file. Called when all host changes are reverted. */
+/** Removes the file, and the UDP sessions of a crashed daemon. Called when all host changes are reverted. */
 export function forgetDatapath(files: Files, directory: string): void {
   files.remove(join(directory, FILE))
+  removeSessionFile(files, directory)
 }
 
 /**

@@ -5,6 +5,7 @@
  *   entry-flows.ts        pulls the flows of an address that this node takes (flow-pull.ts, own-flows.ts)
  *   flow-updates.ts       follows the TCP flows that begin or end afterwards
  *   session-copies.ts     keeps copies of UDP sessions for the time when their backend node cannot report them
+ *   session-file.ts       keeps the TUN datapath's UDP sessions across a crash
  *   flow-miss-action.ts   decides what the datapath does with a mid-stream packet that has no flow entry
  *   flow-lookup.ts        asks all peers which one has that packet's connection
  */
@@ -22,6 +23,7 @@ import { FlowUpdates } from './flow-updates.ts'
 import { OwnFlows, SocketLists } from './own-flows.ts'
 import { Reconciler } from './reconciler.ts'
 import { SessionCopies } from './session-copies.ts'
+import { SessionFile, type SessionFilePlace } from './session-file.ts'
 import { memberOf, type SyncContext, type SyncInputs } from './sync-context.ts'
 
 export interface FlowHandoffOptions extends SyncInputs, FlowMissInputs {
@@ -29,6 +31,8 @@ export interface FlowHandoffOptions extends SyncInputs, FlowMissInputs {
   sockets: SocketSource
   /** This node's addresses whose flow entries the eBPF datapath kept across the daemon restart. */
   resumed?: Iterable<string>
+  /** Undefined if the flow table outlives a crash. */
+  sessionFile?: SessionFilePlace | undefined
   /** Socket filter for the local services; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
 }
@@ -39,6 +43,7 @@ export class FlowHandoff {
   readonly #entry: EntryFlows
   readonly #updates: FlowUpdates
   readonly #copies: SessionCopies
+  readonly #file: SessionFile | undefined
   readonly #lookup: FlowLookup
   readonly #misses: FlowMissActions
   readonly #resumed: Set<string>
@@ -58,6 +63,7 @@ export class FlowHandoff {
     this.#entry = new EntryFlows(context, this.#own, () => this.#misses.update())
     this.#updates = new FlowUpdates(context)
     this.#copies = new SessionCopies(context)
+    this.#file = options.sessionFile && new SessionFile(context, options.sessionFile)
     this.#lookup = new FlowLookup({
       asking,
       handoff: datapath.transfer,
@@ -78,8 +84,10 @@ export class FlowHandoff {
     datapath.transfer.onFlows((kind, flows, nowMs) => {
       if (kind === 'new') this.#updates.reportNew(flows)
       else if (kind === 'ended') this.#updates.reportEnded(flows)
-      else if (kind === 'sessions') this.#copies.report(flows, nowMs)
-      else void this.#lookup.search(flows, nowMs)
+      else if (kind === 'sessions') {
+        this.#copies.report(flows, nowMs)
+        this.#file?.noteNew()
+      } else void this.#lookup.search(flows, nowMs)
     })
     this.#endings = this.#serve(lists)
   }
@@ -148,6 +156,7 @@ export class FlowHandoff {
     this.#entry.tick()
     this.#updates.tick()
     this.#copies.tick()
+    this.#file?.tick()
     this.#misses.update()
     void this.#own.loadNewAddresses()
   }
@@ -157,8 +166,9 @@ export class FlowHandoff {
    * and again once steering is on, because the kernel may have accepted connections in between.
    * @throws HostError E_SOCKET_TABLE
    */
-  recover(scope: SocketScope, isSteered = false): Promise<number> {
-    return this.#own.recover(scope, isSteered)
+  async recover(scope: SocketScope, isSteered = false): Promise<number> {
+    if (!isSteered) await this.#file?.restore()
+    return await this.#own.recover(scope, isSteered)
   }
 
   /** Returns the counters for metrics. */
@@ -179,10 +189,11 @@ export class FlowHandoff {
     }
   }
 
-  close(): void {
+  async close(): Promise<void> {
     for (const end of this.#endings) end()
     for (const address of this.#entry.syncs.keys()) this.#entry.end(address)
     this.#context.reconciler.close()
+    await this.#file?.close()
   }
 
   /** Keeps the peers as current as `isAnyUndecided`. A peer that has just returned would be neither dead nor alive. */
@@ -199,7 +210,6 @@ export class FlowHandoff {
     const lists = new FlowLists({
       datapath,
       listSockets: (address, cpuAccount) => sockets.list(address, cpuAccount),
-      copiesOf: (id, address) => this.#copies.of(id, address),
       members: view,
       now,
     })

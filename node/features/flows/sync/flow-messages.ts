@@ -395,11 +395,8 @@ export function acceptedFlows(
   belief: ValidationContext,
   nowMs = belief.sinceMs,
 ): { flows: HandoffFlows; refused: number } {
-  // Any peer may return its copies of this node's own UDP sessions (session-copies.ts).
-  const isCopy = page.flows.every(({ destination, ages }) => destination === belief.self && ages !== undefined)
   const word = page.word === 'ends' ? 'destination' : 'rewriter'
-  const isRefused =
-    page.address !== belief.address || (page.word === 'rewritten' && !belief.mayHaveRewritten && !isCopy)
+  const isRefused = page.address !== belief.address || (page.word === 'rewritten' && !belief.mayHaveRewritten)
   const flows = createHandoffFlows(isRefused ? 0 : page.flows.length, word, belief.sinceMs)
   const hasIds = page.flows.some(({ id }) => id !== undefined)
   const ids = new Uint32Array(hasIds ? flows.client.length * ID_WORDS : 0)

@@ -154,8 +154,6 @@ export interface FlowListsOptions {
   datapath: Pick<FlowAccess, 'exportFlows'>
   /** Returns a fresh list of the service sockets on at least this address; undefined while the node is not serving. */
   listSockets: (address: number, cpuAccount: CpuAccount) => Promise<LocalSockets | undefined>
-  /** Returns this node's copies of a peer's UDP sessions, which that peer may have lost in a crash. */
-  copiesOf: (id: string, address: number) => HandedFlow[]
   /** Returns the current mapping from node indices to ids. */
   members: () => Pick<HandoffView, 'self' | 'idOf'>
   now: () => number
@@ -201,11 +199,6 @@ export class FlowLists {
     if (page !== 0) throw new CannotAnswer('a new flow list must start at page 0')
     const sockets = request.udpSessions === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
     if (sockets === undefined && request.udpSessions !== 'only') throw new CannotAnswer('this node is not serving yet')
-    const copies =
-      request.udpSessions === 'only' && request.ages
-        ? cpuAccount.work(() => this.#options.copiesOf(asker, address))
-        : []
-    const flows = copies.map((flow) => ({ ...flow, destination: asker }))
     this.#evictLists(asker, address)
     this.#lastList = (this.#lastList % 0x7fff_ffff) + 1
     this.#lists.set(this.#lastList, {
@@ -217,7 +210,7 @@ export class FlowLists {
       rewritten,
       udpSessions,
       ages: request.ages === true,
-      left: flows.length > 0 ? { word: 'rewritten', flows } : undefined,
+      left: undefined,
       page: -1,
       given: new Uint8Array(),
       usedMs: this.#options.now(),

@@ -73,9 +73,8 @@ export function handoffViews(clusterState: () => ClusterState): () => HandoffVie
 
 function standbysAmong({ members, addresses }: ClusterState, published: number): Standbys {
   const row = addresses.find(({ address }) => ipNumber(address) === published)
-  // A node IP never moves. Only its own node needs copies, for its next daemon.
-  if (row === undefined || (row.own !== undefined && !row.homes.some(({ self }) => self)))
-    return { ids: [], daemons: '' }
+  // A node IP never moves.
+  if (row === undefined || row.own !== undefined) return { ids: [], daemons: '' }
   const segments = new Set(row.homes.flatMap(({ record }) => record.attachments.map(({ segment }) => segment)))
   const isOnLink = ({ record }: Member): number =>
     Number(row.isFloatingIp === true || record.attachments.some(({ segment }) => segments.has(segment)))

@@ -4,7 +4,6 @@
  * become its entry node. Shorter flows, such as DNS queries, cause no work.
  *
  *   a flow becomes a session ──▶ copy on each standby ──entry nodes change, backend host is up──▶ flow table
- *                                                     └─the backend node pulls, after a crash───▶ back to that node
  *
  * Copies stay outside the flow table until then, so that the sessions of a dead host move at once.
  */
@@ -126,14 +125,6 @@ export class SessionCopies {
     for (const { sessions } of this.#copies.values()) {
       for (const key of sessions.keys().take(Math.max(0, sessions.size - share))) sessions.delete(key)
     }
-  }
-
-  /** Returns the copies of a peer's sessions at an address. */
-  of(id: string, address: number): HandedFlow[] {
-    const sessions = this.#copiesOf(id)
-      ?.sessions.values()
-      .filter((one) => one.address === address)
-    return flowsAt([...(sessions ?? [])], this.#context.now())
   }
 
   tick(): void {

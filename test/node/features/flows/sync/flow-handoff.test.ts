@@ -375,5 +375,4 @@ it('requests a new snapshot when a peer may have unknown flows, even if no addre
   a.isAnyUndecided = true
   a.handoff.tick()
   expect(a.handoff.version).toBe(version + 1)
-  a.handoff.close()
 })

@@ -31,7 +31,6 @@ class Answering {
   readonly lists = new FlowLists({
     datapath: { exportFlows: async ({ from, limit }) => this.#page(from, limit) },
     listSockets: async () => this.sockets(),
-    copiesOf: () => [],
     members: () => ({ self: { id: idOf(0), index: 0 }, idOf }),
     now: () => this.nowMs,
   })

@@ -1,13 +1,8 @@
 import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { udpPacket } from '../../../../../lab/harness/packets.ts'
-import {
-  decodePage,
-  encodePullRequest,
-  LAST_PAGE,
-  type HandedFlow,
-} from '../../../../../node/features/flows/sync/flow-messages.ts'
+import { decodePage, type HandedFlow } from '../../../../../node/features/flows/sync/flow-messages.ts'
 import { PEER_COPIES_MAX } from '../../../../../node/features/flows/sync/session-copies.ts'
-import { acknowledge, ADDRESS, flowOf, pageOf, SyncBench, VIP } from './sync-bench.ts'
+import { acknowledge, flowOf, pageOf, SyncBench, VIP } from './sync-bench.ts'
 
 let a: SyncBench
 beforeEach(async () => {
@@ -21,19 +16,6 @@ async function takeAddress(): Promise<string[]> {
   a.view.entryNodes = new Map([[VIP, '2']])
   await a.pass(1_500)
   return await a.flows()
-}
-
-/** Returns the client ports of the copies that a peer gets back. */
-async function returnedTo(id: string): Promise<number[]> {
-  const ports: number[] = []
-  const request = { address: ADDRESS, epoch: 0, rewritten: false, udpSessions: 'only', ages: true } as const
-  for (let [list, page] = [0, 0]; page !== LAST_PAGE;) {
-    const response = decodePage(await a.asks.ask(id, 'pull', encodePullRequest({ ...request, list, page })))!
-    ports.push(...response.flows.map(({ clientPort }) => clientPort))
-    list = response.list
-    page = response.next
-  }
-  return ports
 }
 
 it('a local session is reported at once, and again to a restarted standby; a short flow never is', async () => {
@@ -97,18 +79,15 @@ describe("the copy of a dead peer's session", () => {
   })
 })
 
-it("a peer gets its latest copies back, and cannot evict another peer's", async () => {
+it("a peer's latest copies are kept, and do not evict another peer's", async () => {
   await a.asks.ask('id-c', 'sessions', pageOf([sessionOf(7)]))
   for (let from = 1; from < 20_000; from += 4_000)
     await a.asks.ask('id-b', 'sessions', pageOf(Array.from({ length: 4_000 }, (_, i) => sessionOf(from + i))))
-  const ports = await returnedTo('id-b')
-  expect([ports.length, ports.at(-1), await returnedTo('id-c')]).toEqual([PEER_COPIES_MAX, 20_000, [7]])
-})
-
-it.each([
-  ['id-a', ['1 a confirmed']],
-  ['id-c', []],
-])("a peer may return only this node's sessions: %s", async (destination, flows) => {
-  a.asks.prepare('id-b', 'pull', () => pageOf([{ ...sessionOf(1), destination }], { word: 'rewritten' }))
-  expect(await takeAddress()).toEqual(flows)
+  const take = vi.spyOn(a.datapath.transfer, 'take').mockResolvedValue({ taken: 0, refused: 0 })
+  await takeAddress()
+  const imported = take.mock.calls.slice(0, 2).map(([{ ports }]) => [ports.length, ports.at(-1)! >>> 16])
+  expect(imported).toEqual([
+    [1, 7],
+    [PEER_COPIES_MAX, 20_000],
+  ])
 })

@@ -79,7 +79,7 @@ export class SyncBench {
     const bench = new SyncBench(scope, options)
     await bench.datapath.open()
     bench.publish(1)
-    await bench.handoff.recover(scope, true)
+    await bench.handoff.recover(scope)
     return bench
   }
 

@@ -1,0 +1,28 @@
+import { expect, it, vi } from 'vitest'
+import { udpPacket } from '../../../../../lab/harness/packets.ts'
+import { SyncBench, VIP } from './sync-bench.ts'
+
+it.each([
+  ['a crash', ['1 a confirmed']],
+  ['a reboot', []],
+  ['a stop', []],
+  ['damage to the file', []],
+])('after %s, the next daemon has the sessions %j', async (event, flows) => {
+  let bytes: Buffer = Buffer.of()
+  const files = {
+    read: () => bytes,
+    replace: async (_path: string, data: string) => void (bytes = Buffer.from(data)),
+    remove: () => void (bytes = Buffer.of()),
+  }
+  const start = (bootId: string) => SyncBench.start({ sessionFile: { files, directory: '/run/dpr', bootId } })
+  const a = await start('first')
+  const packet = udpPacket({ source: '10.9.0.9', sourcePort: 1, destination: VIP, destinationPort: 80 })
+  for (const ageMs of [2_500, 0]) a.datapath.core.decide(packet, 0, packet.length, true, true, a.now() - ageMs)
+  a.emit('sessions', a.datapath.core.sessions.drain()!, a.now())
+  await a.pass()
+  if (event === 'a stop') await a.handoff.close()
+  if (event === 'damage to the file') bytes = bytes.subarray(0, 40)
+  vi.useRealTimers()
+  const next = await start(event === 'a reboot' ? 'second' : 'first')
+  expect(await next.flows()).toEqual(flows)
+})
