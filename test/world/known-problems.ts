@@ -30,6 +30,8 @@ function problem<const Name extends Violation['invariant']>(
 
 /** The longest time from a boot until the daemon serves. */
 const STARTUP_MS = 5_500
+/** The longest time from a UDP session's first datagram until the standbys have a copy. */
+const UDP_COPIED_MS = 3_000
 const ANNOUNCING_MS = 3_100
 const PARTITIONS = ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'] as const
 /** Faults in which peers take a node for dead while its server runs. */
@@ -203,14 +205,15 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
           ),
       ),
   ),
-  // Only a running, reachable daemon can report a session to its new entry node.
+  // The flow became a session after its backend node's daemon was lost, so no other node has a copy.
   problem(
     'udp-session-not-reported',
     ['connections survive'],
-    ({ connection: { end, backend }, atMs }, run) =>
+    ({ connection: { end, backend, startedMs }, atMs }, run) =>
       end?.how === 'moved' &&
       run.world.history.outages.some(
-        ({ host, fromMs, toMs = Infinity }) => host === backend && fromMs < atMs && isUnreported(atMs, toMs),
+        ({ host, fromMs, toMs = Infinity }) =>
+          host === backend && fromMs < startedMs + UDP_COPIED_MS && isUnreported(atMs, toMs),
       ),
   ),
   // An entry node that cannot reach the active node tries no other, and keeps its clients.
@@ -252,13 +255,5 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
           ({ node }) => node === holderOf(run, address, ms - 10),
         ),
       ),
-  ),
-  problem(
-    'udp-sessions-after-tun-crash',
-    ['connections survive'],
-    ({ connection, atMs }, run) =>
-      connection.protocol === 'udp' &&
-      run.world.spec.datapath === 'tun' &&
-      stepsIn(run, ['crash'], connection.startedMs, atMs).some(({ node }) => node === connection.backend),
   ),
 ]

@@ -56,8 +56,9 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
   'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
   'receiver-without-dpr-resets': plan(AWS, [['power-loss', 'h1', 0, 1]]),
-  'udp-session-not-reported': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
-  'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
+  'udp-session-not-reported': plan({ ...CLOUD, nodes: 2, moves: { moveMs: 6_000 }, services: ['voice'] }, [
+    ['stall', 'h1', 0, 40],
+  ]),
   'removed-service-strands-clients': plan({ nodes: 2, mode: 'node-ip', services: ['web', 'ftp'] }, [
     ['remove-service', 'h1', 0, 45],
   ]),
@@ -73,6 +74,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'udp-sessions-without-daemon': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
+  'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
+  'udp-sessions-after-both-nodes-fail': randomPlan(107),
+  'connection-after-unnoticed-reboot': randomPlan(2_515),
   'stalled-node-loses-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
   'primary-without-gossip': randomPlan(753),
   'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),

@@ -30,6 +30,7 @@ export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
     known: cluster.knownBefore,
     hasSeeds: config.gossip.seeds.length > 0,
     resumed,
+    sessionFile: programs ? undefined : { files: host.files, directory: config.runtimeDirectory, bootId: host.bootId },
     scope: () => control.record.scope,
     isService: (number, port) => hasPort(control.clusterState.services.table.ports(number === 6 ? 'tcp' : 'udp'), port),
     speaksUdp: () => control.clusterState.services.table.ports('udp').length > 0,
@@ -40,8 +41,8 @@ export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
     now: host.clock.boottimeMs,
   })
   control.setHandoff(handoff)
-  undo.add('handoff', () => {
-    handoff.close()
+  undo.add('handoff', async () => {
+    await handoff.close()
     sockets.close()
   })
   return handoff

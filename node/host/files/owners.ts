@@ -31,6 +31,7 @@ const RUNTIME = [
   'host.lock',
   'indices.json',
   'served.json',
+  'sessions.b64',
 ]
 
 /** Maximum number of symlinks followed while resolving a path, as in the kernel (path_resolution(7)). */
