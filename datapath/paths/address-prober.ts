@@ -12,6 +12,7 @@
 import { put16, put32 } from '../../system/ip/bytes.ts'
 import { ipBytes, parseIpv6 } from '../../system/ip/ip-text.ts'
 import * as libc from '../../system/linux/libc.ts'
+import { LOOPBACK_IFINDEX } from '../../system/linux/links.ts'
 import { ANY_CLIENT } from '../../system/linux/routes.ts'
 import { attachFilter, type Instruction } from '../../system/linux/socket-filter.ts'
 import type { NodePort } from '../linux/node-ports.ts'
@@ -46,8 +47,10 @@ const POLL_MS = { first: 2, max: 128 }
 const READS_MAX = 4 * ARRIVAL_PORTS
 const CLOSED = -1
 
-/** Accepts IP packets with the acknowledgment number of a reply. Offsets start at the IP header. */
+/** Accepts IP packets with the acknowledgment number of a reply, except this host's own. Offsets start at the IP header. */
 const REPLY_FILTER: readonly Instruction[] = [
+  [0x20, 0, 0, 0xffff_f008], // A = interface index
+  [0x15, 8, 0, LOOPBACK_IFINDEX],
   [0x28, 0, 0, 0xffff_f000], // A = EtherType
   [0x01, 0, 0, IPV6_HEADER_BYTES], // X = IPv6 header length
   [0x15, 2, 0, ETH_P_IPV6],

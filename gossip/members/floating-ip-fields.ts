@@ -3,6 +3,9 @@ import { escapeToken, isArrayOf, isInteger, isIpv4, isPeerId, isRecord, isText, 
 import { FLOATING_IPS_MAX, SERVER_ID_MAX, type FloatingIpRecord, type FloatingIpsRecord } from '../types.ts'
 import { isCanonicalIpv6 } from './ipv6-fields.ts'
 
+/** The optional fields that are present only if they are true. */
+const FLAGS = ['isCutOff', 'expectsPackets', 'hasStrayPackets'] as const
+
 export function isFloatingIps(value: unknown): value is FloatingIpsRecord {
   if (!isRecord(value)) return false
   const { server = '', addresses } = value
@@ -11,13 +14,13 @@ export function isFloatingIps(value: unknown): value is FloatingIpsRecord {
 
 function isFloatingIp(value: unknown): value is FloatingIpRecord {
   if (!isRecord(value)) return false
-  const { address, epoch, isReady, isAssigned, isCutOff = false, sighting, lastMoveMs = 0 } = value
+  const { address, epoch, isReady, isAssigned, sighting, lastMoveMs = 0 } = value
   return (
     (isIpv4(address) || isCanonicalIpv6(address)) &&
     isVersion(epoch) &&
     typeof isReady === 'boolean' &&
     typeof isAssigned === 'boolean' &&
-    typeof isCutOff === 'boolean' &&
+    FLAGS.every((flag) => value[flag] === undefined || typeof value[flag] === 'boolean') &&
     (sighting === undefined || isSighting(sighting)) &&
     isInteger(lastMoveMs, 0, Number.MAX_SAFE_INTEGER)
   )
@@ -31,13 +34,13 @@ function isSighting(value: unknown): boolean {
 
 /** Returns a frozen copy with only the known fields. */
 export function freezeFloatingIps({ server, addresses }: FloatingIpsRecord): FloatingIpsRecord {
-  const copies = addresses.map(({ address, epoch, isReady, isAssigned, isCutOff, sighting, lastMoveMs }) =>
+  const copies = addresses.map(({ address, epoch, isReady, isAssigned, sighting, lastMoveMs, ...rest }) =>
     Object.freeze({
       address,
       epoch,
       isReady,
       isAssigned,
-      ...(isCutOff === true && { isCutOff }),
+      ...Object.fromEntries(FLAGS.filter((flag) => rest[flag] === true).map((flag) => [flag, true])),
       ...(sighting !== undefined && {
         sighting: Object.freeze({
           ...(sighting.receiver !== undefined && { receiver: sighting.receiver }),

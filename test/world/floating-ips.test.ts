@@ -1,48 +1,20 @@
 /** Floating IP failover with whole daemons. The address starts on h1. */
 import { describe, expect, it } from 'vitest'
-import type { ApiCall, Rejection } from '../../lab/world/cloud/api.ts'
+import type { Rejection } from '../../lab/world/cloud/api.ts'
 import { DESTINATION_AT, PROTOCOL_AT } from '../../lab/world/network/frames.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
-import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { parseIpv4, u32 } from '../../system/ip/bytes.ts'
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { longIf } from '../long.ts'
-import { type Cluster, inCluster, type Setup } from './cluster.ts'
+import { expectAgreement, inCloud, isMove, movers, moves, receiver, rowOf, untaken, VIP } from './cloud.ts'
+import type { Cluster } from './cluster.ts'
 
-const [VIP, SECOND] = ['203.0.113.101', '203.0.113.102']
+const SECOND = '203.0.113.102'
 const MINUTE_MS = 60_000
 /** A fifth of Hetzner's rate limit, which is the lowest. */
 const CALLS_PER_MINUTE_MAX = 12
 const LONG = { tags: 'long' }
-
-function inCloud(
-  { hasHairpin = true, ...setup }: Setup & { hasHairpin?: boolean },
-  script: (c: Cluster) => Promise<unknown>,
-) {
-  const prepare = (c: Cluster) => Object.assign(c.site.cloud, { hasHairpin })
-  return inCluster({ mode: 'floating-ip', nodes: 2, moves: { moveMs: 6_000 }, prepare, ...setup }, async (c) => {
-    await c.pass(7_000)
-    await script(c)
-  })
-}
-
-const isMove = ({ request }: ApiCall) => request.call === 'assign'
-const moves = (c: Cluster) => c.site.api.calls.filter(isMove)
-const movers = (c: Cluster) => moves(c).map(({ caller }) => caller)
-const receiver = (c: Cluster, address = VIP) => c.site.world.history.holderOf(address)!
-const untaken = async (c: Cluster, name: string) => (await c.get<DrainJson>(name, 'drain')).untaken
-const rowOf = async (c: Cluster, name: string, address = VIP) =>
-  (await c.status(name)).addresses.find((row) => row.address === address)!
-
-/** Expects that all nodes name the receiver as the owner, and that it serves clients. */
-async function expectAgreement(c: Cluster, owner = receiver(c), address = VIP): Promise<void> {
-  expect(receiver(c, address)).toBe(owner)
-  for (const name of c.running) {
-    expect(await rowOf(c, name, address), name).toMatchObject({ announcer: owner, floatingIp: { receiver: owner } })
-    expect(await c.request(address)).toBeDefined()
-  }
-}
 
 const SETTINGS = [2, 5].flatMap((nodes) =>
   [1_000, 6_000, 45_000].flatMap((moveMs) => [false, true].map((confirmsEarly) => ({ nodes, moveMs, confirmsEarly }))),
@@ -51,6 +23,8 @@ const SETTINGS = [2, 5].flatMap((nodes) =>
 describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $confirmsEarly', ({ moveMs, ...rest }) => {
   const setup = { ...rest, moves: { moveMs } }
   const options = longIf(rest.nodes > 2 || moveMs !== 6_000)
+  // A slow move that was confirmed early looks like a lost one, so its node repeats the call every 7 s.
+  const oneMove = (c: Cluster) => Array<string>(rest.confirmsEarly && moveMs === 45_000 ? 7 : 1).fill(receiver(c))
 
   it.each([true, false])('in a drain, replies and the stop follow the packets; clients: %s', options, (hasClients) =>
     inCloud(setup, async (c) => {
@@ -66,7 +40,7 @@ describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $co
         await c.pass(1_500)
       }
       await (hasClients ? c.withTraffic(drain) : drain())
-      expect([movers(c), await untaken(c, 'h1')]).toEqual([[receiver(c)], []])
+      expect([movers(c), await untaken(c, 'h1')]).toEqual([oneMove(c), []])
       expect((await rowOf(c, receiver(c))).floatingIp!.lastMoveMs).toBeCloseTo(moveMs, -3)
       await expectAgreement(c)
     }),
@@ -81,7 +55,7 @@ describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $co
       boot()
       await c.pass(30_000)
       await expectAgreement(c)
-      expect([movers(c), await c.warnings()]).toEqual([[receiver(c)], ''])
+      expect([movers(c), await c.warnings()]).toEqual([oneMove(c), ''])
     }),
   )
 
@@ -92,7 +66,7 @@ describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $co
         c.node('h1').hold('daemon')
         await c.post('h1', 'stop', { drainMs })
         await c.within(moveMs + 20_000, () => !c.running.includes('h1'))
-        expect(movers(c)).toEqual([receiver(c)])
+        expect(movers(c)).toEqual(oneMove(c))
       }),
     ),
   )
@@ -141,11 +115,13 @@ it('nodes that start together move an unassigned address once', () =>
 
 describe('a loss of contact', () => {
   it.each([
-    [2, ['h1']],
-    [5, ['h1']],
-    [5, ['h1', 'h2']],
-    [5, ['h2']],
-  ])('of %i nodes with %j causes one move, also if daemons restart', LONG, (nodes, side) =>
+    [2, ['h1'], 2],
+    [4, ['h1', 'h2'], 2],
+    [5, ['h1'], 1],
+    [5, ['h1', 'h2'], 1],
+    [5, ['h2'], 2],
+    [5, ['h2', 'h3'], 2],
+  ])('of %i nodes with %j causes %i moves, also if daemons restart', LONG, (nodes, side, count) =>
     inCloud({ nodes }, async (c) => {
       const heal = c.partition(side)
       await c.pass(5 * MINUTE_MS)
@@ -157,7 +133,7 @@ describe('a loss of contact', () => {
       heal()
       await c.pass(30_000)
       await expectAgreement(c)
-      expect([movers(c), await c.warnings()]).toEqual([[receiver(c)], ''])
+      expect([moves(c).length, await c.warnings()]).toEqual([count, ''])
     }),
   )
 
@@ -407,7 +383,7 @@ describe('an anchor', () => {
     inCloud({ delivery: 'node-ip', confirmsEarly: true, moves: { moveMs: 14_000 } }, async (c) => {
       c.partition(['h2'])
       await c.pass(15_000)
-      expect([movers(c), await c.request()]).toEqual([['h2'], 'h1'])
+      expect([movers(c), await c.request()]).toEqual([['h2', 'h2'], 'h1'])
       const served = [...c.node('h1').stack.tcp.sockets.values()].filter(({ tuple }) => tuple.localPort === 80)
       expect(served.map(({ tuple }) => tuple.local)).toEqual([parseIpv4(VIP)])
     }))

@@ -1,7 +1,8 @@
 /** Connects floating IP failover to the host, the control plane and the runtime directory. */
 import { hostOf } from '../../../gossip/endpoint.ts'
-import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { Saver } from '../../host/files/saver.ts'
+import { coverageOf } from '../../features/ownership/floating-ips/candidates.ts'
+import { FloatingIpProbes } from '../../features/ownership/floating-ips/probes.ts'
 import { FloatingIps } from '../../features/ownership/floating-ips/floating-ips.ts'
 import type { HostIdentity } from '../../host/floating-ips/provider.ts'
 import { JoinedFile, removeState, saveState } from '../../features/ownership/floating-ips/saved-state.ts'
@@ -9,14 +10,12 @@ import type { ClusterView } from '../../features/ownership/floating-ips/takeover
 import type { FlowHandoff } from '../../features/flows/sync/flow-handoff.ts'
 import type { FloatingIpFilter } from '../../host/forwarding.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
-import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
 import { Memo } from '../../base/memo.ts'
 import { nodePortsOf } from '../../state/services/node-ports.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import type { RestartLeases } from '../../state/restart-leases.ts'
 import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
-import type { Prober } from '../../features/health/evidence/prober.ts'
 
 export interface FloatingIpParts {
   failover: FloatingIps
@@ -37,7 +36,7 @@ export function wireFloatingIps(
   const { config } = control.record
   const settings = config.floatingIps!
   const filter = host.forwarding.floatingFilter(config.datapath.device)
-  const ports = new Memo<void>()
+  const ports = new Memo<string>()
   const joined = new JoinedFile(files, config.stateDirectory)
   let latest = initial
   const harm = 'a restart of the daemon may move the floating IPs'
@@ -58,11 +57,15 @@ export function wireFloatingIps(
     view() {
       const clusterState = control.latest()
       const { table } = clusterState.services
-      ports.get([table], () => filter.setPorts(nodePortsOf(table)))
-      return viewOf(clusterState, leases, joined.see(clusterState.members.length > 1), boottimeMs())
+      const probedPort = ports.get([table], () => {
+        const all = nodePortsOf(table)
+        filter.setPorts(all)
+        return `${all[0]?.protocol}/${all[0]?.port}`
+      })
+      return { ...viewOf(clusterState, leases, joined.see(clusterState.members.length > 1), boottimeMs()), probedPort }
     },
     filter,
-    probe: (address) => probe(host.interfaces, prober, address, control.clusterState),
+    probes: new FloatingIpProbes(host.interfaces, prober, () => control.clusterState),
     handoff,
     publish(state) {
       latest = state
@@ -81,7 +84,12 @@ export function wireFloatingIps(
   return { failover, filter }
 }
 
-function viewOf(clusterState: ClusterState, leases: RestartLeases, hasJoined: boolean, nowMs: number): ClusterView {
+function viewOf(
+  clusterState: ClusterState,
+  leases: RestartLeases,
+  hasJoined: boolean,
+  nowMs: number,
+): Omit<ClusterView, 'probedPort'> {
   const { members, self, own, unsure, isAwaiting, config, hasHealthyService } = clusterState
   const ownAddresses = [config.nodeAddress, config.reachedAt]
   return {
@@ -95,6 +103,7 @@ function viewOf(clusterState: ClusterState, leases: RestartLeases, hasJoined: bo
         : deadReason === 'daemon-only' && nowMs - statusSinceMs < config.exits.restartLeaseMs,
     isAwaiting,
     isUnjoined: !hasJoined && config.gossip.seeds.some((seed) => !ownAddresses.includes(hostOf(seed))),
+    coverage: (address) => coverageOf(clusterState, address),
     canServe: () => members.some(({ status, record }) => status === 'alive' && hasHealthyService(record.id)),
   }
 }
@@ -108,20 +117,4 @@ function identityOf(interfaces: HostInterfaces, { config, plan }: ClusterState):
     addresses: own.map(({ address }) => address),
     macs: [...new Set(own.map(({ mac }) => mac))],
   }
-}
-
-function probe(
-  interfaces: HostInterfaces,
-  prober: Prober,
-  address: string,
-  { services, wanted, plan }: ClusterState,
-): void {
-  const [port] = nodePortsOf(services.table)
-  const routed = interfaces.routes.defaultInterface()
-  const uplink = wanted.find(({ ifindex }) => ifindex === routed) ?? wanted[0]
-  if (port === undefined || uplink === undefined) return
-  const source = isIpv6Text(address)
-    ? stableIpv6Of(interfaces.ipv6Listing(), [uplink.interface], plan.vips)
-    : uplink.address
-  if (source !== undefined) prober.arrival(source, address, port)
 }

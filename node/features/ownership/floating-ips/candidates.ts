@@ -1,34 +1,52 @@
-/** Orders the nodes that may claim a floating IP, so that they act one after another. Pure. */
-import type { Member } from '../../../../gossip/types.ts'
+/** Decides which nodes may claim a floating IP, and when, so that they act one after another. Pure. */
+import type { Member, MemberRecord } from '../../../../gossip/types.ts'
+import { healthyNodesOf, servicesAt } from '../../../routing/backends.ts'
+import { inCandidateOrder, isCandidate } from '../../../state/candidates.ts'
+import { present } from '../../../state/claims.ts'
+import { isDraining, type ClusterState } from '../../../state/cluster-state.ts'
+import { isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
+import { shareOf, votersOf } from '../../../state/quorum.ts'
+import { groupAt } from '../../../state/service-state.ts'
 
 /** How long each candidate waits for the one ahead of it, which must read the assignment and gossip its claim. */
-const TURN_MS = 2_000
+export const TURN_MS = 2_000
 /** A node that has just lost contact with most of its peers is probably the one that is cut off, so it waits longer. */
 const MINORITY_MS = 10_000
 const JUST_LOST_MS = 30_000
 
-/**
- * Returns the live nodes that serve the address, in order: the nodes that are not draining, and among equals the
- * receiver, which needs no move, then those that are ready, by rendezvous hash.
- */
+/** Returns the candidates in order. Among equals, the receiver is first because it needs no move, then ready nodes. */
 export function candidatesFor(address: string, members: readonly Member[], receiver?: string): Member[] {
-  return members
-    .flatMap((member) => {
-      const { status, record } = member
-      const entry = floatingIpOf(record, address)
-      if (status !== 'alive' || entry === undefined || !record.accepts.includes(address)) return []
-      const rank = 4 * Number(!record.draining) + 2 * Number(record.id === receiver) + Number(entry.isReady)
-      return [{ member, rank, hash: rendezvous(address, record.id) }]
-    })
-    .toSorted((a, b) => b.rank - a.rank || b.hash - a.hash || (a.member.record.id < b.member.record.id ? 1 : -1))
-    .map(({ member }) => member)
+  const listing = members.filter((one) => isCandidate(one, address) && floatingIpOf(one.record, address) !== undefined)
+  const preference = ({ record }: Member): number =>
+    2 * Number(record.id === receiver) + Number(floatingIpOf(record, address)!.isReady)
+  return inCandidateOrder(address, listing, rendezvous, preference)
 }
 
-/** Returns how long the candidate in this place waits before it acts. */
-export function turnMs(place: number, members: readonly Member[], nowMs: number): number {
-  const lost = members.filter(({ status, statusSinceMs }) => status === 'dead' && nowMs - statusSinceMs < JUST_LOST_MS)
-  const alive = members.filter(({ status }) => status === 'alive')
-  return place * TURN_MS + (alive.length < lost.length ? MINORITY_MS : 0)
+/** Returns how long this node's side of the cluster waits before the first candidate's turn. */
+export function minorityDelayMs(members: readonly Member[], nowMs: number): number {
+  const counts = ({ status, statusSinceMs }: Member): boolean =>
+    status === 'alive' || (status === 'dead' && nowMs - statusSinceMs < JUST_LOST_MS)
+  return shareOf(votersOf(members, counts)) === 'minority' ? MINORITY_MS : 0
+}
+
+/** Whether a live node hands an address over to another one. */
+export function yieldsTo(holder: MemberRecord, other: MemberRecord, address: string): boolean {
+  if (isFitter(other, holder, address)) return true
+  return isDraining(holder) && !other.draining && !isFitter(holder, other, address)
+}
+
+/** The services that the reachable nodes can serve, compared with those that the unreachable ones last reported. */
+export type Coverage = 'none' | 'fewer' | 'comparable' | 'more'
+
+export function coverageOf(clusterState: ClusterState, address: string): Coverage {
+  const sides = servicesAt(clusterState, address).map((state) => {
+    const healthy = healthyNodesOf(clusterState, groupAt(state, address)).map(({ member }) => member)
+    return { here: healthy.some(present), there: !healthy.every(present) }
+  })
+  const gains = sides.some(({ here, there }) => here && !there)
+  const loses = sides.some(({ here, there }) => there && !here)
+  if (gains === loses) return 'comparable'
+  return gains ? 'more' : sides.some(({ here }) => here) ? 'fewer' : 'none'
 }

@@ -2,7 +2,7 @@
  * This node's claim to one floating IP. Every step follows a fresh read of the assignment, which also proves that this
  * node is not isolated. takeover.ts says what a read permits. Pure.
  *
- *   no owner, or the owner drains ─▶ wait for this node's turn ─▶ read ─▶ claim ─▶ assign ─▶ read ─▶ assigned
+ *   no owner, or the owner yields ─▶ wait for this node's turn ─▶ read ─▶ claim ─▶ assign ─▶ read ─▶ assigned
  *   packets arrive unexpectedly ───▶ read ─▶ claim, if the address is assigned to this node
  *   owner ─▶ read periodically, and when packets stop arriving ─▶ keep, assign again, or release
  */
@@ -13,14 +13,16 @@ import { NodeError } from '../../../base/errors.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import { backOffMs } from '../../../host/provider-api/retry.ts'
 import { outranks, previousOf, type Claimants, type PreviousVipOwner } from '../../../state/claims.ts'
-import { isDraining } from '../../../state/cluster-state.ts'
+import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
-import { candidatesFor, turnMs } from './candidates.ts'
+import { candidatesFor, minorityDelayMs, TURN_MS, yieldsTo } from './candidates.ts'
+import type { ClientPath } from './client-path.ts'
+import type { MoveRetries } from './move-retries.ts'
 import type { MoveTimer } from './move-timer.ts'
 import type { Failure, Reading } from './provider-calls.ts'
 import type { Receiver } from './receiver.ts'
-import type { ClusterView, Takeovers, Verdict } from './takeover.ts'
+import type { TakeoverInput, Takeovers, Verdict } from './takeover.ts'
 
 /** Maximum age of a read that a claim or a move may rely on. */
 const FRESH_MS = 1_000
@@ -28,6 +30,8 @@ const FRESH_MS = 1_000
 const SPREAD_MS = 500
 /** When a partition heals, a peer's claim can arrive before it has refuted its death. This is the time for that. */
 const REFUTATION_MS = 5_000
+/** When the API answers again, the owner's network may have returned too. This is the time for the owner to show that. */
+const RECONNECT_MS = 3_000
 /** Failed moves after which the address is left to a peer, and for how long. */
 const ATTEMPTS_MAX = 3
 const GIVEN_UP_MS = 60_000
@@ -62,6 +66,8 @@ export interface ClaimParts {
   receiver: Receiver
   takeovers: Takeovers
   timer: MoveTimer
+  path: ClientPath
+  retries: MoveRetries
   assign: (signal: AbortSignal) => Promise<Failure | undefined>
   record: (event: RecordedEvent, level?: 'warn') => void
   /** Called when an API call has ended. */
@@ -69,9 +75,11 @@ export interface ClaimParts {
   nowMs: () => number
 }
 
-export interface ClaimInput extends ClusterView {
+export interface ClaimInput extends TakeoverInput {
   claimants: Claimants
   reading: Reading | undefined
+  /** Whether reads have been failing or hanging for seconds. */
+  isApiLost: boolean
   /** False while this node holds another address that has the same anchor. */
   hasFreeAnchor: boolean
 }
@@ -88,8 +96,8 @@ export class FloatingIpClaim {
   #givenUpUntilMs = -Infinity
   /** The last time at which no candidate was allowed to take the address. The turns start afterwards. */
   #blockedMs = -Infinity
-  /** The last time at which the address was left to a node beyond a partition. */
-  #partitionedMs = -Infinity
+  /** The last time at which the address was left to a node beyond a partition, and the last claim known then. */
+  #partitioned: { atMs: number; epoch?: number | undefined } = { atMs: -Infinity }
   /** Why the address needs a new owner, and since when. */
   #need: { key: string; sinceMs: number } | undefined
   /** Since when a draining owner has been waiting for the address to arrive. */
@@ -109,12 +117,14 @@ export class FloatingIpClaim {
     return nowMs < this.#givenUpUntilMs
   }
 
-  update(input: ClaimInput, nowMs: number): void {
-    const { address, takeovers } = this.#parts
-    const { claimants, members, self, isActive } = input
+  update(input: ClaimInput): void {
+    const { address, takeovers, path, receiver } = this.#parts
+    const { claimants, self, isActive, nowMs } = input
     const { first } = claimants
     this.#epochMax = Math.max(this.#epochMax, claimants.epochMax)
-    takeovers.see(members, first !== undefined || this.held !== undefined)
+    takeovers.see(input, this.held ? self : first?.member, this.held !== undefined && (path.isCutOff || !isActive))
+    if (this.held !== undefined && receiver.yieldedTo !== undefined)
+      this.#release(`its packets arrive at ${receiver.yieldedTo.record.name}`, receiver.yieldedTo)
     if (this.held !== undefined && first !== undefined) {
       const [theirs, ours] = [first.member.record, self.record]
       if (outranks(address, { epoch: first.epoch, id: theirs.id }, { ...this.held, id: ours.id }, rendezvous))
@@ -130,15 +140,17 @@ export class FloatingIpClaim {
     const { address, receiver } = this.#parts
     const { claimants, members, self, reading } = input
     const owner = claimants.first?.member
-    if (owner !== undefined && (self.record.draining || !isDraining(owner.record))) {
+    if (owner !== undefined && !yieldsTo(owner.record, self.record, address)) {
       this.#need = this.#arrivingMs = undefined
-      this.#partitionedMs = -Infinity
+      this.#partitioned.atMs = -Infinity
       if (!this.hasGivenUp(nowMs)) this.problem = undefined
       this.#adoptIfAssigned(owner, input, nowMs)
       return
     }
+    const isUnfit = owner !== undefined && isFitter(self.record, owner.record, address)
+    const isCutOff = isUnfit && fitnessOf(owner.record, address) === FITNESS.cutOff
     // A draining owner finishes its own move first. Otherwise the address could land there after it has stopped.
-    const isArriving = owner !== undefined && receiver.sighting?.receiver !== owner.record.id
+    const isArriving = owner !== undefined && !isCutOff && receiver.sighting?.receiver !== owner.record.id
     if (!isArriving) this.#arrivingMs = undefined
     else if (nowMs - (this.#arrivingMs ??= nowMs) < this.#parts.timer.timeoutMs) return
     const line = candidatesFor(address, members, owner === undefined ? receiver.sighting?.receiver : undefined)
@@ -151,20 +163,27 @@ export class FloatingIpClaim {
     // After a reboot, only the API shows that the address is here. Its clients fail until this node claims it.
     // A draining receiver serves without a claim, and must not fetch back an address that has just left it.
     const isHere = receiver.isHere ? !self.record.draining : verdict?.do === 'keep'
-    const waitMs = isHere && owner === undefined ? 0 : turnMs(place, members, nowMs)
-    this.readDueMs = Math.min(this.#need.sinceMs + waitMs, this.#surpriseDueMs(reading))
+    const isAdopting = isHere && owner === undefined
+    const waitMs = isAdopting ? 0 : place * TURN_MS
+    const startMs = this.#need.sinceMs + (isAdopting ? 0 : minorityDelayMs(members, nowMs))
+    this.readDueMs = Math.min(startMs + waitMs, this.#surpriseDueMs(reading))
+    const mayShareOutage = isCutOff || (owner === undefined && line.length === 1)
+    if (mayShareOutage && input.isApiLost && nowMs - this.#need.sinceMs >= RECONNECT_MS)
+      this.#blockedMs = nowMs + RECONNECT_MS
     if (verdict === undefined || reading!.startedMs < this.#need.sinceMs) return
     const isFresh = nowMs - reading!.endedMs <= FRESH_MS
     if (verdict.do === 'wait' || verdict.do === 'leave') {
       this.#blockedMs = nowMs
       this.#setProblem(verdict.why)
-      if (verdict.do === 'leave' && verdict.holder?.status === 'dead') this.#partitionedMs = nowMs
+      if (verdict.do === 'leave' && verdict.holder?.status === 'dead')
+        this.#partitioned = { atMs: nowMs, epoch: claimants.gone?.epoch }
       if (verdict.do === 'leave' && owner === undefined && isFresh)
         receiver.report(verdict.holder?.record.id, false, nowMs)
       return
     }
-    const refutedMs = claimants.gone === undefined ? -Infinity : this.#partitionedMs + REFUTATION_MS
-    const isDue = nowMs >= Math.max(this.#need.sinceMs, this.#blockedMs, refutedMs) + waitMs
+    const isNewClaim = claimants.gone !== undefined && claimants.gone.epoch !== this.#partitioned.epoch
+    const refutedMs = isNewClaim ? this.#partitioned.atMs + REFUTATION_MS : -Infinity
+    const isDue = nowMs >= Math.max(startMs, this.#blockedMs, refutedMs) + waitMs
     if (verdict.do === 'take' && !(isDue && input.hasFreeAnchor && !this.hasGivenUp(nowMs))) return
     // The provider may not show the move of a restarting owner yet.
     const gone = owner === undefined ? claimants.gone?.member : undefined
@@ -174,7 +193,10 @@ export class FloatingIpClaim {
       const last = owner ?? claimants.gone?.member
       const previous = last && previousOf(last, owner === undefined ? last.status : 'drained')
       const reason: ClaimReason = owner === undefined ? 'took-over' : 'drained'
-      const why = verdict.do === 'keep' ? ADOPTED : previous === undefined ? UNOWNED : reasonText(reason, previous)
+      const fault = isCutOff ? 'clients cannot reach' : 'reaches no backend node'
+      const taken =
+        previous && (isUnfit ? `failover from ${previous.name}, which ${fault}` : reasonText(reason, previous))
+      const why = verdict.do === 'keep' ? ADOPTED : (taken ?? UNOWNED)
       const isUncontested = place === 0 && line.every(({ record }) => floatingIpOf(record, address)!.isReady)
       this.#claim(previous, why, nowMs).retryMs = isUncontested ? nowMs : nowMs + SPREAD_MS
     }
@@ -215,11 +237,12 @@ export class FloatingIpClaim {
   }
 
   #keep(held: Held, input: ClaimInput, nowMs: number): void {
-    const { receiver, takeovers, timer } = this.#parts
+    const { receiver, takeovers, path, retries } = this.#parts
     const { reading } = input
     if (held.call !== undefined) return
-    const isHere = receiver.isHere && !timer.areProbesLost(nowMs)
-    if (held.wasHere && !isHere) held.readDueMs = Math.min(held.readDueMs, nowMs)
+    const isHere = receiver.isHere && !path.areProbesLost
+    if ((held.wasHere && !isHere) || (retries.isDue && this.#verdict(input) !== undefined))
+      held.readDueMs = Math.min(held.readDueMs, nowMs)
     held.wasHere = isHere
     this.readDueMs = held.readDueMs
     const isDue = held.readDueMs === Infinity || (reading?.startedMs ?? -Infinity) >= held.readDueMs
@@ -233,8 +256,9 @@ export class FloatingIpClaim {
       if (held.from !== undefined) takeovers.took(held.from, input.members)
       Object.assign(held, { from: undefined, attempts: 0 })
       this.problem = undefined
+      if (retries.isDue) void this.#assignAgain(held, input)
     } else if (verdict.do === 'take') this.#move(held, input, nowMs)
-    else if (verdict.do === 'wait') this.#setProblem(verdict.why)
+    else if (verdict.do === 'wait' && verdict.holder === undefined) this.#setProblem(verdict.why)
     else {
       const { holder, why } = verdict
       this.#release(`the address is assigned to ${holder?.record.name ?? 'another server'}`, holder)
@@ -270,6 +294,25 @@ export class FloatingIpClaim {
     held.call = new AbortController()
     const failure = await assign(held.call.signal)
     if (this.held === held) this.#moved(held, failure)
+    changed()
+  }
+
+  /** Repeats a move that the provider has confirmed, but that brings no packets. */
+  async #assignAgain(held: Held, { members }: ClaimInput): Promise<void> {
+    const { address, assign, changed, record, retries, timer, nowMs } = this.#parts
+    const isSuccessor = (one: Member): boolean => !one.self && fitnessOf(one.record, address) !== FITNESS.cutOff
+    if (!retries.begin(candidatesFor(address, members).some(isSuccessor))) return
+    record(
+      { type: 'move-failed', address, why: 'it is assigned to this node, but no packets arrive; assigning it again' },
+      'warn',
+    )
+    const startedMs = nowMs()
+    timer.probe(startedMs)
+    held.call = new AbortController()
+    const failure = await assign(held.call.signal)
+    held.call = undefined
+    retries.ended(nowMs() - startedMs)
+    if (this.held === held) this.#setProblem(failure?.why)
     changed()
   }
 

@@ -11,14 +11,19 @@ import type { FloatingIpSettings } from '../../../base/config/keys.ts'
 import { NodeError, sentenceOf } from '../../../base/errors.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import { duration, someOf } from '../../../base/format.ts'
-import { ClaimIndex, present } from '../../../state/claims.ts'
+import { ClaimIndex, present, type Claimants } from '../../../state/claims.ts'
 import { isDraining } from '../../../state/cluster-state.ts'
+import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
 import { FloatingIpClaim } from './claim.ts'
+import { ClientPath, type PathInput } from './client-path.ts'
+import { MoveRetries, type RetryInput } from './move-retries.ts'
 import { MoveTimer } from './move-timer.ts'
+import type { FloatingIpProbes } from './probes.ts'
 import { ProviderCalls, type ProviderCallsOptions } from './provider-calls.ts'
 import { Receiver } from './receiver.ts'
+import { RepeatedProbe } from './repeated-probe.ts'
 import type { SavedState } from './saved-state.ts'
 import { Takeovers, type ClusterView } from './takeover.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
@@ -33,6 +38,14 @@ const STANDBY_READS = { minMs: 60_000, eachMs: 20_000 }
 const URGENT_RETRY_MS = 5_000
 /** Interval of the flow syncs during a move, because the receiver keeps placing new flows. */
 const SYNC_MS = 5_000
+/** A longer pause between two ticks is a stall of this process, during which it has sent no probes. */
+const TICK_MAX_MS = 500
+/** How long reads may fail or hang before stray packets replace them, and before the API counts as lost. */
+const API_MS = { slow: 500, lost: 2_000 }
+/** Intervals between the probes of an unreachable holder: while it answers, and at most. */
+const HOLDER_PROBE_MS = { min: 500, max: 2_000 }
+/** Intervals between the owner's pings of its peers: while no packets arrive, and otherwise. */
+const PEER_PROBE_MS = { quiet: 1_000, otherwise: 60_000 }
 
 export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 'identity' | 'nowMs'> {
   settings: FloatingIpSettings
@@ -41,7 +54,7 @@ export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 
   initial: SavedState
   view: () => ClusterView
   filter: Pick<FloatingFilter, 'set' | 'takeArrivals'>
-  probe: (address: string) => void
+  probes: Pick<FloatingIpProbes, 'arrival' | 'holder' | 'peers'>
   handoff: Pick<FlowSync, 'begin' | 'end' | 'isPulledFromAll'> & { repeat(address: string): void }
   /** Advertises and saves the state. */
   publish: (state: SavedState) => void
@@ -57,43 +70,71 @@ interface Tracked {
   receiver: Receiver
   takeovers: Takeovers
   timer: MoveTimer
+  path: ClientPath
+  retries: MoveRetries
+  holderProbe: RepeatedProbe
   /** Time of the latest flow sync, while this node needs the flows. -Infinity if another is due. */
   syncedMs: number | undefined
+}
+
+/** What all addresses share in one tick. */
+interface Tick extends Pick<PathInput, 'elapsedMs' | 'api' | 'arePeersLost'> {
+  view: ClusterView
+  nowMs: number
 }
 
 export class FloatingIps {
   readonly #options: FloatingIpsOptions
   readonly #calls: ProviderCalls
   readonly #tracked: Tracked[]
+  readonly #peerProbe: RepeatedProbe
+  #tickedMs = -Infinity
   #published: SavedState | undefined
   #isClosed = false
 
   constructor(options: FloatingIpsOptions) {
-    const { settings, self, initial, record, nowMs } = options
+    const { settings, self, initial, probes, record, nowMs } = options
     const { moveTimeoutMs } = settings
     const changed = (): void => this.tick()
     this.#options = options
     this.#calls = new ProviderCalls({ ...options, server: initial.record.server, moveTimeoutMs, changed })
-    this.#tracked = initial.record.addresses.map(({ address, epoch, sighting, lastMoveMs }) => {
+    this.#peerProbe = new RepeatedProbe(() => probes.peers())
+    this.#tracked = initial.record.addresses.map(({ address, epoch, sighting, lastMoveMs, expectsPackets = false }) => {
       const receiver = new Receiver(address, self, moveTimeoutMs, sighting, nowMs())
       const takeovers = new Takeovers(address, initial.takeovers[address])
       const timer = new MoveTimer(moveTimeoutMs, lastMoveMs)
       const assign = (signal: AbortSignal) => this.#calls.assign(address, signal)
-      const claim = new FloatingIpClaim({ address, receiver, takeovers, timer, assign, record, changed, nowMs }, epoch)
+      const [path, retries] = [new ClientPath(expectsPackets), new MoveRetries(moveTimeoutMs)]
+      const parts = { address, receiver, takeovers, timer, path, retries }
+      const holderProbe = new RepeatedProbe(() => probes.holder(address))
+      const claim = new FloatingIpClaim({ ...parts, assign, record, changed, nowMs }, epoch)
       const anchor = settings.anchors?.[address]
       const isAnchorPublic = anchor !== undefined && isPublicIpv4(anchor)
-      return { address, anchor, isAnchorPublic, claim, receiver, takeovers, timer, syncedMs: undefined }
+      return { ...parts, anchor, isAnchorPublic, claim, holderProbe, syncedMs: undefined }
     })
   }
 
   /** Call it ten times per second, and whenever the membership has changed. */
   tick(): void {
     if (this.#isClosed) return
-    const { filter, probe, publish, nodeAddress, self } = this.#options
+    const { filter, publish, nodeAddress, self } = this.#options
     const view = this.#options.view()
     const nowMs = this.#options.nowMs()
     const index = new ClaimIndex(view.members, rendezvous)
-    for (const [position, one] of this.#tracked.entries()) this.#update(one, position, view, index, nowMs)
+    const elapsedMs = view.isActive ? Math.min(TICK_MAX_MS, nowMs - this.#tickedMs) : 0
+    const tick = {
+      view,
+      nowMs,
+      elapsedMs,
+      api: this.#apiState(nowMs),
+      arePeersLost: this.#peerProbe.state === 'stopped',
+    }
+    this.#tickedMs = nowMs
+    for (const [position, one] of this.#tracked.entries()) {
+      const wasHere = one.receiver.isHere
+      this.#update(one, position, index.of(one.address), tick)
+      this.#sync(one, wasHere, tick)
+    }
     filter.set(
       this.#tracked.map((one) => {
         const { address, anchor, receiver } = one
@@ -105,32 +146,87 @@ export class FloatingIps {
         return { address, anchor: rewritten, isAnchorNodeIp, isRemote, dropsResets }
       }),
     )
-    for (const { address, claim, timer } of this.#tracked) if (claim.held && timer.takeProbe(nowMs)) probe(address)
+    for (const one of this.#tracked) this.#probe(one, index.of(one.address), tick)
+    this.#probePeers(nowMs)
     const state = this.#state(nowMs)
     if (!isDeepStrictEqual(state, this.#published)) publish((this.#published = state))
     this.#read(view)
   }
 
-  #update(one: Tracked, position: number, view: ClusterView, index: ClaimIndex, nowMs: number): void {
-    const { filter, handoff, record, self } = this.#options
-    const { address, claim, receiver, timer } = one
-    const claimants = index.of(address)
+  #update(one: Tracked, position: number, claimants: Claimants, tick: Tick): void {
+    const { filter, record, self } = this.#options
+    const { address, claim, receiver, timer, path, retries } = one
+    const { view, nowMs, elapsedMs, api } = tick
+    const { members, probedPort } = view
     const { hasArrived: hasAnyArrived, hasProbeArrived } = filter.takeArrivals(position)
     // The clients of a public anchor arrive before the address does.
     const isAmbiguous = one.isAnchorPublic && !receiver.isHere && claim.held?.isAssigned !== true
     const hasArrived = isAmbiguous ? hasProbeArrived : hasAnyArrived
-    const wasHere = receiver.isHere
     const peer = claimants.first?.member.record
     const isAssigned = claim.held?.isAssigned ?? (peer && floatingIpOf(peer, address)?.isAssigned)
     const assignee = isAssigned !== true ? undefined : claim.held === undefined ? peer!.id : self
-    receiver.update({ members: view.members, assignee, isClaimant: claim.held !== undefined, hasArrived }, nowMs)
+    const isClaimant = claim.held !== undefined
+    const trustsStrayPackets = this.#trustsStrayPackets(one, claimants, tick)
+    receiver.update(
+      { members, assignee, isClaimant, hasArrived, hasHairpin: path.hasHairpin, trustsStrayPackets },
+      nowMs,
+    )
+    const last = peer ?? claimants.gone?.member.record
+    const peerExpects = last && floatingIpOf(last, address)?.expectsPackets === true
+    const { isHere } = receiver
+    path.update(
+      { ...tick, isEntry: isEntry(one, claimants), isHere, hasArrived, hasProbeArrived, probedPort, peerExpects },
+      nowMs,
+    )
+    retries.update({ elapsedMs, packets: packetsOf(one, hasArrived, claimants), missesClients: path.missesClients })
     const hasFreeAnchor = this.#rivals(one, nowMs).length === 0
-    claim.update({ ...view, claimants, reading: this.#calls.reading, hasFreeAnchor }, nowMs)
-    const { held } = claim
+    const evidence = { reading: this.#calls.reading, isApiLost: api !== 'answers', holderProbe: one.holderProbe.state }
+    claim.update({ ...view, ...evidence, claimants, hasFreeAnchor, nowMs })
     if (timer.update(receiver.isHere ? receiver.sighting : undefined, hasProbeArrived, nowMs)) {
       const how = receiver.sighting!.isProven ? 'packets arrive at this node' : 'the provider has confirmed the move'
       record({ type: 'moved', address, why: `${how} after ${duration(timer.lastMs!)}` })
     }
+  }
+
+  #apiState(nowMs: number): Tick['api'] {
+    const { reading, readFailure, unansweredSinceMs = nowMs } = this.#calls
+    const usualMs = reading === undefined ? 0 : reading.endedMs - reading.startedMs
+    if (nowMs - unansweredSinceMs < API_MS.lost + Math.min(usualMs, 2 * API_MS.lost)) return 'answers'
+    return readFailure === undefined ? 'hangs' : 'fails'
+  }
+
+  /** Whether no unreachable receiver is known to serve, and a read would not bring the address here either. */
+  #trustsStrayPackets({ receiver, holderProbe }: Tracked, { first }: Claimants, { view, nowMs }: Tick): boolean {
+    const { unansweredSinceMs = nowMs } = this.#calls
+    const last = view.members.find(({ record }) => record.id === receiver.sighting?.receiver)
+    const maySend = last?.status === 'dead' && (holderProbe.state === 'answers' || view.isRestarting(last))
+    return view.isActive && !maySend && (first !== undefined || nowMs - unansweredSinceMs >= API_MS.slow)
+  }
+
+  #probe(one: Tracked, claimants: Claimants, { view, nowMs }: Tick): void {
+    const { address, receiver, timer, path, holderProbe } = one
+    if (isEntry(one, claimants) && timer.takeProbe(receiver.isContested || path.isCutOff, nowMs))
+      this.#options.probes.arrival(address)
+    // The probes start while the holder is only suspect, so that they delay no failover.
+    const ids = [claimants.first?.member.record.id, receiver.sighting?.receiver]
+    const hasLiveHolder = view.members.some(({ status, record }) => status === 'alive' && ids.includes(record.id))
+    if (hasLiveHolder || !view.isActive) holderProbe.reset()
+    else holderProbe.tick(HOLDER_PROBE_MS.min, HOLDER_PROBE_MS.max, nowMs)
+  }
+
+  #probePeers(nowMs: number): void {
+    const paths = this.#tracked.flatMap(({ claim, path }) => (claim.held !== undefined || path.isCutOff ? path : []))
+    const { quiet, otherwise } = PEER_PROBE_MS
+    const isUrgent = this.#peerProbe.state !== 'answers' || paths.some(({ isQuiet }) => isQuiet)
+    if (paths.length === 0) this.#peerProbe.reset()
+    else if (paths.some(({ isCutOff }) => isCutOff)) this.#peerProbe.tick(quiet, quiet, nowMs)
+    else this.#peerProbe.tick(isUrgent ? quiet : otherwise, otherwise, nowMs)
+  }
+
+  #sync(one: Tracked, wasHere: boolean, { view, nowMs }: Tick): void {
+    const { handoff } = this.#options
+    const { address, claim, receiver, timer } = one
+    const { held } = claim
     if (held === undefined && !receiver.mayReceive(nowMs)) {
       if (one.syncedMs !== undefined) handoff.end(address)
       one.syncedMs = undefined
@@ -166,7 +262,7 @@ export class FloatingIps {
   #state(nowMs: number): SavedState {
     const { server, reading, readFailure } = this.#calls
     const addresses = this.#tracked.map((one): FloatingIpRecord => {
-      const { address, claim, receiver, timer } = one
+      const { address, claim, receiver, timer, path, retries } = one
       const { held } = claim
       const isRead = reading !== undefined && readFailure === undefined && this.#readError(address) === undefined
       return {
@@ -174,6 +270,9 @@ export class FloatingIps {
         epoch: held?.epoch ?? 0,
         isReady: isRead && !claim.hasGivenUp(nowMs) && this.#rivals(one, nowMs).length === 0,
         isAssigned: held?.isAssigned ?? false,
+        ...((path.isCutOff || retries.hasFailed) && { isCutOff: true }),
+        ...(held !== undefined && path.expectsPackets && { expectsPackets: true }),
+        ...(receiver.hasStrayPackets(nowMs) && { hasStrayPackets: true }),
         ...((held !== undefined || receiver.isReporter) && receiver.sighting && { sighting: receiver.sighting }),
         ...(held !== undefined && timer.lastMs !== undefined && { lastMoveMs: timer.lastMs }),
       }
@@ -199,6 +298,10 @@ export class FloatingIps {
       const purpose = held === undefined && place === undefined ? 'check' : 'move'
       this.#calls.readIfDue(readDueMs, URGENT_RETRY_MS * ((place ?? 0) + 1), purpose)
     }
+    for (const { path } of this.#tracked) {
+      const retestMs = path.isCutOff ? this.#calls.unansweredSinceMs : undefined
+      this.#calls.readIfDue(retestMs ?? path.checkDueMs, path.isCutOff ? URGENT_RETRY_MS : intervalMs, 'check')
+    }
     this.#calls.readIfDue(reading === undefined ? 0 : reading.startedMs + intervalMs, intervalMs, 'periodic')
   }
 
@@ -209,11 +312,15 @@ export class FloatingIps {
 
   /** The addresses that a stop would cut off, although a peer could take them, now or after its restart. */
   untaken(): string[] {
-    const { members, isRestarting } = this.#options.view()
+    const { members, self, isRestarting } = this.#options.view()
     const heirs = members.filter((one) => !one.self && (present(one) ? !isDraining(one.record) : isRestarting(one)))
     const nowMs = this.#options.nowMs()
     return this.#tracked
-      .filter((one) => isInUse(one, nowMs) && heirs.some(({ record }) => floatingIpOf(record, one.address)))
+      .filter(
+        (one) =>
+          isInUse(one, nowMs) &&
+          heirs.some(({ record }) => floatingIpOf(record, one.address) && !isFitter(self.record, record, one.address)),
+      )
       .map(({ address }) => address)
   }
 
@@ -234,7 +341,7 @@ export class FloatingIps {
     const { members } = this.#options.view()
     const nowMs = this.#options.nowMs()
     const found = withCode('provider-unusable', problem === undefined ? [] : [problem])
-    for (const { address, anchor, claim, receiver, timer } of this.#tracked) {
+    for (const { address, anchor, claim, receiver, timer, path, retries } of this.#tracked) {
       const error = this.#readError(address)
       const lacking = members.filter((one) => present(one) && floatingIpOf(one.record, address) === undefined)
       const isUnseen =
@@ -246,6 +353,14 @@ export class FloatingIps {
           'floating-ip-not-received',
           'anchor',
           `no packet has arrived at ${anchor}; check that this is the provider's anchor`,
+        )
+      if (path.isCutOff)
+        add('floating-ip-not-received', 'cut-off', "clients cannot reach this node; check the node's public network")
+      else if (retries.hasFailed)
+        add(
+          'floating-ip-not-received',
+          'retries',
+          'repeated assignments to this node brought no packets; check the address and the firewall at the provider',
         )
       if (error) add('floating-ip-failed', 'read', sentenceOf(error))
       if (claim.problem !== undefined) add('floating-ip-failed', 'move', claim.problem)
@@ -266,6 +381,25 @@ export class FloatingIps {
     this.#isClosed = true
     this.#calls.close()
   }
+}
+
+function packetsOf(
+  { address, claim, receiver, path }: Tracked,
+  hasArrived: boolean,
+  { first }: Claimants,
+): RetryInput['packets'] {
+  if (hasArrived && receiver.isHere) return 'here'
+  if (claim.held !== undefined) return claim.held.isAssigned && path.expectsPackets ? 'missing' : 'unknown'
+  const { receiver: id, isProven = false } = receiver.sighting ?? {}
+  const owner = first?.member.record
+  return owner !== undefined && isProven && owner.id === id && fitnessOf(owner, address) !== FITNESS.cutOff
+    ? 'at-peer'
+    : 'unknown'
+}
+
+/** Whether this node is the owner, or the receiver of an address without an owner. */
+function isEntry({ claim, receiver }: Tracked, { first }: Claimants): boolean {
+  return claim.held !== undefined || (receiver.isHere && first === undefined)
 }
 
 function isInUse({ claim, receiver }: Tracked, nowMs: number): boolean {

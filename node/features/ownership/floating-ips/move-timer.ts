@@ -9,14 +9,12 @@ import type { Sighting } from '../../../../gossip/types.ts'
 /** Intervals between probes while a move may be under way, and otherwise. */
 const MOVING_PROBE_MS = 150
 const IDLE_PROBE_MS = 1_000
-const PROBES_LOST_MS = 2_500
 
 export class MoveTimer {
   readonly timeoutMs: number
   #move: { startedMs: number; hereMs?: number; provenMs?: number } | undefined
   #probesUntilMs = -Infinity
   #probedMs = -Infinity
-  #probeArrivedMs = Infinity
   /** Duration of the last move. */
   lastMs: number | undefined
 
@@ -42,15 +40,11 @@ export class MoveTimer {
   }
 
   /** Whether the owner should send a probe now. If so, the probe counts as sent. */
-  takeProbe(nowMs: number): boolean {
-    if (nowMs - this.#probedMs < (nowMs < this.#probesUntilMs ? MOVING_PROBE_MS : IDLE_PROBE_MS)) return false
+  takeProbe(isUrgent: boolean, nowMs: number): boolean {
+    if (nowMs - this.#probedMs < (isUrgent || nowMs < this.#probesUntilMs ? MOVING_PROBE_MS : IDLE_PROBE_MS))
+      return false
     this.#probedMs = nowMs
     return true
-  }
-
-  /** Whether probes have stopped arriving. Always false if the network never returns them. */
-  areProbesLost(nowMs: number): boolean {
-    return nowMs - this.#probeArrivedMs >= PROBES_LOST_MS
   }
 
   /** Whether a move has started and the address is not here yet. */
@@ -72,7 +66,6 @@ export class MoveTimer {
    * @returns whether `lastMs` has changed
    */
   update(sighting: Sighting | undefined, hasProbeArrived: boolean, nowMs: number): boolean {
-    if (hasProbeArrived) this.#probeArrivedMs = nowMs
     const [move, before] = [this.#move, this.lastMs]
     if (move !== undefined && sighting === undefined) this.#move = { startedMs: move.startedMs }
     else if (move !== undefined) {

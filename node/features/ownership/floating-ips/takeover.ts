@@ -2,20 +2,33 @@
  * Decides whether this node may move a floating IP away from the server that has it. Pure.
  *
  *   this node's server ─────────────────────────────────▶ keep
- *   a live node that is not draining ───────────────────▶ leave
- *   a draining node, or no server ──────────────────────▶ take
+ *   a draining or less fit node, or no server ──────────▶ take
+ *   another live node ──────────────────────────────────▶ leave
  *   an unreachable node ─┬─ restarting ─────────────────▶ wait
- *                        ├─ got it since it was lost ───▶ leave: it is alive, beyond a partition
+ *                        ├─ got it since it was lost ───▶ leave, until `#recoveryMs` has passed
+ *                        ├─ this side cannot serve ─────▶ wait
+ *                        ├─ it answers probes ──────────▶ wait, unless this side is a majority that serves as much
  *                        └─ otherwise ──────────────────▶ take, once until that node is reachable again
  *   a server outside the cluster ───────────────────────▶ take, once
  */
 import type { Member } from '../../../../gossip/types.ts'
 import { present } from '../../../state/claims.ts'
-import { isDraining } from '../../../state/cluster-state.ts'
 import { floatingIpOf, latestSighting } from '../../../state/floating-ips.ts'
+import { shareOf, votersOf, type Share } from '../../../state/quorum.ts'
+import { yieldsTo, type Coverage } from './candidates.ts'
+import type { ProbeState } from './repeated-probe.ts'
 
 /** Maximum number of remembered takeovers per address. The oldest is forgotten. */
 export const TAKEOVERS_MAX = 16
+/**
+ * For how long an address that does not answer is left beyond a partition. A partition that drops the probes looks like
+ * the holder's death, so without other evidence the delay is long enough for a short partition to end.
+ */
+const RECOVERY_MS = { withEvidence: 2_000, majority: 30_000, half: 45_000, minority: Infinity }
+/** When an address stops answering, a minority gives the other side this long for its own failover. */
+const OTHER_SIDE_MS = 10_000
+/** An outage of this node explains the peers that it declares dead within this time. */
+const OUTAGE_MS = 8_000
 
 /** What failover needs to know about the cluster. */
 export interface ClusterView {
@@ -31,12 +44,22 @@ export interface ClusterView {
   isUnjoined: boolean
   /** Whether any node has a healthy service. */
   canServe: () => boolean
+  coverage: (address: string) => Coverage
+  /** Identifies the port to which arrival probes go. */
+  probedPort: string
+}
+
+export interface TakeoverInput extends ClusterView {
+  /** Whether the address answers this node's probes while no live node receives it. */
+  holderProbe: ProbeState
+  nowMs: number
 }
 
 export type Verdict =
   | { do: 'keep' }
   | { do: 'take' }
-  | { do: 'wait'; why?: string }
+  /** `holder` is set if an unreachable node may serve the address better. */
+  | { do: 'wait'; holder?: Member; why?: string }
   /** `why` is set if the operator may have to act. */
   | { do: 'leave'; holder: Member | undefined; why?: string }
 
@@ -50,35 +73,69 @@ export interface SavedTakeovers {
 export class Takeovers {
   readonly #address: string
   saved: SavedTakeovers
+  #answeredMs = -Infinity
+  #outageMs = -Infinity
+  /** The dead peers that this node has lost through an outage of its own, so no partition is known. */
+  #lostInOutage = new Set<string>()
+  /** The unreachable node to which the address is being left. */
+  #left: { id: string; sinceMs: number } | undefined
+  /** Epoch of the latest claim on this side for which the address has moved. */
+  #movedEpoch: number | undefined
 
   constructor(address: string, saved: SavedTakeovers = { takenFrom: [], hasSeenOwner: false }) {
     this.#address = address
     this.saved = saved
   }
 
-  /** Forgets the takeovers from the nodes that are reachable again. */
-  see(members: readonly Member[], hasOwner: boolean): void {
+  /**
+   * Call it in every update. Forgets the takeovers from the nodes that are reachable again.
+   * @param hasOutage whether this node is the owner, but is cut off, starting or stale
+   */
+  see({ members, holderProbe, nowMs }: TakeoverInput, owner: Member | undefined, hasOutage: boolean): void {
     const isBack = (key: string): boolean =>
       members.some(({ status, record }) => status === 'alive' && [record.id, record.floatingIps?.server].includes(key))
     const { takenFrom, hasSeenOwner } = this.saved
-    this.saved = { takenFrom: takenFrom.filter((key) => !isBack(key)), hasSeenOwner: hasSeenOwner || hasOwner }
+    this.saved = {
+      takenFrom: takenFrom.filter((key) => !isBack(key)),
+      hasSeenOwner: hasSeenOwner || owner !== undefined,
+    }
+    if (holderProbe === 'answers') this.#answeredMs = nowMs
+    if (hasOutage) this.#outageMs = nowMs
+    const dead = members.filter(({ status }) => status === 'dead')
+    const isExplained = ({ record, statusSinceMs }: Member): boolean =>
+      this.#lostInOutage.has(record.id) || Math.abs(statusSinceMs - this.#outageMs) < OUTAGE_MS
+    this.#lostInOutage = new Set(dead.filter(isExplained).map(({ record }) => record.id))
+    const claim = owner && floatingIpOf(owner.record, this.#address)
+    if (dead.every(({ record }) => record.id !== this.#left?.id)) this.#left = undefined
+    if (claim?.lastMoveMs === undefined || claim.epoch === this.#movedEpoch) return
+    this.#movedEpoch = claim.epoch
+    this.#left = undefined
+    // A side without a majority has one takeover, not one for each pair of nodes.
+    if (shareOf(votersOf(members)) !== 'majority') this.#remember(dead.map(({ record }) => record.id))
   }
 
   /** Records that the address has moved from a server to this node. */
   took(server: string, members: readonly Member[]): void {
-    const key = this.#holder(server, members)?.record.id ?? server
-    this.saved = { ...this.saved, takenFrom: [...new Set([...this.saved.takenFrom, key])].slice(-TAKEOVERS_MAX) }
+    this.#remember([this.#holder(server, members)?.record.id ?? server])
+  }
+
+  #remember(keys: readonly string[]): void {
+    this.saved = { ...this.saved, takenFrom: [...new Set([...this.saved.takenFrom, ...keys])].slice(-TAKEOVERS_MAX) }
   }
 
   /** @param server the server that has the address, according to the provider */
-  verdict(server: string | undefined, view: ClusterView): Verdict {
+  verdict(server: string | undefined, view: TakeoverInput): Verdict {
     if (server === undefined) return { do: 'take' }
     const holder = this.#holder(server, view.members)
     if (holder === undefined) return this.#fromForeign(server, view)
-    const { record } = holder
     if (holder.self) return { do: 'keep' }
-    if (present(holder))
-      return isDraining(record) && !view.self.record.draining ? { do: 'take' } : { do: 'leave', holder }
+    if (!present(holder)) return this.#fromUnreachable(holder, view)
+    return yieldsTo(holder.record, view.self.record, this.#address) ? { do: 'take' } : { do: 'leave', holder }
+  }
+
+  #fromUnreachable(holder: Member, view: TakeoverInput): Verdict {
+    const { record } = holder
+    const { members, nowMs } = view
     const { epoch, sighting } = floatingIpOf(record, this.#address)!
     const wasReceiver = sighting?.receiver === record.id
     // After a crash during its move, a node's kernel cannot serve, because replies still go to the old receiver.
@@ -87,12 +144,39 @@ export class Takeovers {
     // The record of a node that was lost during a move still names it as the receiver.
     const isLastReceiver = wasReceiver && sighting.sequence === latestSighting(this.#address, view.members)!.sequence
     const hadIt = epoch > 0 || isLastReceiver || !this.saved.hasSeenOwner
-    if (hadIt && !this.saved.takenFrom.includes(record.id)) return { do: 'take' }
+    const share = shareOf(votersOf(members))
+    const coverage = view.coverage(this.#address)
+    // A kernel without its daemon also answers, but follows no health checks.
+    const isAnswering =
+      holder.deadReason !== 'daemon-only' && nowMs - this.#answeredMs <= (share === 'minority' ? OTHER_SIDE_MS : 0)
+    if (hadIt && !this.saved.takenFrom.includes(record.id)) {
+      if (coverage === 'none')
+        return {
+          do: 'wait',
+          holder,
+          why: `it stays on ${record.name}, because no reachable node has a healthy service`,
+        }
+      return isAnswering && (share !== 'majority' || coverage === 'fewer') ? { do: 'wait', holder } : { do: 'take' }
+    }
+    if (this.#left?.id !== record.id) this.#left = { id: record.id, sinceMs: nowMs }
+    if (!isAnswering && nowMs - this.#left.sinceMs >= this.#recoveryMs(holder, share, coverage, view))
+      return { do: 'take' }
     const why =
       `it was assigned to ${record.name} after this node lost contact with ${record.name}. ` +
       `${record.name} may still serve it. Only if the provider shows that ${record.name} is down, ` +
       `assign the address to another node at the provider, or run dpr peers forget ${record.name}`
     return { do: 'leave', holder, why }
+  }
+
+  /** Returns when to take back a silent address from a node that was alive after this node had lost it. */
+  #recoveryMs({ record }: Member, share: Share, coverage: Coverage, { holderProbe, self }: TakeoverInput): number {
+    if (coverage === 'none') return Infinity
+    if (holderProbe === 'stopped') return RECOVERY_MS.withEvidence
+    if (share !== 'majority' && this.saved.takenFrom.includes(record.id)) return Infinity
+    if (this.#lostInOutage.has(record.id)) return RECOVERY_MS.withEvidence
+    // A minority never counts as better, because the majority may have replaced its primary.
+    const isBetter = coverage === 'more' || (coverage === 'comparable' && record.draining && !self.record.draining)
+    return RECOVERY_MS[isBetter && share !== 'minority' ? 'withEvidence' : share]
   }
 
   #fromForeign(server: string, { members, isAwaiting, isUnjoined, canServe }: ClusterView): Verdict {
