@@ -32,6 +32,7 @@ describe('the field of a member record', () => {
     ['a long server id', { server: 'x'.repeat(65) }],
     ['too many addresses', { addresses: Array.from({ length: 17 }, () => OWNED) }],
     ['no address', { addresses: [{ ...OWNED, address: 'h1' }] }],
+    ['a flag that is no boolean', { addresses: [{ ...OWNED, hasStrayPackets: 1 }] }],
     ['a negative epoch', { addresses: [{ ...OWNED, epoch: -1 }] }],
     ['a receiver that is no id', { addresses: [{ ...OWNED, sighting: { ...sighting, receiver: 1 } }] }],
     ['an endless sequence', { addresses: [{ ...OWNED, sighting: { ...sighting, sequence: Infinity } }] }],

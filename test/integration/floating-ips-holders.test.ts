@@ -1,0 +1,73 @@
+/** Each kind of evidence that moves or keeps a floating IP. test/world/floating-ip-holders.test.ts has the orderings. */
+import { expect, it } from 'vitest'
+import { API_ADDRESS } from '../../lab/cloud/rules.ts'
+import { powerOff } from '../../lab/power.ts'
+import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
+import { eventually } from '../patience.ts'
+import { FLOATING_IP, FLOATING_IPV6, type CloudCluster } from './cloud-cluster.ts'
+import { cloudCluster, Traffic, untilMoveRequested } from './floating-ip-traffic.ts'
+
+const destinations = ({ cloud }: CloudCluster) => cloud.network.moves.map(({ server }) => server)
+
+async function dropOutput({ lab }: CloudCluster, host: string, ...matches: string[]): Promise<void> {
+  const rules = matches.map((match) => `${match} drop;`).join(' ')
+  const table = `table inet fault { chain output { type filter hook output priority 0; ${rules} }; }`
+  expect(await lab.exec(host, ['nft', table])).toMatchObject({ code: 0 })
+}
+
+async function untilReceives(cluster: CloudCluster, host: string): Promise<void> {
+  for (const address of cluster.addresses)
+    await eventually(
+      `packets for ${address} arrive at ${host}`,
+      async () => (await cluster.row(host, address))?.floatingIp,
+      (row) => row?.receiver === host && row.observed,
+    )
+}
+
+it('an owner without packets assigns its addresses again, and hands them over if it has lost the API too', async () => {
+  const cluster = await cloudCluster({ cloud: 'hetzner', addresses: [FLOATING_IP, FLOATING_IPV6] })
+  const loseRoutes = () =>
+    Promise.all(cluster.addresses.map((address) => cluster.cloud.network.bind(address, { receiver: undefined })))
+  await (await Traffic.start(cluster)).finish()
+  await loseRoutes()
+  await untilMoveRequested(cluster, 3)
+  for (const address of cluster.addresses) expect(await cluster.untilSettled(address)).toBe('h1')
+  await (await Traffic.start(cluster)).finish()
+  expect(destinations(cluster).filter(Boolean)).toEqual(['h1', 'h1'])
+
+  const traffic = await Traffic.start(cluster)
+  await dropOutput(cluster, 'h1', `ip daddr ${API_ADDRESS}`)
+  await loseRoutes()
+  await untilReceives(cluster, 'h2')
+  await traffic.finish()
+  expect(destinations(cluster).filter(Boolean)).toEqual(['h1', 'h1', 'h2', 'h2'])
+})
+
+it('connections survive a manual move while the API is unusable', async () => {
+  const cluster = await cloudCluster({ cloud: 'digitalocean', datapath: 'tun' })
+  const traffic = await Traffic.start(cluster)
+  cluster.cloud.api.setFault('expired')
+  await cluster.cloud.network.move(FLOATING_IP, 'h2')
+  await untilReceives(cluster, 'h2')
+  await traffic.finish()
+})
+
+it('a node without gossip takes the address only when it no longer answers', async () => {
+  const cluster = await cloudCluster({ cloud: 'hetzner' })
+  const { api } = cluster.cloud
+  await dropOutput(cluster, 'h2', `tcp dport ${GOSSIP_PORT}`, `tcp sport ${GOSSIP_PORT}`)
+  await eventually(
+    'h2 has lost the owner',
+    () => cluster.row('h2', FLOATING_IP),
+    (row) => row?.announcer === null,
+  )
+  const before = api.requests.length
+  await eventually(
+    'the nodes have read the assignment again',
+    async () => api.requests.length,
+    (count) => count >= before + 3,
+  )
+  expect(destinations(cluster)).toEqual([])
+  await powerOff(cluster.lab, 'h1')
+  await untilReceives(cluster, 'h2')
+})
