@@ -68,7 +68,7 @@ export interface ClaimParts {
   timer: MoveTimer
   path: ClientPath
   retries: MoveRetries
-  assign: (signal: AbortSignal) => Promise<Failure | undefined>
+  assign: (signal: AbortSignal, isRepair?: boolean) => Promise<Failure | undefined>
   record: (event: RecordedEvent, level?: 'warn') => void
   /** Called when an API call has ended. */
   changed: () => void
@@ -299,7 +299,7 @@ export class FloatingIpClaim {
 
   /** Repeats a move that the provider has confirmed, but that brings no packets. */
   async #assignAgain(held: Held, { members }: ClaimInput): Promise<void> {
-    const { address, assign, changed, record, retries, timer, nowMs } = this.#parts
+    const { address, assign, changed, record, path, receiver, retries, timer, nowMs } = this.#parts
     const isSuccessor = (one: Member): boolean => !one.self && fitnessOf(one.record, address) !== FITNESS.cutOff
     if (!retries.begin(candidatesFor(address, members).some(isSuccessor))) return
     record(
@@ -309,8 +309,11 @@ export class FloatingIpClaim {
     const startedMs = nowMs()
     timer.probe(startedMs)
     held.call = new AbortController()
-    const failure = await assign(held.call.signal)
+    // A repair could interrupt clients that still arrive, such as those of the previous receiver.
+    const failure = await assign(held.call.signal, path.missesClients && receiver.isHere)
     held.call = undefined
+    // A repair that fails halfway leaves the address unassigned.
+    if (failure !== undefined) held.readDueMs = nowMs()
     retries.ended(nowMs() - startedMs)
     if (this.held === held) this.#setProblem(failure?.why)
     changed()

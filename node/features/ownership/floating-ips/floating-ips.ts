@@ -103,7 +103,7 @@ export class FloatingIps {
       const receiver = new Receiver(address, self, moveTimeoutMs, sighting, nowMs())
       const takeovers = new Takeovers(address, initial.takeovers[address])
       const timer = new MoveTimer(moveTimeoutMs, lastMoveMs)
-      const assign = (signal: AbortSignal) => this.#calls.assign(address, signal)
+      const assign = (signal: AbortSignal, isRepair?: boolean) => this.#calls.assign(address, signal, isRepair)
       const [path, retries] = [new ClientPath(expectsPackets), new MoveRetries(moveTimeoutMs)]
       const parts = { address, receiver, takeovers, timer, path, retries }
       const holderProbe = new RepeatedProbe(() => probes.holder(address))
