@@ -167,12 +167,13 @@ describe('a loss of contact', () => {
   it('that leaves the address on a dead node ends when that node is forgotten', () =>
     inCloud({}, async (c) => {
       c.partition(['h1'])
-      await c.pass(30_000)
-      c.powerOff('h2')
-      await c.pass(30_000)
+      await c.pass(70_000)
+      expect(movers(c)).toEqual(['h2', 'h1'])
+      c.powerOff('h1')
+      await c.pass(50_000)
       expect(await c.warnings()).toContain('dpr peers forget')
-      await c.post('h1', 'peers/forget', { name: 'h2' })
-      await c.within(8_000, () => receiver(c) === 'h1')
+      await c.post('h2', 'peers/forget', { name: 'h1' })
+      await c.within(8_000, () => receiver(c) === 'h2')
     }))
 
   it('with most peers moves nothing if it is brief', () =>
