@@ -1,8 +1,8 @@
 /** Wires the resets of connections that the failure of a peer or a server leaves waiting. */
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
-import { LastingConnections } from '../../features/flows/resets/lasting-connections.ts'
+import { LongLivedConnections } from '../../features/flows/resets/long-lived-connections.ts'
 import { ListFile, readLists } from '../../features/flows/resets/list-file.ts'
-import { TOPIC_LASTING } from '../../features/flows/resets/list-messages.ts'
+import { TOPIC_LONG_LIVED } from '../../features/flows/resets/list-messages.ts'
 import { ListSender } from '../../features/flows/resets/list-sender.ts'
 import { PeerFailures } from '../../features/flows/resets/peer-failures.ts'
 import { PeerLists } from '../../features/flows/resets/peer-lists.ts'
@@ -13,7 +13,7 @@ import type { Wiring } from './wiring.ts'
 export interface Resets {
   /** Call it with every new cluster state. */
   follow: (state: ClusterState) => void
-  /** Updates the lists of lasting connections. Call it every second. Never rejects. */
+  /** Updates the lists of long-lived connections. Call it every second. Never rejects. */
   tick: () => Promise<void>
 }
 
@@ -32,12 +32,12 @@ export function wireResets(wiring: Wiring, { datapath, control, connections, end
     },
   })
   const saved = readLists(files, runtimeDirectory)
-  const lasting = new LastingConnections({ ...shared, datapath, saved: saved?.own })
-  const sender = new ListSender({ ...shared, membership, lasting, bootId })
+  const longLived = new LongLivedConnections({ ...shared, datapath, saved: saved?.own })
+  const sender = new ListSender({ ...shared, membership, longLived, bootId })
   const lists = new PeerLists({ ...shared, saved: saved?.peers ?? [], record: (event) => eventLog.record(event) })
-  const file = new ListFile({ files, runtimeDirectory, lasting, lists, log, warnings })
+  const file = new ListFile({ files, runtimeDirectory, longLived, lists, log, warnings })
   control.hosts.setListed((id) => lists.has(id))
-  const stopReceiving = membership.onAsk(TOPIC_LASTING, (from, batch) =>
+  const stopReceiving = membership.onAsk(TOPIC_LONG_LIVED, (from, batch) =>
     Uint8Array.of(Number(lists.receive(from, batch))),
   )
   let [isScanning, isClosed] = [false, false]
@@ -47,9 +47,9 @@ export function wireResets(wiring: Wiring, { datapath, control, connections, end
     return isKept ? file.leave() : file.remove()
   }
   // The RSTs of a stop may be lost too if the peers do not learn of it. The next daemon then repeats them.
-  const isUnnoticed = (): boolean => lasting.all.size > 0 && !control.clusterState.isCalm
+  const isUnnoticed = (): boolean => longLived.all.size > 0 && !control.clusterState.isCalm
   undo.add(
-    'lasting connections',
+    'long-lived connections',
     () => close(isUnnoticed()),
     () => close(true),
   )
@@ -61,9 +61,11 @@ export function wireResets(wiring: Wiring, { datapath, control, connections, end
     async tick() {
       if (isScanning) return
       isScanning = true
-      await lasting
+      await longLived
         .scan(control.clusterState)
-        .catch((error: unknown) => log.warn({ event: 'clients-told', error }, 'failed to list the lasting connections'))
+        .catch((error: unknown) =>
+          log.warn({ event: 'clients-told', error }, 'failed to list the long-lived connections'),
+        )
       isScanning = false
       if (isClosed) return
       sender.reconcile(control.clusterState)

@@ -12,7 +12,6 @@
  * connection. If the flow table knows the client's ACK number, the first probes also come with a RST.
  * A *challenge* makes the local socket send an ACK, to which a client without the connection answers with a RST.
  */
-import { setMaxListeners } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { ProbedConnection } from '../../../../datapath/flows/flow.ts'
 import { ABSENT_MS, RESETS_PER_SECOND } from '../../../../datapath/flows/limits.ts'
@@ -102,7 +101,6 @@ export class ConnectionEnder {
 
   constructor(options: ConnectionEnderOptions) {
     this.#options = options
-    setMaxListeners(0, this.#closed.signal)
   }
 
   readonly endConnections: EndConnections = async (selector) => {

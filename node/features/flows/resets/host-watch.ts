@@ -348,7 +348,11 @@ function isReply(finding: HostFinding | undefined): boolean {
   return finding === 'answers' || finding === 'refuses'
 }
 
-function isDue({ status, finding, asked, askedMs, isOnLink }: Watched, isWanted: () => boolean, nowMs: number): boolean {
+function isDue(
+  { status, finding, asked, askedMs, isOnLink }: Watched,
+  isWanted: () => boolean,
+  nowMs: number,
+): boolean {
   if (status === 'alive' || asked >= ASKED_MAX_PER_HOST) return false
   const lives = status === 'dead' && isReply(finding)
   const liveEveryMs = isOnLink ? ARP_LIVE_EVERY_MS : PROBE_LIVE_EVERY_MS

@@ -1,6 +1,6 @@
 /**
- * Saves the lists of lasting connections in the runtime directory. A dead peer cannot send its list to the next daemon,
- * and that daemon cannot tell otherwise which of its own connections have vanished.
+ * Saves the lists of long-lived connections in the runtime directory. A dead peer cannot send its list to the next
+ * daemon, and that daemon cannot tell otherwise which of its own connections have vanished.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -9,7 +9,7 @@ import type { Warnings } from '../../../base/warnings.ts'
 import type { Files } from '../../../host/files.ts'
 import { readJsonFile } from '../../../host/files/json-file.ts'
 import { Saver } from '../../../host/files/saver.ts'
-import type { LastingConnections } from './lasting-connections.ts'
+import type { LongLivedConnections } from './long-lived-connections.ts'
 import { CONNECTION_BYTES_MAX, countOf, LISTED_MAX } from './list-messages.ts'
 import { LISTS_BYTES_MAX, type PeerLists } from './peer-lists.ts'
 
@@ -40,7 +40,7 @@ export function removeLists(files: Files, runtimeDirectory: string): void {
 export interface ListFileOptions {
   files: Files
   runtimeDirectory: string
-  lasting: Pick<LastingConnections, 'pack' | 'version'>
+  longLived: Pick<LongLivedConnections, 'pack' | 'version'>
   lists: Pick<PeerLists, 'all' | 'version'>
   log: Logger
   warnings: Warnings
@@ -55,14 +55,14 @@ export class ListFile {
 
   constructor(options: ListFileOptions) {
     const { log, warnings } = options
-    const harm = 'the lasting connections are not saved, so idle clients may miss a RST after a restart'
+    const harm = 'the long-lived connections are not saved, so idle clients may miss a RST after a restart'
     this.#options = options
     this.#saver = new Saver({ write: () => this.#write(), about: 'connections-file', harm, log, warnings })
   }
 
   /** Saves the lists if they have changed, within the rate limit. */
   save(nowMs: number): void {
-    const version = this.#options.lasting.version + this.#options.lists.version
+    const version = this.#options.longLived.version + this.#options.lists.version
     if (version === this.#version || nowMs < this.#savedMs + this.#bytes * REST_MS_PER_BYTE) return
     this.#version = version
     this.#savedMs = nowMs
@@ -81,9 +81,9 @@ export class ListFile {
   }
 
   #write(): Promise<void> {
-    const { files, runtimeDirectory, lasting, lists } = this.#options
+    const { files, runtimeDirectory, longLived, lists } = this.#options
     const peers = [...lists.all].map((one) => ({ ...one, packed: base64(one.packed), previous: base64(one.previous) }))
-    const text = `${JSON.stringify({ own: base64(lasting.pack()), peers })}\n`
+    const text = `${JSON.stringify({ own: base64(longLived.pack()), peers })}\n`
     this.#bytes = text.length
     return files.replace(join(runtimeDirectory, FILE), text, 0o600)
   }

@@ -1,5 +1,5 @@
 /**
- * The message with which a node extends or replaces the list of its lasting connections on a peer.
+ * The message with which a node extends or replaces the list of its long-lived connections on a peer.
  *
  *   request     | 1 version | 1 is last | 2 boot id length | 4 list id | 4 offset | boot id | connections |
  *   connection  | 4 service address number | 2 client port | 2 service port | 4 or 16 client address |
@@ -89,8 +89,8 @@ function decodeBatch(bytes: Uint8Array): ListBatch | undefined {
   return { bootId, list: u32(bytes, 4), offset: u32(bytes, 8), isLast: bytes[1] === 1, packed }
 }
 
-export const TOPIC_LASTING: Topic<ListBatch> = {
-  name: 'lasting',
+export const TOPIC_LONG_LIVED: Topic<ListBatch> = {
+  name: 'long-lived',
   questionBytes: HEADER_BYTES + BOOT_ID_BYTES_MAX + BATCH_MAX * CONNECTION_BYTES_MAX,
   answerBytes: 1_024,
   read: decodeBatch,

@@ -1,7 +1,7 @@
 /**
- * Keeps this node's lasting connections listed on peers, which reset the clients if this host dies (peer-lists.ts). It
- * sends only additions, and replaces a list once a quarter of it is obsolete. Node IPs are exempt, because no peer can
- * send from them.
+ * Keeps this node's long-lived connections listed on peers, which reset the clients if this host dies (peer-lists.ts).
+ * It sends only additions, and replaces a list once a quarter of it is obsolete. Node IPs are exempt, because no peer
+ * can send from them.
  */
 import type { ProbedConnection } from '../../../../datapath/flows/flow.ts'
 import type { Member, Membership } from '../../../../gossip/types.ts'
@@ -11,8 +11,8 @@ import type { ClusterState } from '../../../state/cluster-state.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import type { Connections } from './connections.ts'
-import type { LastingConnections } from './lasting-connections.ts'
-import { BATCH_MAX, encodeBatch, LISTED_MAX, packConnections, TOPIC_LASTING } from './list-messages.ts'
+import type { LongLivedConnections } from './long-lived-connections.ts'
+import { BATCH_MAX, encodeBatch, LISTED_MAX, packConnections, TOPIC_LONG_LIVED } from './list-messages.ts'
 
 const OBSOLETE_SHARE = 0.25
 const RESPONSE_MS = 1_500
@@ -37,7 +37,7 @@ interface Copy {
 export interface ListSenderOptions {
   membership: Pick<Membership, 'ask'>
   connections: Pick<Connections, 'addressOf'>
-  lasting: Pick<LastingConnections, 'all' | 'version'>
+  longLived: Pick<LongLivedConnections, 'all' | 'version'>
   bootId: string
   nowMs: () => number
 }
@@ -54,8 +54,8 @@ export class ListSender {
 
   /** Sends what the peers lack. Call it every second. */
   reconcile({ members, version }: ClusterState): void {
-    const { lasting, nowMs } = this.#options
-    const versions = `${lasting.version} ${version}`
+    const { longLived, nowMs } = this.#options
+    const versions = `${longLived.version} ${version}`
     if (versions === this.#agreed) return
     this.#agreed = versions
     const byId = new Map(members.map((member) => [member.record.id, member]))
@@ -76,9 +76,9 @@ export class ListSender {
 
   /** Returns the connections by the id of the peer that should list them. */
   #assign(members: readonly Member[]): Map<string, Listed[]> {
-    const { lasting, connections } = this.#options
+    const { longLived, connections } = this.#options
     const wanted = new Map<string, Listed[]>()
-    for (const [published, listed] of Map.groupBy(lasting.all, ([, connection]) => connection.published)) {
+    for (const [published, listed] of Map.groupBy(longLived.all, ([, connection]) => connection.published)) {
       const address = connections.addressOf(published)
       if (address === undefined || address.own !== undefined) continue
       const ids = keepersOf(address, members).flatMap((peer) => (this.#isSupported(peer) ? peer.record.id : []))
@@ -121,7 +121,7 @@ export class ListSender {
       const batch = added.slice(from, from + BATCH_MAX)
       const packed = packConnections(batch.map(([, connection]) => connection))
       const request = encodeBatch({ bootId, list, offset: keys.size, isLast: from + BATCH_MAX >= added.length, packed })
-      const [isAccepted] = await membership.ask(id, TOPIC_LASTING, request, RESPONSE_MS)
+      const [isAccepted] = await membership.ask(id, TOPIC_LONG_LIVED, request, RESPONSE_MS)
       if (isAccepted !== 1) return false
       for (const [key] of batch) keys.add(key)
     }

@@ -3,7 +3,7 @@
  *
  *   a backend node is gone    Its clients. The datapath resets them at once (rules/dead-flows.ts), but a RST can be
  *                             lost or have an outdated number.
- *   an entry node is gone     In node-IP mode, the local sockets of its clients, because no other node can send from its
+ *   an entry node is gone     In node-IP mode, the local sockets of its clients, since no other node can send from its
  *                             IP. The datapath answers their challenge ACKs with a RST (rules/node-ip-mode.ts), which
  *                             also works for containers. After a reboot, only the older sockets.
  *   a partition has healed    All local connections, whose clients may have been reset or have timed out meanwhile. In

@@ -1,6 +1,6 @@
 /**
- * Keeps the lists of lasting connections that peers send (list-sender.ts), and has their clients probed once the peer's
- * host is confirmed down, has rebooted or has stopped serving.
+ * Keeps the lists of long-lived connections that peers send (list-sender.ts), and has their clients probed once the
+ * peer's host is confirmed down, has rebooted or has stopped serving.
  *
  * A list is an unverified claim. It causes only probes, which cannot end a live connection, and only from service
  * addresses and ports. A peer can feign reboots, so all lists share a rate limit.

@@ -15,7 +15,7 @@ import { type Connections, type FlowSelection, keyOf } from './connections.ts'
 import type { EndConnections } from './end-connections.ts'
 import { BATCH_MAX, LISTED_MAX, packConnections, unpackConnections } from './list-messages.ts'
 
-const LASTING_MS = 1_000
+const LONG_LIVED_MS = 1_000
 /** A scan for new connections looks back this far, because a slow handshake completes long after its SYN. */
 const HANDSHAKE_MS = 4_000
 /** Interval of the full scans, which find the closed connections. */
@@ -25,7 +25,7 @@ const REST_MS_PER_CONNECTION = 0.5
 /** Limit of probed connections. Some servers reset every connection, and a forged handshake has no socket either. */
 const PROBED = { perSecond: 10, burst: 16_384 }
 
-export interface LastingConnectionsOptions {
+export interface LongLivedConnectionsOptions {
   datapath: Pick<Datapath, 'activity' | 'state'> & Pick<FlowAccess, 'transfer'>
   connections: Connections
   endConnections: EndConnections
@@ -34,12 +34,12 @@ export interface LastingConnectionsOptions {
   nowMs: () => number
 }
 
-export class LastingConnections {
+export class LongLivedConnections {
   /** By `keyOf`. It includes the connections that have closed since the last full scan. */
   readonly all = new Map<string, ProbedConnection>()
   /** Incremented whenever `all` changes. */
   version = 0
-  readonly #options: LastingConnectionsOptions
+  readonly #options: LongLivedConnectionsOptions
   readonly #probed = new TokenBucket(PROBED.perSecond, PROBED.burst)
   #saved: Uint8Array | undefined
   #flowsStarted = 0
@@ -49,7 +49,7 @@ export class LastingConnections {
   /** Number of flows that the datapath had removed for lack of a socket, at the last full scan. */
   #removed = 0
 
-  constructor(options: LastingConnectionsOptions) {
+  constructor(options: LongLivedConnectionsOptions) {
     this.#options = options
     this.#saved = options.saved
   }
@@ -65,7 +65,7 @@ export class LastingConnections {
     const { activeFlows, flowsStarted } = datapath.activity()
     if (flowsStarted !== this.#flowsStarted) [this.#flowsStarted, this.#startedMs] = [flowsStarted, nowMs]
     const hasNodeIp = Boolean(config.publishNodeAddress)
-    const created = { fromMs: this.#scannedMs - LASTING_MS - HANDSHAKE_MS, toMs: nowMs - LASTING_MS }
+    const created = { fromMs: this.#scannedMs - LONG_LIVED_MS - HANDSHAKE_MS, toMs: nowMs - LONG_LIVED_MS }
     this.#scannedMs = nowMs
     // Peers must first report the flows that this node has redirected.
     const isRestoring = this.#saved !== undefined && !(hasNodeIp && isAwaiting)
@@ -108,7 +108,7 @@ export class LastingConnections {
     this.#removed = this.#countRemoved()
     const missing = new Map(this.all)
     // The flows that a daemon recovers at its start look new.
-    const created = { fromMs: -Infinity, toMs: isFirst || isRestoring ? Infinity : nowMs - LASTING_MS }
+    const created = { fromMs: -Infinity, toMs: isFirst || isRestoring ? Infinity : nowMs - LONG_LIVED_MS }
     for await (const page of this.#options.connections.pages({ ...this.#selection(hasNodeIp), created })) {
       const found = page.map((connection) => [keyOf(connection), connection] as const)
       for (const [key] of found) missing.delete(key)
