@@ -81,6 +81,8 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'kernel/udp-tunnels': ['control', 'host', 'linux'],
   'linux/tc': ['doctor'],
   'packet/affinity-hash': ['wiring'],
+  'packet/client-probe': ['resets'],
+  'token-bucket': ['resets'],
   'paths/address-prober': ['evidence', 'host', 'linux'],
   'paths/anycast-beacons': ['host', 'linux', 'vips'],
   'paths/client-prober': ['host', 'linux'],

@@ -27,7 +27,7 @@ import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
 import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/features/ownership/vips/failover-runner.ts'
 import { encodeClients, HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from '../node/features/flows/affinity/messages.ts'
-import * as lasting from '../node/features/flows/resets/list-messages.ts'
+import * as longLived from '../node/features/flows/resets/list-messages.ts'
 import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/interfaces/api/flow-request.ts'
 import { BUCKETS } from '../node/features/access/ban-list.ts'
 import * as bans from '../node/features/access/ban-messages.ts'
@@ -337,21 +337,21 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return flows !== undefined
     },
   },
-  'a list of lasting connections': {
+  'a list of long-lived connections': {
     valid: [
-      lasting.encodeBatch({
+      longLived.encodeBatch({
         bootId: 'boot',
         list: 1,
         offset: 0,
         isLast: true,
-        packed: lasting.packConnections([80, 81].map((ports) => ({ client: CLIENT, published: PUBLISHED, ports }))),
+        packed: longLived.packConnections([80, 81].map((ports) => ({ client: CLIENT, published: PUBLISHED, ports }))),
       }),
     ],
     parse: (bytes) => {
-      const batch = lasting.TOPIC_LASTING.read(bytes)
+      const batch = longLived.TOPIC_LONG_LIVED.read(bytes)
       if (batch === undefined) return false
-      const connections = [...lasting.unpackConnections(batch.packed, () => new Uint8Array(16))]
-      expect(connections.length).toBeLessThanOrEqual(lasting.BATCH_MAX)
+      const connections = [...longLived.unpackConnections(batch.packed, () => new Uint8Array(16))]
+      expect(connections.length).toBeLessThanOrEqual(longLived.BATCH_MAX)
       return true
     },
   },
@@ -563,7 +563,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_SESSIONS: ['a flow sync page'],
   TOPIC_WHO: ['a flow lookup request', 'a flow lookup response'],
   TOPIC_OVER: ['a closed-flow notification'],
-  TOPIC_LASTING: ['a list of lasting connections'],
+  TOPIC_LONG_LIVED: ['a list of long-lived connections'],
   TOPIC_CLUSTER_QUERY: ['a cluster query', ...clusterQuery.SUBJECTS.map(answerAbout)],
   TOPIC_RELEASE: ['a VIP release request', 'a VIP release response'],
   TOPIC_HANDSHAKE: ['a request about a failed handshake'],

@@ -33,10 +33,6 @@ const STARTUP_MS = 5_500
 /** The longest time from a UDP session's first datagram until the standbys have a copy. */
 const UDP_COPIED_MS = 3_000
 const ANNOUNCING_MS = 3_100
-const PARTITIONS = ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'] as const
-/** Faults in which peers take a node for dead while its server runs. */
-const LOOKS_DEAD = [...PARTITIONS, 'isolation', 'no-transmit', 'no-receive', 'stall', 'crash'] as const
-const LOSES_PACKETS: readonly StepKind[] = [...LOOKS_DEAD, 'power-loss', 'dead-port', 'client-loss']
 
 /** Returns the steps of some kinds that overlap an interval. */
 function stepsIn({ steps }: Run, kinds: readonly StepKind[], fromMs: number, toMs = fromMs): TakenStep[] {
@@ -53,14 +49,6 @@ function hasLogged({ world }: Run, text: string, fromMs: number, toMs: number): 
 
 function attemptAt({ world }: Run, startedMs: number): Attempt {
   return world.history.attempts.find((one) => one.startedMs === startedMs)!
-}
-
-/** Whether some peer could not reach a node's daemon at some time in an interval. */
-function isAbsent({ world }: Run, node: string, fromMs: number, toMs: number): boolean {
-  return world.history.outages.some(
-    (outage) =>
-      outage.host === node && outage.what !== 'server' && outage.fromMs <= toMs && (outage.toMs ?? Infinity) >= fromMs,
-  )
 }
 
 /** Whether a VIP went back and forth during a step. */
@@ -83,32 +71,39 @@ function followsClaims(run: Run, { fromMs, toMs }: TakenStep): boolean {
     .every(({ subject, atMs }) => hasLogged(run, `claimed  ${subject}:`, atMs - ANNOUNCING_MS, atMs))
 }
 
+const LISTING_MS = 3_000
+
+/** Returns when a peer has listed a connection, which takes `LISTING_MS` of contact between two daemons. */
+function listedMs(run: Run, backend: string, startedMs: number): number {
+  const obstacles = [
+    ...stepsIn(run, ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'], 0, Infinity),
+    ...stepsIn(
+      run,
+      ['isolation', 'no-transmit', 'no-receive', 'stall', 'crash', 'restart', 'join'],
+      0,
+      Infinity,
+    ).filter(({ node }) => node === backend || run.world.spec.nodes === 2),
+  ].toSorted((a, b) => a.fromMs - b.fromMs)
+  let doneMs = startedMs + LISTING_MS
+  for (const { fromMs, toMs } of obstacles)
+    if (fromMs < doneMs) doneMs = Math.max(doneMs, toMs + STARTUP_MS + LISTING_MS)
+  return doneMs
+}
+
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
-  // No other node knows the connections that the dead host served as their entry node.
-  problem('idle-clients-of-dead-owner', ['dead connections are reset'], ({ connection, atMs }, run) =>
-    stepsIn(run, ['power-loss'], connection.receivedMs, atMs).some(
-      ({ node, fromMs }) => node === connection.backend && holderOf(run, connection.address, fromMs) === node,
-    ),
-  ),
-  // The address moved, or a TUN datapath lost its flows, while the backend node could not report its connections.
-  problem('idle-clients-unknown-to-entry-node', ['dead connections are reset'], ({ connection, atMs }, run) => {
-    const { address, backend, startedMs } = connection
-    const crashes = run.world.spec.datapath === 'tun' ? stepsIn(run, ['crash'], startedMs, atMs) : []
-    const forgottenMs = [
-      ...run.world.history.moves.flatMap((move) => (move.subject === address ? move.atMs : [])),
-      ...crashes.flatMap(({ node, toMs }) =>
-        node === holderOf(run, address, toMs) || node === connection.entry ? toMs : [],
-      ),
-    ].filter((ms) => ms > startedMs && ms < atMs)
-    return forgottenMs.some((ms) => isAbsent(run, backend, ms - STARTUP_MS, ms + STARTUP_MS))
+  // No running node knows the connection: its host died before it could list it, or together with the list's keeper.
+  problem('idle-clients-not-listed', ['dead connections are reset'], ({ connection, atMs }, run) => {
+    const { backend, startedMs } = connection
+    const ends = stepsIn(run, ['power-loss', 'stop'], startedMs - STARTUP_MS, atMs)
+    return ends.some(
+      ({ node, fromMs }) =>
+        node === backend &&
+        (fromMs < listedMs(run, backend, startedMs) ||
+          stepsIn(run, ['power-loss', 'stop'], fromMs - STARTUP_MS - LISTING_MS, atMs).some(
+            (other) => other.node !== backend,
+          )),
+    )
   }),
-  problem(
-    'idle-clients-of-anycast-node',
-    ['dead connections are reset'],
-    ({ connection, atMs }, run) =>
-      run.world.spec.mode === 'anycast' &&
-      stepsIn(run, ['power-loss'], connection.receivedMs, atMs).some(({ node }) => node === connection.backend),
-  ),
   // The node still gossips, so it keeps the VIP and its share of the clients.
   problem(
     'public-port-dead-with-carrier',
@@ -132,11 +127,11 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       service === 'db' &&
       stepsIn(run, run.world.spec.nodes === 2 ? ['partition', 'one-way'] : ['partition', 'split'], atMs).length > 0,
   ),
-  // Without ARP, ping, the gossip port and a daemon that answers path probes, a host cannot be told from a dead one.
+  // Without ARP, ping and the gossip port, only a service port shows a live host, and a suspended TUN datapath blocks it.
   problem('host-answers-no-probe', ['connections survive'], ({ connection, atMs }, run) => {
-    const { mode, layout } = run.world.spec
-    if (mode !== 'node-ip' && mode !== 'floating-ip' && layout !== 'two-segments') return false
-    return stepsIn(run, ['stall', 'crash'], connection.startedMs, atMs).some(
+    const { mode, datapath } = run.world.spec
+    if (datapath !== 'tun' || (mode !== 'node-ip' && mode !== 'floating-ip')) return false
+    return stepsIn(run, ['stall'], connection.startedMs, atMs).some(
       ({ node, fromMs, toMs }) =>
         (node === connection.backend || node === connection.entry) &&
         stepsIn(run, ['gossip-and-ping'], fromMs, toMs).some(
@@ -144,21 +139,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ),
     )
   }),
-  // The route outlives the daemon, and peers no longer probe a host that they have confirmed down.
-  problem(
-    'dead-host-returns-without-daemon',
-    ['connections survive'],
-    ({ connection: { backend, startedMs } }, run) =>
-      run.world.spec.mode === 'anycast' &&
-      stepsIn(run, ['crash', 'stall'], startedMs).some(
-        ({ node, fromMs }) =>
-          node === backend &&
-          run.world.history.outages.some(
-            (one) =>
-              one.host === node && one.what === 'host' && one.fromMs < fromMs && (one.toMs ?? Infinity) >= fromMs,
-          ),
-      ),
-  ),
   // Nodes never take a floating IP from a peer that got it during a partition.
   problem('partitioned-holder-dies', ['new connections succeed'], ({ target, atMs }, run) =>
     hasLogged(
@@ -221,27 +201,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     'entry-node-cut-off-from-active-node',
     ['new connections succeed'],
     ({ service, atMs }, run) => service === 'db' && stepsIn(run, ['partial', 'one-way'], atMs).length > 0,
-  ),
-  // The entry node stops forwarding after `exits.drainTimeoutMs`, without a RST.
-  problem(
-    'removed-service-strands-clients',
-    ['dead connections are reset'],
-    ({ connection: { service, entry, backend }, atMs }, run) =>
-      service === 'ftp' && entry !== backend && stepsIn(run, ['remove-service'], 0, atMs).length > 0,
-  ),
-  // A server's RST is sent only once.
-  problem('lost-reset', ['dead connections are reset'], ({ connection, atMs }, run) =>
-    stepsIn(run, ['stop', 'dead-server', 'deploy'], connection.receivedMs, atMs).some(
-      ({ node, fromMs, toMs }) =>
-        node === connection.backend &&
-        run.steps.some(
-          (step) =>
-            LOSES_PACKETS.includes(step.kind) &&
-            step.fromMs !== fromMs &&
-            step.fromMs <= toMs &&
-            step.toMs + STARTUP_MS >= fromMs,
-        ),
-    ),
   ),
   // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
   problem(

@@ -24,11 +24,9 @@ const ACTIVE_PASSIVE = { services: ['db'], database: 'active-passive' } as const
 
 export const SCENARIOS: Readonly<Record<string, Plan>> = {
   // Known problems
-  'idle-clients-of-dead-owner': plan({ nodes: 4 }, [['power-loss', 'h1', 0, 45]]),
-  'idle-clients-of-anycast-node': plan({ mode: 'anycast' }, [['power-loss', 'h1', 0, 5]]),
-  'lost-reset': plan({}, [
-    ['no-transmit', 'h1', 0, 0.5],
-    ['dead-server', 'h1', 0.1, 1],
+  'idle-clients-not-listed': plan({ nodes: 2 }, [
+    ['power-loss', 'h1', 0, 3],
+    ['power-loss', 'h2', 0.5, 3],
   ]),
   'public-port-dead-with-carrier': plan({ nodes: 2, layout: 'two-nics' }, [['dead-port', 'h1', 0, 45]]),
   'drained-node-takes-address': plan(CLOUD, [
@@ -59,21 +57,32 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-session-not-reported': plan({ ...CLOUD, nodes: 2, moves: { moveMs: 6_000 }, services: ['voice'] }, [
     ['stall', 'h1', 0, 40],
   ]),
-  'removed-service-strands-clients': plan({ nodes: 2, mode: 'node-ip', services: ['web', 'ftp'] }, [
-    ['remove-service', 'h1', 0, 45],
-  ]),
-  'idle-clients-unknown-to-entry-node': plan({}, [
-    ['crash', 'h1', 0, 6],
-    ['power-loss', 'h1', 5, 10],
-  ]),
-  'dead-host-returns-without-daemon': randomPlan(11_509),
   'anycast-node-without-primary': randomPlan(1_281),
-  'host-answers-no-probe': plan({ mode: 'node-ip' }, [
+  'host-answers-no-probe': plan({ mode: 'node-ip', datapath: 'tun' }, [
     ['stall', 'h3', 0, 8],
     ['gossip-and-ping', 'h3', 0, 8],
   ]),
 
   // These must pass.
+  'idle-clients-of-dead-owner': plan({ nodes: 4 }, [['power-loss', 'h1', 0, 45]]),
+  'idle-clients-unknown-to-entry-node': plan({}, [
+    ['crash', 'h1', 0, 6],
+    ['power-loss', 'h1', 5, 10],
+  ]),
+  'idle-clients-of-anycast-node': plan({ mode: 'anycast' }, [['power-loss', 'h1', 0, 5]]),
+  'dead-host-returns-without-daemon': randomPlan(11_509),
+  'removed-service-strands-clients': plan({ nodes: 2, mode: 'node-ip', services: ['web', 'ftp'] }, [
+    ['remove-service', 'h1', 0, 45],
+  ]),
+  'lost-reset': plan({}, [
+    ['no-transmit', 'h1', 0, 0.5],
+    ['dead-server', 'h1', 0.1, 1],
+  ]),
+  'host-answers-only-at-service-port': plan({ mode: 'node-ip' }, [
+    ['stall', 'h3', 0, 8],
+    ['gossip-and-ping', 'h3', 0, 8],
+  ]),
+  'stop-while-isolated': randomPlan(127),
   'udp-sessions-without-daemon': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
   'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
   'udp-sessions-after-both-nodes-fail': randomPlan(107),
