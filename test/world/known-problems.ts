@@ -104,12 +104,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
           )),
     )
   }),
-  // The node still gossips, so it keeps the VIP and its share of the clients.
-  problem(
-    'public-port-dead-with-carrier',
-    ['new connections succeed'],
-    ({ atMs }, run) => stepsIn(run, ['dead-port'], atMs).length > 0,
-  ),
   // A running node takes or keeps an address although it reaches no backend.
   problem('drained-node-takes-address', ['new connections succeed'], ({ target, atMs }, run) => {
     const { able } = attemptAt(run, atMs)
@@ -195,12 +189,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ({ host, fromMs, toMs = Infinity }) =>
           host === backend && fromMs < startedMs + UDP_COPIED_MS && isUnreported(atMs, toMs),
       ),
-  ),
-  // An entry node that cannot reach the active node tries no other, and keeps its clients.
-  problem(
-    'entry-node-cut-off-from-active-node',
-    ['new connections succeed'],
-    ({ service, atMs }, run) => service === 'db' && stepsIn(run, ['partial', 'one-way'], atMs).length > 0,
   ),
   // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
   problem(

@@ -28,7 +28,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 0, 3],
     ['power-loss', 'h2', 0.5, 3],
   ]),
-  'public-port-dead-with-carrier': plan({ nodes: 2, layout: 'two-nics' }, [['dead-port', 'h1', 0, 45]]),
   'drained-node-takes-address': plan(CLOUD, [
     ['drain', 'h3', 0, 40],
     ['dead-server', 'h3', 1, 39],
@@ -52,7 +51,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['partition', 'h1', 0, 10],
     ['power-loss', 'h2', 9, 30],
   ]),
-  'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
   'receiver-without-dpr-resets': plan(AWS, [['power-loss', 'h1', 0, 1]]),
   'udp-session-not-reported': plan({ ...CLOUD, nodes: 2, moves: { moveMs: 6_000 }, services: ['voice'] }, [
     ['stall', 'h1', 0, 40],
@@ -64,6 +62,8 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
+  'public-port-dead-with-carrier': plan({ nodes: 2, layout: 'two-nics' }, [['dead-port', 'h1', 0, 45]]),
   'idle-clients-of-dead-owner': plan({ nodes: 4 }, [['power-loss', 'h1', 0, 45]]),
   'idle-clients-unknown-to-entry-node': plan({}, [
     ['crash', 'h1', 0, 6],
