@@ -169,14 +169,13 @@ export class Takeovers {
   }
 
   /** Returns when to take back a silent address from a node that was alive after this node had lost it. */
-  #recoveryMs({ record }: Member, share: Share, coverage: Coverage, { holderProbe, self }: TakeoverInput): number {
+  #recoveryMs({ record }: Member, share: Share, coverage: Coverage, { holderProbe }: TakeoverInput): number {
     if (coverage === 'none') return Infinity
     if (holderProbe === 'stopped') return RECOVERY_MS.withEvidence
     if (share !== 'majority' && this.saved.takenFrom.includes(record.id)) return Infinity
     if (this.#lostInOutage.has(record.id)) return RECOVERY_MS.withEvidence
     // A minority never counts as better, because the majority may have replaced its primary.
-    const isBetter = coverage === 'more' || (coverage === 'comparable' && record.draining && !self.record.draining)
-    return RECOVERY_MS[isBetter && share !== 'minority' ? 'withEvidence' : share]
+    return RECOVERY_MS[coverage === 'more' && share !== 'minority' ? 'withEvidence' : share]
   }
 
   #fromForeign(server: string, { members, isAwaiting, isUnjoined, canServe }: ClusterView): Verdict {
