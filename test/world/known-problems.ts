@@ -133,7 +133,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ),
     )
   }),
-  // Nodes never take a floating IP from a peer that got it during a partition.
+  // The death of a peer that got a floating IP during a partition looks like the partition, so recovery takes 30 to 45 s.
   problem('partitioned-holder-dies', ['new connections succeed'], ({ target, atMs }, run) =>
     hasLogged(
       run,
@@ -142,15 +142,22 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       atMs,
     ),
   ),
-  problem('assigned-but-no-packets', ['new connections succeed', 'connections survive'], (violation, run) => {
-    const address = 'target' in violation ? violation.target : violation.connection.address
-    return stepsIn(run, ['api-wrong'], 0, violation.atMs).some(({ fromMs, toMs }) =>
-      hasLogged(run, ` assigns ${address} `, fromMs, toMs),
+  // A partition from the primary looks like its power loss, after which the other services must fail over.
+  problem('floating-ip-leaves-primary', ['new connections succeed', 'moves are bounded'], (violation, run) => {
+    const { mode, services, database } = run.world.spec
+    if (mode !== 'floating-ip' || !services.includes('db') || database !== 'single-primary') return false
+    if ('service' in violation ? violation.service !== 'db' : isIP(violation.subject) === 0) return false
+    const address = 'target' in violation ? violation.target : violation.subject
+    const fromMs = violation.atMs - run.world.spec.moves.moveMs - STARTUP_MS
+    return stepsIn(run, ['partition', 'split', 'one-way'], fromMs, violation.atMs).some((step) =>
+      hasLogged(
+        run,
+        `claimed  ${address}: failover from ${holderOf(run, address, step.fromMs)}, which is dead`,
+        step.fromMs,
+        step.toMs,
+      ),
     )
   }),
-  problem('manual-move-without-api', ['new connections succeed'], ({ atMs }, run) =>
-    stepsIn(run, ['api-down'], atMs).some(({ fromMs }) => stepsIn(run, ['reassign'], fromMs, atMs).length > 0),
-  ),
   // Each side of a partition has an owner. Their initial announcements can overlap, and they repeat after a minute.
   problem(
     'vip-on-both-sides',

@@ -28,23 +28,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 0, 3],
     ['power-loss', 'h2', 0.5, 3],
   ]),
-  'drained-node-takes-address': plan(CLOUD, [
-    ['drain', 'h3', 0, 40],
-    ['dead-server', 'h3', 1, 39],
-    ['partition', 'h3', 5, 35],
-  ]),
+  'floating-ip-leaves-primary': plan({ ...CLOUD, nodes: 2, services: ['web', 'db'] }, [['partition', 'h2', 0, 25]]),
   'partitioned-holder-dies': plan({ ...CLOUD, nodes: 2 }, [
     ['partition', 'h2', 0, 10],
     ['power-loss', 'h2', 9, 30],
-  ]),
-  'assigned-but-no-packets': plan({ ...CLOUD, nodes: 2 }, [
-    ['api-wrong', 'h1', 0, 5],
-    ['power-loss', 'h1', 0, 35],
-  ]),
-  'manual-move-without-api': plan({ ...CLOUD, nodes: 2 }, [
-    ['api-down', 'h1', 0, 35],
-    ['power-loss', 'h1', 0, 35],
-    ['reassign', 'h2', 5, 0],
   ]),
   'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 75]]),
   'partitioned-vip-owner-dies': plan({ nodes: 2 }, [
@@ -62,6 +49,20 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'drained-node-takes-address': plan(CLOUD, [
+    ['drain', 'h3', 0, 40],
+    ['dead-server', 'h3', 1, 39],
+    ['partition', 'h3', 5, 35],
+  ]),
+  'assigned-but-no-packets': plan({ ...CLOUD, nodes: 2 }, [
+    ['api-wrong', 'h1', 0, 5],
+    ['power-loss', 'h1', 0, 35],
+  ]),
+  'manual-move-without-api': plan({ ...CLOUD, nodes: 2 }, [
+    ['api-down', 'h1', 0, 35],
+    ['power-loss', 'h1', 0, 35],
+    ['reassign', 'h2', 5, 0],
+  ]),
   'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
   'public-port-dead-with-carrier': plan({ nodes: 2, layout: 'two-nics' }, [['dead-port', 'h1', 0, 45]]),
   'idle-clients-of-dead-owner': plan({ nodes: 4 }, [['power-loss', 'h1', 0, 45]]),
