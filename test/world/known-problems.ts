@@ -91,6 +91,20 @@ function listedMs(run: Run, backend: string, startedMs: number): number {
 }
 
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
+  // A partition from the primary looks like its power loss, after which the other services must stay available.
+  problem('address-partitioned-from-primary', ['new connections succeed', 'moves are bounded'], (violation, run) => {
+    const { mode, nodes, services, database, moves } = run.world.spec
+    const { atMs } = violation
+    if (!services.includes('db') || database !== 'single-primary') return false
+    const kinds: StepKind[] = nodes === 2 ? ['partition', 'one-way'] : ['partition', 'split']
+    if ('target' in violation) {
+      const isHolderAble = attemptAt(run, atMs).able!.includes(holderOf(run, violation.target, atMs) ?? '')
+      return violation.service === 'db' && mode !== 'node-ip' && !isHolderAble && stepsIn(run, kinds, atMs).length > 0
+    }
+    // The primary's side takes a floating IP back.
+    const isFloatingIp = mode === 'floating-ip' && isIP(violation.subject) !== 0
+    return isFloatingIp && stepsIn(run, kinds, atMs - moves.moveMs - STARTUP_MS, atMs).length > 0
+  }),
   // No running node knows the connection: its host died before it could list it, or together with the list's keeper.
   problem('idle-clients-not-listed', ['dead connections are reset'], ({ connection, atMs }, run) => {
     const { backend, startedMs } = connection
@@ -104,23 +118,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
           )),
     )
   }),
-  // A running node takes or keeps an address although it reaches no backend.
-  problem('drained-node-takes-address', ['new connections succeed'], ({ target, atMs }, run) => {
-    const { able } = attemptAt(run, atMs)
-    const holder = holderOf(run, target, atMs)
-    const down = stepsIn(run, ['power-loss', 'crash', 'stall', 'stop', 'isolation', 'no-transmit', 'no-receive'], atMs)
-    return holder !== undefined && !able!.includes(holder) && down.every(({ node }) => node !== holder)
-  }),
-  // A node that still serves another service at the VIP cannot tell whether it is the last survivor.
-  problem(
-    'anycast-node-without-primary',
-    ['new connections succeed'],
-    ({ service, atMs }, run) =>
-      run.world.spec.mode === 'anycast' &&
-      run.world.spec.database === 'single-primary' &&
-      service === 'db' &&
-      stepsIn(run, run.world.spec.nodes === 2 ? ['partition', 'one-way'] : ['partition', 'split'], atMs).length > 0,
-  ),
   // Without ARP, ping and the gossip port, only a service port shows a live host, and a suspended TUN datapath blocks it.
   problem('host-answers-no-probe', ['connections survive'], ({ connection, atMs }, run) => {
     const { mode, datapath } = run.world.spec
@@ -142,22 +139,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       atMs,
     ),
   ),
-  // A partition from the primary looks like its power loss, after which the other services must fail over.
-  problem('floating-ip-leaves-primary', ['new connections succeed', 'moves are bounded'], (violation, run) => {
-    const { mode, services, database } = run.world.spec
-    if (mode !== 'floating-ip' || !services.includes('db') || database !== 'single-primary') return false
-    if ('service' in violation ? violation.service !== 'db' : isIP(violation.subject) === 0) return false
-    const address = 'target' in violation ? violation.target : violation.subject
-    const fromMs = violation.atMs - run.world.spec.moves.moveMs - STARTUP_MS
-    return stepsIn(run, ['partition', 'split', 'one-way'], fromMs, violation.atMs).some((step) =>
-      hasLogged(
-        run,
-        `claimed  ${address}: failover from ${holderOf(run, address, step.fromMs)}, which is dead`,
-        step.fromMs,
-        step.toMs,
-      ),
-    )
-  }),
   // Each side of a partition has an owner. Their initial announcements can overlap, and they repeat after a minute.
   problem(
     'vip-on-both-sides',

@@ -28,7 +28,9 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 0, 3],
     ['power-loss', 'h2', 0.5, 3],
   ]),
-  'floating-ip-leaves-primary': plan({ ...CLOUD, nodes: 2, services: ['web', 'db'] }, [['partition', 'h2', 0, 25]]),
+  'address-partitioned-from-primary': plan({ ...CLOUD, nodes: 2, services: ['web', 'db'] }, [
+    ['partition', 'h2', 0, 25],
+  ]),
   'partitioned-holder-dies': plan({ ...CLOUD, nodes: 2 }, [
     ['partition', 'h2', 0, 10],
     ['power-loss', 'h2', 9, 30],
@@ -42,7 +44,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-session-not-reported': plan({ ...CLOUD, nodes: 2, moves: { moveMs: 6_000 }, services: ['voice'] }, [
     ['stall', 'h1', 0, 40],
   ]),
-  'anycast-node-without-primary': randomPlan(1_281),
   'host-answers-no-probe': plan({ mode: 'node-ip', datapath: 'tun' }, [
     ['stall', 'h3', 0, 8],
     ['gossip-and-ping', 'h3', 0, 8],
