@@ -293,7 +293,7 @@ export class FlowLookup {
     const opening = new Map<number, string>()
     const weakClaims = new Map<number, WeakClaim[]>()
     /** Claims with status 1 and a wrong sequence number, which wait for all responses. */
-    const doubtful: [place: number, id: string, next: number][] = []
+    const unverified: [place: number, id: string, next: number][] = []
     const matched = new Set<number>()
     let timeouts = 0
     const unversed: string[] = []
@@ -311,7 +311,7 @@ export class FlowLookup {
             const next = response.sequences[place]!
             if (word === FLOW_OPENS_HERE) opening.set(place, id)
             if (word === FLOW_WAS_HERE) weakClaims.set(place, [...(weakClaims.get(place) ?? []), { id, next }])
-            if (word === FLOW_IS_HERE && isWrong(next, held[place]!)) doubtful.push([place, id, next])
+            if (word === FLOW_IS_HERE && isWrong(next, held[place]!)) unverified.push([place, id, next])
             else if (word === FLOW_IS_HERE) claims.add(place, id, next)
             else if (word !== 0 && isSureMatch(next, held[place]!)) matched.add(place)
           }
@@ -323,10 +323,10 @@ export class FlowLookup {
       }),
     ])
     const sequences = await seen
-    if (doubtful.length > 0) {
+    if (unverified.length > 0) {
       // Such a socket is left from an earlier connection if any node has seen the client's handshake.
       const own = await handoff.nextSequences(flows, 'here')
-      for (const [place, id, next] of doubtful) {
+      for (const [place, id, next] of unverified) {
         const isRefuted = matched.has(place) || isSureMatch(own[place]!, sequences[place]!)
         if (!isRefuted || claims.has(place)) claims.add(place, id, next)
       }
