@@ -160,6 +160,8 @@ export interface Unfit {
   cutOff: AddressSet
   /** A service has healthy backend nodes, but the member has no path to any of them. */
   lacksBackend: AddressSet
+  /** The member is not cut off, but has no reply from its router either. */
+  unconfirmed?: AddressSet
 }
 
 /** The metadata that a member gossips about itself. It changes rarely and is signed with the member's identity key. */

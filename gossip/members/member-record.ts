@@ -210,7 +210,8 @@ export function wrongField(
     tunnelPort: (v) => v === undefined || isInteger(v, 1, 65_535),
     ...DNS_FIELD_CHECKS,
     floatingIps: (v) => v === undefined || isFloatingIps(v),
-    unfit: (v) => v === undefined || (isRecord(v) && isAddressSet(v['cutOff']) && isAddressSet(v['lacksBackend'])),
+    unfit: (v) =>
+      v === undefined || (isRecord(v) && [v['cutOff'], v['lacksBackend'], v['unconfirmed'] ?? []].every(isAddressSet)),
     draining: (v) => typeof v === 'boolean',
     restartLeaseMs: (v) => isInteger(v, 0, RESTART_LEASE_MS_MAX),
     capacity: (v) => isNumber(v, Number.MIN_VALUE, 1e6),
@@ -343,7 +344,11 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     ...freezeDnsFields(map),
     ...(map.floatingIps !== undefined && { floatingIps: freezeFloatingIps(map.floatingIps) }),
     ...(map.unfit !== undefined && {
-      unfit: Object.freeze({ cutOff: frozenSet(map.unfit.cutOff), lacksBackend: frozenSet(map.unfit.lacksBackend) }),
+      unfit: Object.freeze({
+        cutOff: frozenSet(map.unfit.cutOff),
+        lacksBackend: frozenSet(map.unfit.lacksBackend),
+        ...(map.unfit.unconfirmed && { unconfirmed: frozenSet(map.unfit.unconfirmed) }),
+      }),
     }),
     draining: map.draining,
     restartLeaseMs: map.restartLeaseMs,

@@ -2,7 +2,7 @@
  * Whether a node can serve an address: it receives the clients' packets, and it reaches an eligible backend node. Each
  * node tests itself (../features/ownership/fitness), and advertises the result in its member record. Pure.
  */
-import { UNFIT_ADDRESSES_MAX, type AddressSet, type MemberRecord } from '../../gossip/types.ts'
+import { UNFIT_ADDRESSES_MAX, type AddressSet, type Member, type MemberRecord } from '../../gossip/types.ts'
 import { floatingIpOf } from './floating-ips.ts'
 
 /** An address moves only to a node with a higher value. */
@@ -16,7 +16,17 @@ export function fitnessOf(record: MemberRecord, address: string): Fitness {
 }
 
 export function isFitter(record: MemberRecord, than: MemberRecord, address: string): boolean {
-  return fitnessOf(record, address) > fitnessOf(than, address)
+  const other = fitnessOf(than, address)
+  // If neither node reaches the router, the router has failed.
+  if (other === FITNESS.cutOff && includes(record.unfit?.unconfirmed, address)) return false
+  return fitnessOf(record, address) > other
+}
+
+/** Whether a live peer's link has passed its test. An older version does not test its links. */
+export function isConnected({ self, status, record }: Member, address: string): boolean {
+  const isLive = status === 'alive' || status === 'suspect'
+  const isTested = record.unfit !== undefined && !includes(record.unfit.unconfirmed, address)
+  return !self && isLive && isTested && fitnessOf(record, address) > FITNESS.cutOff
 }
 
 /** @param some the most important addresses first */

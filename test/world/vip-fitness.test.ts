@@ -34,7 +34,7 @@ describe('an owner that clients cannot reach', () => {
     }),
   )
 
-  it('waits twice as long for the failback after each fault', () =>
+  it('waits twice as long for the failback after each fault', { tags: ['long'] }, () =>
     inCluster(TWO_NICS, async (c) => {
       for (const delayMs of [5_000, 10_000, 20_000]) {
         const repair = deadPort(c)
@@ -42,9 +42,10 @@ describe('an owner that clients cannot reach', () => {
         repair()
         expect(await c.within(delayMs + 2_000, () => holders(c).at(-1) === 'h1')).toBeGreaterThan(delayMs - 200)
       }
-    }))
+    }),
+  )
 
-  it.each(['h1', 'h2'])('does not get the VIP back when %s restarts', (name) =>
+  it.each(['h1', 'h2'])('does not get the VIP back when %s restarts', { tags: ['long'] }, (name) =>
     inCluster(TWO_NICS, async (c) => {
       deadPort(c)
       await c.pass(5_000)
@@ -57,6 +58,15 @@ describe('an owner that clients cannot reach', () => {
     }),
   )
 
+  it('does not take the VIP back after a crash, although it still reaches its peer', () =>
+    inCluster({ nodes: 2 }, async (c) => {
+      c.drop(({ from, to }) => from === 'h1' && to === 'router')
+      await c.pass(6_000)
+      c.crash('h1')()
+      await c.pass(12_000)
+      expect(await c.events('claimed', ['h1'])).toEqual([])
+    }))
+
   it('is replaced even by a drained node', () =>
     inCluster(TWO_NICS, async (c) => {
       await c.post('h2', 'drain')
@@ -67,7 +77,7 @@ describe('an owner that clients cannot reach', () => {
     }))
 })
 
-describe('nothing moves', () => {
+describe('nothing moves', { tags: ['long'] }, () => {
   it('while the router fails again and again', () =>
     inCluster({ ...TWO_NICS, nodes: 3 }, async (c) => {
       for (const ms of [1_700, 2_300, 2_900, 8_000]) {
@@ -76,6 +86,24 @@ describe('nothing moves', () => {
         repair()
         await c.pass(3_300)
       }
+      expect(await c.events('claimed')).toHaveLength(1)
+    }))
+
+  it('to a node that restarts during an outage of the router', () =>
+    inCluster({}, async (c) => {
+      c.isolate('router')
+      await c.pass(6_000)
+      c.crash('h3')()
+      await c.pass(12_000)
+      expect(await c.events('claimed')).toHaveLength(1)
+    }))
+
+  it('and all nodes keep serving while the router ignores all ARP requests', () =>
+    inCluster({}, async (c) => {
+      await backends(c)
+      c.drop(({ from }, frame) => from === 'router' && !isIpv4(frame))
+      for (let i = 0; i < 20; i++) await Promise.all([backends(c), c.pass(500)])
+      expect(await backends(c)).toEqual(new Set(c.names))
       expect(await c.events('claimed')).toHaveLength(1)
     }))
 
@@ -123,7 +151,7 @@ it('an owner without a path to the only backend node is replaced', () =>
     expect(holders(c)).toHaveLength(2)
   }))
 
-it('a preferred owner leaves its VIP to the only backend node, whose claim it cannot verify', () =>
+it('a preferred owner leaves its VIP to the only backend node, whose claim it cannot verify', { tags: ['long'] }, () =>
   inCluster({}, async (c) => {
     for (const name of ['h1', 'h2']) c.node(name).kill('server')
     await c.post('h2', 'drain')
@@ -131,7 +159,8 @@ it('a preferred owner leaves its VIP to the only backend node, whose claim it ca
     await c.pass(12_000)
     expect(await c.watch(20_000, () => holders(c).join())).toEqual([expect.stringMatching(/h3$/u)])
     expect(await c.events('claim-doubted')).toEqual([])
-  }))
+  }),
+)
 
 it('the majority takes its VIP back from a standby that has lost contact, and keeps it afterwards', () =>
   inCluster({ config: { nopreempt: true } }, async (c) => {

@@ -13,7 +13,8 @@ import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ClientRoute } from './prober.ts'
 
 /** Changes of the interfaces that DPR does not use are noticed only this often. */
-const REREAD_MS = 60_000
+export const REREAD_MS = 60_000
+const OTHER_ROUTERS_MAX = 3
 
 export class ClientRoutes {
   readonly #interfaces: HostInterfaces
@@ -65,14 +66,18 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     const { name, ifindex, mac, subnets, isAttached } = link
     const ipv4 = [subnetOn(link), ...subnets].find((one) => one && !isIpv6Text(one.address))?.address
     const source = isIpv6 ? stableIpv6Of(interfaces.ipv6Listing(), [name], plan.vips) : ipv4
-    const [router] = isIpv6
+    const [router, ...others] = isIpv6
       ? routes.ipv6GatewaysOf(name).map((one) => formatIpv6(one))
       : routes.gatewaysOf(name).map(formatIpv4)
     // If a provider moves the address, its router selects the host, regardless of ARP replies.
     const isRouted = vip.isFloatingIp === true || config.hooks.announce !== undefined
     const nextHop = onLink === undefined || (isRouted && router !== undefined) ? router : address
     if (source === undefined || nextHop === undefined) return undefined
-    return { link: { name, ifindex, mac, address: ipv4 ?? '0.0.0.0' }, source, nextHop, router, isAttached }
+    // The kernel lists IPv6 default routes last.
+    const more = others.length > 0 && {
+      otherRouters: isIpv6 ? others.slice(-OTHER_ROUTERS_MAX) : others.slice(0, OTHER_ROUTERS_MAX),
+    }
+    return { link: { name, ifindex, mac, address: ipv4 ?? '0.0.0.0' }, source, nextHop, router, ...more, isAttached }
   }
 
   return (vip: Vip): ClientRoute | undefined => {

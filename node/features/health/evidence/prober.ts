@@ -55,6 +55,8 @@ export interface ClientRoute {
   /** The address itself if it is on the link, and otherwise the router. */
   nextHop: string
   router: string | undefined
+  /** Some more gateways on the interface. */
+  otherRouters?: readonly string[]
   /** Whether DPR uses the interface. */
   isAttached: boolean
 }

@@ -10,10 +10,10 @@ import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import { isClaimed } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { FailbackDelays } from '../../../state/failback-delays.ts'
-import { addressSetOf } from '../../../state/fitness.ts'
+import { addressSetOf, isConnected } from '../../../state/fitness.ts'
 import type { DrainedServices } from '../../../state/own-record.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
-import type { ClientRoutes } from '../../health/evidence/client-routes.ts'
+import { REREAD_MS, type ClientRoutes } from '../../health/evidence/client-routes.ts'
 import { witnessesOn, type ClientRoute, type Prober } from '../../health/evidence/prober.ts'
 import { BackendReach } from './backend-reach.ts'
 import { YieldedServices } from './yielded-services.ts'
@@ -62,23 +62,33 @@ export class FitnessWatch {
     const clusterState = this.#options.clusterState()
     const { addresses, links, routers, own, unsure } = clusterState
     if (unsure || !own.announces) return
-    this.#plan.get([addresses, links, routers], () => this.#replan(clusterState))
+    this.#plan.get([addresses, links, routers, Math.floor(clusterState.nowMs / REREAD_MS)], () =>
+      this.#replan(clusterState),
+    )
     for (const watched of this.#watched.values())
       if (watched.uplink.isDue(watched.intervalMs)) void watched.uplink.test(this.#factsOf(watched, clusterState))
     const nowMs = this.#options.nowMs()
     const cutOff = [...this.#watched.values()].flatMap(({ uplink, vips }) => (uplink.isCutOff ? vips : []))
     this.#lacking = this.#reach.lacking(clusterState, this.#movable, nowMs)
-    const isFit = cutOff.length + this.#lacking.length === 0
+    const unconfirmed = [...this.#watched.values()].flatMap(({ uplink, vips }) =>
+      uplink.isCutOff || uplink.isConfirmed ? [] : vips.map(({ address }) => address),
+    )
+    const isFit = cutOff.length + this.#lacking.length + unconfirmed.length === 0 && this.#yielded.isEmpty
     if (isFit && this.#isAtRest) return
     this.#isAtRest = isFit
     const cut = cutOff.map(({ address }) => address)
     const { length } = this.#movable
     this.#failback.note(new Set([...cut, ...this.#lacking]), nowMs)
+    const waiting = this.#movable.filter(({ address }) => this.#failback.isWaiting(address, nowMs))
     this.#options.publish(
       length === 0
         ? undefined
-        : { cutOff: addressSetOf(cut, length), lacksBackend: addressSetOf(this.#lacking, length) },
-      this.#yielded.update(clusterState, cutOff, sharedIntervalMs(clusterState, TEST_MS.entryNode), nowMs),
+        : {
+            cutOff: addressSetOf(cut, length),
+            lacksBackend: addressSetOf(this.#lacking, length),
+            ...(unconfirmed.length > 0 && { unconfirmed: addressSetOf(unconfirmed, length) }),
+          },
+      this.#yielded.update(clusterState, cutOff, waiting, sharedIntervalMs(clusterState, TEST_MS.entryNode), nowMs),
     )
   }
 
@@ -151,6 +161,12 @@ export class FitnessWatch {
       hasCarrier: link?.up !== false,
       peers: link === undefined ? [] : witnessesOn(link.segment, alive).map(neighbourAddress),
       neighbours: () => link?.acquaintances ?? [],
+      isPeerConnected: () =>
+        alive.some(
+          (peer) =>
+            peer.record.attachments.some(({ segment }) => segment === link?.segment) &&
+            isConnected(peer, vips[0]!.address),
+        ),
       isHooked: config.hooks.announce !== undefined,
       servedMs: () => Math.max(...vips.map(({ address }) => handshakeMs(address))),
       exchangeMs: () => clusterState().nowMs - clusterState().lastExchangeAgeMs,

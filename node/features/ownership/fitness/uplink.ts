@@ -2,7 +2,8 @@
  * Tests whether this host is connected to the network of some clients: one interface, in one address family. A switch port
  * can fail and keep its carrier, and gossip shows nothing if it uses another interface.
  *
- * The witness is the router. Without a router that has ever answered, it is any other host on the segment.
+ * The witness is the router. Without a router that has ever answered this node or answers a peer, it is any other
+ * host on the segment.
  */
 import type { ClientRoute, Prober } from '../../health/evidence/prober.ts'
 
@@ -24,6 +25,8 @@ export interface UplinkFacts {
   peers: readonly string[]
   /** Entries of the neighbor table, which may be clients. */
   neighbours: () => readonly string[]
+  /** Whether the witness answers a peer on the segment. A daemon that starts during a fault has no other baseline. */
+  isPeerConnected: () => boolean
   /** Whether the network may keep hosts from answering each other's ARP requests. */
   isHooked: boolean
   /** When a client last completed a handshake through this link. */
@@ -39,6 +42,8 @@ export class Uplink {
   isCutOff = false
   /** Whether the latest reply came from a known router or another host. */
   isProven = false
+  /** Whether a router answers or, on a segment without one, another host. */
+  isConfirmed = false
   readonly #prober: Pick<Prober, 'neighbour'>
   readonly #nowMs: () => number
   #routerMac: string | undefined
@@ -81,7 +86,13 @@ export class Uplink {
     this.#isTesting = false
   }
 
-  async #ask({ route: { link, router }, peers, neighbours, isHooked }: UplinkFacts): Promise<Outcome> {
+  async #ask({
+    route: { link, router, otherRouters = [] },
+    peers,
+    neighbours,
+    isHooked,
+    isPeerConnected,
+  }: UplinkFacts): Promise<Outcome> {
     const ask = (target: string) => this.#prober.neighbour('witness', link, target, REPLY_MS)
     const askAny = async (targets: readonly string[]): Promise<Outcome> => {
       const replies = await Promise.all(targets.map(ask))
@@ -89,19 +100,27 @@ export class Uplink {
       this.#witness = witness ?? this.#witness
       return witness !== undefined ? 'connected' : replies.some(({ is }) => is === 'failed') ? 'failed' : 'silent'
     }
+    const others = Promise.all(this.#silence || !this.isConfirmed ? otherRouters.map(ask) : [])
     const reply = router === undefined ? undefined : await ask(router)
     if (reply?.is === 'answers') {
+      this.isConfirmed = true
       if (reply.mac === this.#routerMac) return 'connected'
       const outcome = isHooked || peers.length === 0 ? 'connected' : await askAny(peers)
       if (outcome === 'connected') this.#routerMac = reply.mac
       return outcome === 'silent' && this.#routerMac === undefined ? 'unproven' : outcome
     }
-    if (reply !== undefined && this.#routerMac !== undefined) return reply.is
+    if ((await others).some(({ is }) => is === 'answers')) {
+      this.isConfirmed = true
+      return 'connected'
+    }
+    if (reply !== undefined && (this.#routerMac !== undefined || this.isConfirmed || isPeerConnected())) return reply.is
     // Clients come and go, so their silence alone proves nothing.
     if (peers.length === 0) return 'connected'
     const known = this.#silence ? undefined : this.#witness
     const outcome = await askAny(known === undefined ? [...new Set([...peers, ...neighbours()])] : [known])
-    return outcome === 'silent' && router === undefined && this.#witness === undefined ? 'connected' : outcome
+    if (router !== undefined) return outcome
+    this.isConfirmed ||= outcome === 'connected'
+    return outcome === 'silent' && this.#witness === undefined && !isPeerConnected() ? 'connected' : outcome
   }
 
   #missed({ servedMs, exchangeMs }: UplinkFacts): void {
@@ -111,6 +130,7 @@ export class Uplink {
     // request, because gossip may have recovered while this one was pending.
     silence.hasPeers = exchangeMs() > silence.sinceMs + REPORT_DELAY_MS
     if (++silence.misses < MISSES_MIN) return
+    this.isConfirmed = false
     const lastMs = servedMs()
     const isServing = lastMs > silence.sinceMs + REPORT_DELAY_MS && this.#nowMs() - lastMs < OVERRULED_MS
     this.isCutOff = !isServing && (this.isCutOff || hasPeers)

@@ -4,11 +4,10 @@
  *
  * A service is yielded only while other nodes are known to be connected, so an outage of the router changes nothing.
  */
-import type { Member } from '../../../../gossip/types.ts'
 import { hasGate } from '../../../base/config/gates.ts'
 import { healthyNodesOf } from '../../../routing/backends.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
-import { FITNESS, fitnessOf } from '../../../state/fitness.ts'
+import { isConnected } from '../../../state/fitness.ts'
 import type { DrainedServices } from '../../../state/own-record.ts'
 import { groupAt } from '../../../state/service-state.ts'
 import { isGossiped } from '../../../state/services/service.ts'
@@ -20,35 +19,42 @@ const VERDICT_MS = 2_000
 export class YieldedServices {
   #sinceMs = new Map<string, number>()
 
-  /** @param testMs the interval between an entry node's tests */
+  get isEmpty(): boolean {
+    return this.#sinceMs.size === 0
+  }
+
+  /**
+   * @param waiting the addresses whose failback is delayed. A role that was yielded does not return before them.
+   * @param testMs the interval between an entry node's tests
+   */
   update(
     clusterState: ClusterState,
     cutOff: readonly AnnouncedAddress[],
+    waiting: readonly AnnouncedAddress[],
     testMs: number,
     nowMs: number,
   ): DrainedServices {
     const { addresses, services } = clusterState
-    const taken = cutOff.filter(({ address, vipOwners }) => vipOwners.some((owner) => isConnected(owner, address)))
+    // Roles, sticky clients and UDP sessions do not move back for free, so they wait for that verdict.
+    const isCertain = (name: string): boolean => nowMs - (this.#sinceMs.get(name) ?? nowMs) >= testMs + VERDICT_MS
+    const cut = new Set(cutOff.map(({ address }) => address))
+    const taken = [...cutOff, ...waiting].filter(({ address, vipOwners }) =>
+      vipOwners.some((owner) => isConnected(owner, address)),
+    )
     const elsewhere = new Set(taken.map(({ address }) => address))
     const all = addresses.map(({ address }) => address)
     const yielded = (taken.length === 0 ? [] : services.states).flatMap((state) => {
       const vips = state.service.vips ?? all
       if (!isGossiped(state.service) || !vips.every((vip) => elsewhere.has(vip))) return []
+      const isHeld = hasGate(state.service) && isCertain(state.service.name)
+      if (!isHeld && !vips.every((vip) => cut.has(vip))) return []
       const others = healthyNodesOf(clusterState, groupAt(state, vips[0]!))
       return others.some(({ member }) => isConnected(member, vips[0]!)) ? state.service : []
     })
     this.#sinceMs = new Map(yielded.map(({ name }) => [name, this.#sinceMs.get(name) ?? nowMs]))
-    // Roles, sticky clients and UDP sessions do not move back for free, so they wait for that verdict.
-    const isCertain = (name: string): boolean => nowMs - this.#sinceMs.get(name)! >= testMs + VERDICT_MS
     return {
       paused: yielded.flatMap((service) => (isCertain(service.name) || !hasGate(service) ? service.name : [])),
       withdrawn: yielded.flatMap((service) => (isCertain(service.name) && !hasGate(service) ? service.name : [])),
     }
   }
-}
-
-/** An older version does not test its links. */
-function isConnected({ self, status, record }: Member, address: string): boolean {
-  const isLive = status === 'alive' || status === 'suspect'
-  return !self && isLive && record.unfit !== undefined && fitnessOf(record, address) > FITNESS.cutOff
 }

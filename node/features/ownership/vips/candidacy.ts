@@ -11,7 +11,7 @@ import {
   type Vip,
 } from '../../../state/claims.ts'
 import { Enforcement } from '../../../state/enforcement.ts'
-import { FITNESS, fitnessOf } from '../../../state/fitness.ts'
+import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import type { RestartLeases } from '../../../state/restart-leases.ts'
 import type { ClaimVerifier, Concern } from './claim-verifier.ts'
 import type { FailoverInput } from './failover-actions.ts'
@@ -69,11 +69,11 @@ export class Candidacy {
       const mayServe = owner !== undefined || gone?.member.deadReason === 'silent'
       return serving || (drained && (!mayServe || hasBackend(address)))
     }
-    const isFitter = this.#advantageOver(owner, address) > 0
+    const isBetter = this.#advantageOver(owner, address) > 0
     // If the announce hook has failed for this VIP before, it would probably fail again, so do not take the VIP from a
     // working owner.
-    const isLeft = claims.hasGivenUp(address) && !owner.record.draining && !isFitter
-    return (serving || (drained && isFitter)) && !isLeft && nowMs >= claims.givenUpUntilMs(address)
+    const isLeft = claims.hasGivenUp(address) && !owner.record.draining && !isBetter
+    return (serving || (drained && isBetter)) && !isLeft && nowMs >= claims.givenUpUntilMs(address)
   }
 
   /** Returns why this node should take a VIP from its live owner; undefined if it should not. */
@@ -156,7 +156,8 @@ export class Candidacy {
   }
 
   #advantageOver({ record }: Member, address: string): number {
-    return fitnessOf(this.#self.record, address) - fitnessOf(record, address)
+    const own = this.#self.record
+    return Number(isFitter(own, record, address)) - Number(isFitter(record, own, address))
   }
 
   /**
