@@ -314,6 +314,8 @@ const WORKS_OUT_VIP_OWNERS = [
 const RECORDED_CLAIMS = /\brecord\.(announces|anycast)\b/
 const READS_RECORDED_CLAIMS = [
   ...WORKS_OUT_VIP_OWNERS,
+  // The rows omit the routes of dead peers, which may be running beyond a partition.
+  'node/state/anycast.ts',
   // Status shows what each member says of itself, as it is.
   'node/interfaces/status/status.ts',
 ]

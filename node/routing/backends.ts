@@ -1,4 +1,5 @@
 /** Finds the backend nodes of an address's services, and whether this node reaches them. Pure. */
+import { present } from '../state/claims.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
 import { groupAt, type ServiceGroup, type ServiceState } from '../state/service-state.ts'
 import { selectedOf } from './group-table.ts'
@@ -27,4 +28,19 @@ export function servableAt(view: View, address: string): ServiceState[] {
   return servicesAt(view, address).filter((state) =>
     backendsOf(view, groupAt(state, address)).some(({ policy }) => policy.reachable),
   )
+}
+
+/** The services that the reachable nodes can serve, compared with those that the unreachable ones last reported. */
+export type Coverage = 'none' | 'fewer' | 'comparable' | 'more' | 'only'
+
+export function coverageOf(view: View, address: string): Coverage {
+  const sides = servicesAt(view, address).map((state) => {
+    const healthy = healthyNodesOf(view, groupAt(state, address)).map(({ member }) => member)
+    return { here: healthy.some(present), there: !healthy.every(present) }
+  })
+  const gains = sides.some(({ here, there }) => here && !there)
+  const loses = sides.some(({ here, there }) => there && !here)
+  if (gains === loses) return 'comparable'
+  if (gains) return sides.some(({ there }) => there) ? 'more' : 'only'
+  return sides.some(({ here }) => here) ? 'fewer' : 'none'
 }

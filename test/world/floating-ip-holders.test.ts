@@ -99,6 +99,18 @@ it.each<[string, (c: Cluster) => unknown]>([
   }),
 )
 
+it.each([
+  ['a majority', { nodes: 3 }],
+  ['a node whose hook may start a server', { config: { hooks: { notifyMaster: '/etc/dpr/start' } } }],
+])('%s does not wait for a healthy service after a power loss', LONG, (_, setup) =>
+  inCloud({ ...FAST, ...setup }, async (c) => {
+    for (const name of c.names.slice(1)) c.node(name).kill('server')
+    await c.pass(4_000)
+    c.powerOff('h1')
+    await c.within(4_000, () => movers(c).length > 0)
+  }),
+)
+
 describe('a node that has lost contact', () => {
   it('takes the address only when it can serve', () =>
     inCloud(FAST, async (c) => {

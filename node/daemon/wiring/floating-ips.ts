@@ -1,7 +1,7 @@
 /** Connects floating IP failover to the host, the control plane and the runtime directory. */
 import { hostOf } from '../../../gossip/endpoint.ts'
 import { Saver } from '../../host/files/saver.ts'
-import { coverageOf } from '../../features/ownership/floating-ips/candidates.ts'
+import { coverageOf } from '../../routing/backends.ts'
 import { FloatingIpProbes } from '../../features/ownership/floating-ips/probes.ts'
 import { FloatingIps } from '../../features/ownership/floating-ips/floating-ips.ts'
 import type { HostIdentity } from '../../host/floating-ips/provider.ts'
@@ -103,6 +103,7 @@ function viewOf(
         : deadReason === 'daemon-only' && nowMs - statusSinceMs < config.exits.restartLeaseMs,
     isAwaiting,
     isUnjoined: !hasJoined && config.gossip.seeds.some((seed) => !ownAddresses.includes(hostOf(seed))),
+    hasMasterHook: config.hooks.notifyMaster !== undefined,
     coverage: (address) => coverageOf(clusterState, address),
     canServe: () => members.some(({ status, record }) => status === 'alive' && hasHealthyService(record.id)),
   }

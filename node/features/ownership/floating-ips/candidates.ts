@@ -1,14 +1,11 @@
 /** Decides which nodes may claim a floating IP, and when, so that they act one after another. Pure. */
 import type { Member, MemberRecord } from '../../../../gossip/types.ts'
-import { healthyNodesOf, servicesAt } from '../../../routing/backends.ts'
 import { inCandidateOrder, isCandidate } from '../../../state/candidates.ts'
-import { present } from '../../../state/claims.ts'
-import { isDraining, type ClusterState } from '../../../state/cluster-state.ts'
+import { isDraining } from '../../../state/cluster-state.ts'
 import { isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
 import { shareOf, votersOf } from '../../../state/quorum.ts'
-import { groupAt } from '../../../state/service-state.ts'
 
 /** How long each candidate waits for the one ahead of it, which must read the assignment and gossip its claim. */
 export const TURN_MS = 2_000
@@ -35,18 +32,4 @@ export function minorityDelayMs(members: readonly Member[], nowMs: number): numb
 export function yieldsTo(holder: MemberRecord, other: MemberRecord, address: string): boolean {
   if (isFitter(other, holder, address)) return true
   return isDraining(holder) && !other.draining && !isFitter(holder, other, address)
-}
-
-/** The services that the reachable nodes can serve, compared with those that the unreachable ones last reported. */
-export type Coverage = 'none' | 'fewer' | 'comparable' | 'more'
-
-export function coverageOf(clusterState: ClusterState, address: string): Coverage {
-  const sides = servicesAt(clusterState, address).map((state) => {
-    const healthy = healthyNodesOf(clusterState, groupAt(state, address)).map(({ member }) => member)
-    return { here: healthy.some(present), there: !healthy.every(present) }
-  })
-  const gains = sides.some(({ here, there }) => here && !there)
-  const loses = sides.some(({ here, there }) => there && !here)
-  if (gains === loses) return 'comparable'
-  return gains ? 'more' : sides.some(({ here }) => here) ? 'fewer' : 'none'
 }

@@ -12,10 +12,11 @@
  *   a server outside the cluster ───────────────────────▶ take, once
  */
 import type { Member } from '../../../../gossip/types.ts'
+import type { Coverage } from '../../../routing/backends.ts'
 import { present } from '../../../state/claims.ts'
 import { floatingIpOf, latestSighting } from '../../../state/floating-ips.ts'
 import { shareOf, votersOf, type Share } from '../../../state/quorum.ts'
-import { yieldsTo, type Coverage } from './candidates.ts'
+import { yieldsTo } from './candidates.ts'
 import type { ProbeState } from './repeated-probe.ts'
 
 /** Maximum number of remembered takeovers per address. The oldest is forgotten. */
@@ -44,6 +45,8 @@ export interface ClusterView {
   isUnjoined: boolean
   /** Whether any node has a healthy service. */
   canServe: () => boolean
+  /** Whether `hooks.notifyMaster` is set, which may start the servers. */
+  hasMasterHook: boolean
   coverage: (address: string) => Coverage
   /** Identifies the port to which arrival probes go. */
   probedPort: string
@@ -150,7 +153,9 @@ export class Takeovers {
     const isAnswering =
       holder.deadReason !== 'daemon-only' && nowMs - this.#answeredMs <= (share === 'minority' ? OTHER_SIDE_MS : 0)
     if (hadIt && !this.saved.takenFrom.includes(record.id)) {
-      if (coverage === 'none')
+      // A majority will promote a primary, and the move should not wait for that.
+      const willServe = !view.self.record.draining && (share === 'majority' || view.hasMasterHook)
+      if (coverage === 'none' && (isAnswering || !willServe))
         return {
           do: 'wait',
           holder,
@@ -175,7 +180,7 @@ export class Takeovers {
     if (share !== 'majority' && this.saved.takenFrom.includes(record.id)) return Infinity
     if (this.#lostInOutage.has(record.id)) return RECOVERY_MS.withEvidence
     // A minority never counts as better, because the majority may have replaced its primary.
-    return RECOVERY_MS[coverage === 'more' && share !== 'minority' ? 'withEvidence' : share]
+    return RECOVERY_MS[(coverage === 'more' || coverage === 'only') && share !== 'minority' ? 'withEvidence' : share]
   }
 
   #fromForeign(server: string, { members, isAwaiting, isUnjoined, canServe }: ClusterView): Verdict {

@@ -5,11 +5,11 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { Member } from '../../../../gossip/types.ts'
-import { healthyNodesOf, servicesAt } from '../../../routing/backends.ts'
+import { coverageOf } from '../../../routing/backends.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ClaimState } from '../../../state/inputs.ts'
 import { shareOf, votersOf } from '../../../state/quorum.ts'
-import { groupAt } from '../../../state/service-state.ts'
+import { present } from '../../../state/claims.ts'
 import type { FailoverActions, FailoverInput, Side } from './failover-actions.ts'
 
 /** Time after a peer's death in which it may claim a VIP and send its initial announcements. They are not contested. */
@@ -20,28 +20,11 @@ const YIELD_MS = 1_000
 
 /** Compares this node's side with the dead nodes: by whether they serve at all, by size, and then by their services. */
 export function sideOf(clusterState: ClusterState, address: string): Side {
-  const services = servicesAt(clusterState, address).map((state) => {
-    const healthy = healthyNodesOf(clusterState, groupAt(state, address))
-    return {
-      here: healthy.some(({ status }) => status !== 'dead'),
-      there: healthy.some(({ status }) => status === 'dead'),
-    }
-  })
-  const compare = (here: boolean, there: boolean): Side | undefined =>
-    here === there ? undefined : here ? 'stronger' : 'weaker'
-  const share = shareOf(votersOf(clusterState.members), ({ status }) => status !== 'dead')
-  return (
-    compare(
-      services.some(({ here }) => here),
-      services.some(({ there }) => there),
-    ) ??
-    compare(share === 'majority', share === 'minority') ??
-    compare(
-      services.some(({ here, there }) => here && !there),
-      services.some(({ here, there }) => there && !here),
-    ) ??
-    'equal'
-  )
+  const coverage = coverageOf(clusterState, address)
+  if (coverage === 'none' || coverage === 'only') return coverage === 'only' ? 'stronger' : 'weaker'
+  const share = shareOf(votersOf(clusterState.members), present)
+  if (share !== 'half') return share === 'majority' ? 'stronger' : 'weaker'
+  return ({ more: 'stronger', comparable: 'equal', fewer: 'weaker' } as const)[coverage]
 }
 
 export interface ContestedClaim {
