@@ -32,7 +32,7 @@ export function makeParts(wiring: Wiring) {
   const resets = wireResets(wiring, core)
   const { fitness, failover, floatingIps, names } = wireOwnership(wiring, core, handoff, moves, evidence)
   const { supervisor } = host.process
-  const endExpired = (expired: Expired) => endWithdrawn(expired, control.clusterState, endConnections)
+  const endExpired = (expired: () => Expired) => endWithdrawn(expired, () => control.clusterState, endConnections)
   reloader.connect({
     endExpired,
     failover,

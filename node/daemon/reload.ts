@@ -40,7 +40,7 @@ export interface ReloaderParts {
   control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
   drain: Pick<Drain, 'live'>
   /** Resets the connections that have outlasted their withdrawal. */
-  endExpired: (expired: Expired) => Promise<void>
+  endExpired: (expired: () => Expired) => Promise<void>
   datapath: Pick<HostDatapath, 'setProbeKeys'>
   health: Pick<HealthWatch, 'update'>
   log: Logger
@@ -200,7 +200,7 @@ export class Reloader {
       const elsewhere = (address: string): boolean => isPublishedElsewhere(parts.control.clusterState, address)
       const nowMs = this.#host.clock.boottimeMs()
       await parts
-        .endExpired(this.#withdrawals.expired(elsewhere, nowMs))
+        .endExpired(() => this.#withdrawals.expired(elsewhere, nowMs))
         .catch((error: unknown) =>
           this.#log.warn({ event: 'withdrawn', error }, 'failed to reset the remaining connections'),
         )

@@ -125,33 +125,42 @@ export class Withdrawals {
 /**
  * Resets the connections of VIPs and services that are about to be removed. Direct connections to the node IP stay,
  * because they do not need DPR.
+ * @param expired is called before each of the two passes, because a reload may add something back in between
  */
 export async function endWithdrawn(
-  expired: Expired,
-  { services: { table }, own, self, config, nowMs }: ClusterState,
+  expired: () => Expired,
+  clusterState: () => ClusterState,
   endConnections: EndConnections,
 ): Promise<void> {
+  const { self, config, nowMs } = clusterState()
   const direct = new Set(aliasNumbersByNodeIp(config).values())
-  const removed = expired.services
-    .filter(({ protocol }) => protocol === 'tcp')
-    .map((service) => new SocketScope(table.addressesOf(service, own.accepts).map(ipNumber), eachPort(service.ports)))
-  if (expired.addresses.length > 0)
-    removed.push(new SocketScope(expired.addresses.map(ipNumber), eachPort(table.ports('tcp'))))
-  const end = async (scope: SocketScope): Promise<void> => {
+  const end = (scope: SocketScope, fromMs: number) => {
     const sockets = new SocketScope(
       scope.addresses.filter((address) => !direct.has(address)),
       scope.servicePorts,
     )
     const flows: FlowSelection = {
       active: true,
+      created: { fromMs, toMs: Infinity },
       matches: ({ published, ports, destination }, i) =>
         (destination[i] === self.index ? sockets : scope).has(published[i]!, ports[i]! & 0xffff),
     }
-    await (
-      await endConnections({ sockets, flows })
-    ).repeated
-    // Clients that are reset reconnect at once.
-    await endConnections({ sockets, flows: { ...flows, created: { fromMs: nowMs, toMs: Infinity } } })
+    return endConnections({ sockets, flows })
   }
-  await Promise.all(removed.map(end))
+  const endSince = (fromMs: number) =>
+    Promise.all(scopesOf(expired(), clusterState()).map((scope) => end(scope, fromMs)))
+  await Promise.all((await endSince(-Infinity)).map(({ repeated }) => repeated))
+  // Clients that are reset reconnect at once.
+  await endSince(nowMs)
+}
+
+function scopesOf({ services, addresses }: Expired, { services: { table }, own }: ClusterState): SocketScope[] {
+  // A service that lists a VIP takes precedence there, port by port.
+  const listing: typeof table.listing = (protocol, vip) => (vip === undefined ? [] : table.listing(protocol, vip))
+  const scopes = services
+    .filter(({ protocol }) => protocol === 'tcp')
+    .flatMap((service) => (service.vips ? service : uncovered({ ...service, vips: [...own.accepts] }, { listing })))
+    .map((service) => new SocketScope(table.addressesOf(service, own.accepts).map(ipNumber), eachPort(service.ports)))
+  if (addresses.length > 0) scopes.push(new SocketScope(addresses.map(ipNumber), eachPort(table.ports('tcp'))))
+  return scopes
 }
