@@ -22,6 +22,8 @@ export interface FlowFilter {
   states?: readonly FlowState[]
   /** Matches only active flows. See ../rules/active-flows.ts. */
   active?: true
+  /** With `active`, also matches the local flows that still have a socket after the client's FIN. */
+  withHalfClosed?: true
   /** Matches only entries that were created in this interval, in CLOCK_BOOTTIME ms. */
   created?: { fromMs: number; toMs: number }
   /** Adds `FlowPage.sequences`. With the eBPF datapath, that costs two system calls per redirected flow. */

@@ -282,7 +282,11 @@ export class ForwardingCore {
       lastMs: this.seenAtMs(entry),
     })
     const sequencesOf = (entry: number) => this.dead.sequencesOf(entry)
-    return exportFlows({ table: flows, addresses, self: routing.self, isActive, udpTimesOf, sequencesOf }, query)
+    const isHalfClosed = (entry: number) => this.#active.local.isHalfClosed(entry)
+    return exportFlows(
+      { table: flows, addresses, self: routing.self, isActive, isHalfClosed, udpTimesOf, sequencesOf },
+      query,
+    )
   }
 
   /** Returns the time of a flow's last packet, including packets that the eBPF datapath handled. */

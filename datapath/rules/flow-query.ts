@@ -42,13 +42,15 @@ export interface QueriedFlows {
   /** This node's index. */
   self: number
   isActive: (entry: number) => boolean
+  isHalfClosed: (entry: number) => boolean
   udpTimesOf: (entry: number) => SessionTimes
   sequencesOf: (entry: number) => readonly [lastAck: number, next: number]
 }
 
 /** Builds the next page of a query with limited work. An empty page is not necessarily the last. */
 export function exportFlows(queried: QueriedFlows, query: FlowQuery): FlowPage {
-  const { table, addresses, self, isActive } = queried
+  const { table, addresses, self, isActive, isHalfClosed } = queried
+  const { active: isActiveOnly, withHalfClosed } = query.filter
   const most = Math.min(query.limit, query.filter.withSequences ? SEQUENCES_MAX : QUERY_FLOWS_MAX)
   const matches = matcher(table, addresses, self, query.filter)
   let active = 0
@@ -59,10 +61,10 @@ export function exportFlows(queried: QueriedFlows, query: FlowQuery): FlowPage {
   for (; entry < end && (query.limit === 0 || matched < most); entry++) {
     entry = nextInUse(table.state, entry, end)
     if (entry === end) break
+    // This test comes first, because closed entries fill the table if connections are short.
+    if (isActiveOnly && !isActive(entry) && !(withHalfClosed && isHalfClosed(entry))) continue
     if (!matches(entry)) continue
-    const goesOn = isActive(entry)
-    if (!goesOn && query.filter.active === true) continue
-    if (goesOn) {
+    if (isActive(entry)) {
       active++
       if (table.destination[entry] === flow.LOCAL) activeHere++
     }

@@ -59,6 +59,8 @@ export class LocalFlows {
    * for the entry.
    */
   readonly #marks: Uint32Array
+  /** Per entry: 1 if its socket was in CLOSE_WAIT or past the grace period, unlike that of a short connection. */
+  readonly #mayLinger: Uint8Array
   /** Per service port: 1 if any list has had a socket on that port. */
   readonly #seenPorts = new Uint8Array(65_536)
   #round = 0
@@ -81,6 +83,7 @@ export class LocalFlows {
     this.#flows = flows
     this.#ended = ended
     this.#marks = new Uint32Array(flows.capacity)
+    this.#mayLinger = new Uint8Array(flows.capacity)
   }
 
   /** True while a list is being processed. */
@@ -91,6 +94,14 @@ export class LocalFlows {
   /** True if neither the socket list nor conntrack has ever shown a connection on this service port. */
   isHidden(port: number): boolean {
     return this.#round > 0 && this.#list === undefined && this.#seenPorts[port] === 0
+  }
+
+  /** True if the client of a local flow has sent its FIN, and the latest list still had the socket. */
+  isHalfClosed(entry: number): boolean {
+    const { state, destination } = this.#flows
+    if (state[entry] !== FIN || destination[entry] !== LOCAL || this.#mayLinger[entry] === 0) return false
+    const mark = this.#marks[entry]
+    return mark === this.#round * 2 || (this.pending && mark === this.#round * 2 - 2)
   }
 
   /** Takes ownership of a socket list, which `step` then processes. */
@@ -150,6 +161,9 @@ export class LocalFlows {
       this.#compare(entry, list.state[i]!, nowMs)
     }
     this.#marks[entry] = this.#round * 2
+    this.#mayLinger[entry] = Number(
+      list.state[i] === sockets.TCP_CLOSE_WAIT || flows.createdAtMs(entry) + GRACE_MS <= this.#takenMs,
+    )
   }
 
   /** Corrects a local entry from its socket. The socket state overrides the state inferred from packets. */

@@ -11,10 +11,13 @@ import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
 const LONG = { tags: 'long' }
 
-/** Opens connections and lets them age for 3 s. */
-async function connect(c: Cluster, request = REQUEST) {
+const machines = new WeakMap<Cluster, ClientMachine>()
+
+/** Opens connections and lets them age. */
+async function connect(c: Cluster, request = REQUEST, ageMs = 3_000) {
   const { world } = c.site
-  const machine = new ClientMachine(world)
+  const machine = machines.get(c) ?? new ClientMachine(world)
+  machines.set(c, machine)
   const backends = new Map<TcpSocket, string>()
   const address = addressesOf(world.spec)[0]!
   for (let i = 0; i < 24; i++) {
@@ -27,7 +30,7 @@ async function connect(c: Cluster, request = REQUEST) {
     if (to === 'client' && hasPort(frame, PORTS.web) && answersBlindProbe(segmentOf(frame).ack)) probes++
     return false
   })
-  await c.pass(3_000)
+  await c.pass(ageMs)
   const of = (node: string): TcpSocket[] => [...backends].flatMap(([socket, name]) => (name === node ? socket : []))
   return {
     owner: world.history.holderOf(address, c.nowMs) ?? 'h1',
@@ -53,19 +56,19 @@ it("resets a dead owner's clients, and stops probing when they have confirmed it
     expect(clients.probes()).toBe(2 * clients.of('h1').length)
   }))
 
-it.for<[string, Setup, withinMs?: number]>([
+it.for<[string, Setup]>([
   ['the TUN datapath', { datapath: 'tun' }],
   ['the policy hash', { config: { policy: { name: 'hash' } }, nodes: 2 }],
   ['anycast', { mode: 'anycast' }],
   ['a floating IP', { mode: 'floating-ip' }],
   ['a floating IP at an anchor', { mode: 'floating-ip', delivery: 'anchor', datapath: 'tun' }],
-  ['a floating IP on two nodes', { mode: 'floating-ip', nodes: 2 }, 35_000],
-])("resets a dead owner's clients with %s", LONG, ([, setup, withinMs = 10_000]) =>
+  ['a floating IP on two nodes', { mode: 'floating-ip', nodes: 2 }],
+])("resets a dead owner's clients with %s", LONG, ([, setup]) =>
   inCluster(setup, async (c) => {
     await c.pass(4_000)
     const clients = await connect(c)
     c.powerOff(clients.owner)
-    await clients.expectReset(withinMs, clients.owner)
+    await clients.expectReset(10_000, clients.owner)
   }),
 )
 
@@ -104,6 +107,20 @@ it('sends the list again to a peer that has rebooted', LONG, () =>
     await c.pass(15_000)
     c.powerOff('h1')
     await clients.expectReset(10_000, 'h1', 'h2')
+  }),
+)
+
+it.for(['bpf', 'tun'] as const)('lists half-closed connections, but no closed ones: %s', LONG, (datapath) =>
+  inCluster({ nodes: 2, datapath }, async (c) => {
+    const clients = await connect(c, REQUEST, 300)
+    const [closed, _open, ...halfClosed] = clients.of('h1')
+    closed!.close()
+    await c.pass(100)
+    c.drop(({ to }, frame) => to === 'client' && hasPort(frame, PORTS.web))
+    for (const socket of halfClosed) socket.close()
+    await during(c, 3_000, () => c.powerOff('h1'))
+    await c.pass(8_000)
+    expect((await c.events('flows-reset')).join()).toContain(`probing ${halfClosed.length + 1} listed clients`)
   }),
 )
 
@@ -158,5 +175,30 @@ it.for<[string, object]>([
     await c.pass(2_500)
     expect(c.names.flatMap(clients.of).filter(({ state }) => state === 'closed')).toEqual([])
     await clients.expectReset(3_000, 'h1', 'h2')
+  }),
+)
+
+it("keeps the connections of a VIP's own service when another service with that port is removed", LONG, () =>
+  inCluster({ nodes: 2, config: { exits: { drainTimeoutMs: 0 } } }, async (c) => {
+    const kept = { name: 'kept', protocol: 'tcp', port: PORTS.web, vips: addressesOf(c.site.world.spec).slice(0, 1) }
+    const removed = { name: 'removed', protocol: 'tcp', ports: [PORTS.web - 1, PORTS.web] }
+    for (const name of c.names) await c.reload(name, { services: [kept, removed] })
+    await c.pass(3_000)
+    const clients = await connect(c)
+    for (const name of c.names) await c.reload(name, { services: [kept] })
+    await c.pass(5_000)
+    expect(new Set(c.names.flatMap(clients.of).map(({ state }) => state))).toEqual(new Set(['established']))
+  }),
+)
+
+it('keeps the new connections of a service that returns while its old ones are reset', LONG, () =>
+  inCluster({ nodes: 1, config: { exits: { drainTimeoutMs: 1_000 } } }, async (c) => {
+    const { services } = c.node('h1').config
+    const before = await connect(c)
+    await c.reload('h1', { services: [{ protocol: 'tcp', port: 81 }] })
+    await before.expectReset(3_000, 'h1')
+    await c.reload('h1', { services })
+    const after = await connect(c)
+    expect(new Set(after.of('h1').map(({ state }) => state))).toEqual(new Set(['established']))
   }),
 )

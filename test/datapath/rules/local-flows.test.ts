@@ -470,3 +470,18 @@ it.each(CHECK_SOURCES)("a health check's socket gets no entry: from %s", (_title
   while (bench.local.pending) bench.local.step(bench.nowMs)
   expect([bench.flows.entries, bench.stateOf(2)]).toEqual([1, flow.ESTABLISHED])
 })
+
+it.each([
+  ['CLOSE_WAIT', 'client closed', 0, true],
+  ['a long-lived connection', 'established', GRACE_MS, true],
+  ['a short connection', 'established', 0, false],
+] as const)('a closed flow is half-closed only while its socket is listed: %s', (_, state, ageMs, isHalfClosed) => {
+  const bench = new Bench()
+  const entry = bench.insert(1)
+  bench.nowMs += ageMs
+  bench.reconcile([{ port: 1, state }])
+  bench.flows.setState(entry, flow.FIN, bench.nowMs)
+  expect(bench.local.isHalfClosed(entry)).toBe(isHalfClosed)
+  bench.reconcile([KNOWN])
+  expect(bench.local.isHalfClosed(entry)).toBe(false)
+})

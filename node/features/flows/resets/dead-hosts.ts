@@ -75,7 +75,8 @@ export class DeadHosts {
     const { version } = this
     const interestIn = (id: string) => entryNodeInterest(id, addresses) ?? (this.#isListed(id) ? 'verdict' : undefined)
     for (const id of this.#timeouts.keys()) if ((knownOf(id)?.status ?? 'alive') === 'alive') this.#timeouts.delete(id)
-    const seen = { ...waiting, interestIn, unsure: stale, nowMs, members, flowsAt, pathReplyMs }
+    const failoverMs = (id: string): number => floatingIpFailoverMs(id, addresses)
+    const seen = { ...waiting, interestIn, failoverMs, unsure: stale, nowMs, members, flowsAt, pathReplyMs }
     for (const id of this.#watch.update(seen)) {
       const member = members.find(({ record }) => record.id === id)!
       void this.#ask(member, seen, attachments, config, services.table.ports('tcp')[0]?.first)
@@ -118,6 +119,13 @@ function entryNodeInterest(id: string, addresses: ClusterState['addresses']): 'v
   const own = addresses.filter(({ vipOwners }) => vipOwners.some(({ self }) => self))
   if (own.some(({ isAnycast, homes }) => isAnycast && homes.some(({ record }) => record.id === id))) return 'return'
   return own.some(({ gone }) => gone?.record.id === id) ? 'verdict' : undefined
+}
+
+function floatingIpFailoverMs(id: string, addresses: ClusterState['addresses']): number {
+  const taken = addresses.filter(
+    ({ receiver, vipOwners, gone }) => receiver?.self && vipOwners[0]?.self && gone?.record.id === id,
+  )
+  return Math.max(...taken.map(({ sinceMs }) => sinceMs))
 }
 
 /** Maximum age of a peer's load report that still proves that the peer can reach this node. */

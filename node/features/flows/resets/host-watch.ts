@@ -16,7 +16,8 @@
  *     has also stopped answering ARP, which no firewall explains. It is also 30 s if the dead peer has answered a path
  *     probe, because path probes go unanswered while its daemon restarts.
  *   - At least three probes timed out in that time (ARP on the same L2 segment, otherwise ICMP and TCP), and each time
- *     another host on the same path (a witness) was reachable. If the only witness is a local router, the wait is 30 s.
+ *     another host on the same path (a witness) was reachable. If the only witness is a local router, the wait is 30 s,
+ *     unless this node has since taken a floating IP from the peer. The provider's API is then the witness.
  *   - The peer has no active restart lease, and this node's cluster state is not stale after a stall.
  *   - At most a third of the cluster failed at the same time. If more nodes failed, a network partition is likely,
  *     and the wait is 30 s.
@@ -95,6 +96,8 @@ interface Watched {
   heldUntilMs: number
   /** The same after a refused connection. It does not apply if the host is probed by ARP. */
   refusedUntilMs: number
+  /** The same if the only witness was a local router. */
+  unvouchedUntilMs: number
   isOnLink: boolean
   /** Time at which the peer was last seen alive in gossip. */
   aliveMs: number
@@ -136,6 +139,8 @@ export interface HostWatchInput {
    * new clients when it returns without its daemon, so that the verdict can become wrong.
    */
   interestIn?: (id: string) => 'verdict' | 'return' | undefined
+  /** Time at which this node claimed a peer's floating IP that it now receives; −Infinity if there is none. */
+  failoverMs?: (id: string) => number
   isRestarting: (id: string) => boolean
   unsure: boolean
   nowMs: number
@@ -227,9 +232,7 @@ export class HostWatch {
     }
     watched.finding = isUnresponsive ? 'silent' : finding
     watched.foundMs = nowMs
-    if (finding === 'unvouched') {
-      watched.heldUntilMs = Math.max(watched.heldUntilMs, watched.lastSignMs + HOLD_UNVOUCHED_MS)
-    }
+    if (finding === 'unvouched') watched.unvouchedUntilMs = watched.lastSignMs + HOLD_UNVOUCHED_MS
     if (isUnresponsive) {
       watched.silentRounds++
       return
@@ -272,6 +275,7 @@ export class HostWatch {
       watched.finding = undefined
       watched.heldUntilMs = -Infinity
       watched.refusedUntilMs = -Infinity
+      watched.unvouchedUntilMs = -Infinity
       watched.aliveMs = nowMs
       watched.pathReplyMs = -Infinity
     } else this.#notePathReply(watched, pathReplyMs(record.id), nowMs)
@@ -297,17 +301,18 @@ export class HostWatch {
     const isUndecided =
       watched.finding === 'silent' && !watched.isGone && input.nowMs - watched.lastSignMs < HOLD_AFTER_MASS_MS
     if (watched.status === 'dead' && isUndecided && this.#fellTogether(watched)) watched.togetherMs = input.nowMs
-    if (watched.status === 'dead' && mayReset) watched.isGone ||= isReplaced || this.#isProven(watched, input)
+    if (watched.status === 'dead' && mayReset) watched.isGone ||= isReplaced || this.#isProven(id, watched, input)
     const existing =
       watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched, input.nowMs)
     if (existing !== watched.existing) this.version++
     watched.existing = existing
   }
 
-  #isProven(watched: Watched, { nowMs }: HostWatchInput): boolean {
+  #isProven(id: string, watched: Watched, { nowMs, failoverMs }: HostWatchInput): boolean {
     const { silentRounds, finding, foundMs, heldUntilMs, refusedUntilMs, lastSignMs } = watched
     if (finding !== 'silent' || nowMs - foundMs > FINDING_FRESH_MS || silentRounds < PROBE_TIMEOUTS_MIN) return false
     if (nowMs < Math.max(heldUntilMs, refusedUntilMs)) return false
+    if (nowMs < watched.unvouchedUntilMs && (failoverMs?.(id) ?? -Infinity) <= lastSignMs) return false
     const unresponsiveMs = nowMs - lastSignMs
     if (unresponsiveMs < this.#resetAfterMs) return false
     return unresponsiveMs >= HOLD_AFTER_MASS_MS || nowMs - watched.togetherMs >= REJOIN_MS
@@ -367,6 +372,7 @@ function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number):
     lastSignMs: nowMs,
     heldUntilMs: -Infinity,
     refusedUntilMs: -Infinity,
+    unvouchedUntilMs: -Infinity,
     isOnLink: false,
     aliveMs: nowMs,
     pathReplyMs: -Infinity,

@@ -20,6 +20,8 @@ const LONG_LIVED_MS = 1_000
 const HANDSHAKE_MS = 4_000
 /** Interval of the full scans, which find the closed connections. */
 const FULL_SCAN_MS = 30_000
+/** Full scans continue this long after the last new flow, because an idle host finds its half-closed sockets late. */
+const HALF_CLOSED_MS = 120_000
 /** Pause between full scans for each connection, which limits them to about 0.2 % of a core. */
 const REST_MS_PER_CONNECTION = 0.5
 /** Limit of probed connections. Some servers reset every connection, and a forged handshake has no socket either. */
@@ -83,7 +85,8 @@ export class LongLivedConnections {
 
   #isFullScanDue(activeFlows: number, nowMs: number): boolean {
     const [restedMs, { size }] = [nowMs - this.#fullScanMs, this.all]
-    if (activeFlows + size === 0 || restedMs < size * REST_MS_PER_CONNECTION) return false
+    const isIdle = activeFlows + size === 0 && nowMs - this.#startedMs > HALF_CLOSED_MS
+    if (isIdle || restedMs < size * REST_MS_PER_CONNECTION) return false
     return restedMs >= FULL_SCAN_MS || (size > 0 && this.#countRemoved() !== this.#removed)
   }
 
@@ -94,9 +97,10 @@ export class LongLivedConnections {
   #selection(hasNodeIp: boolean): FlowSelection {
     const { connections } = this.#options
     const { local } = connections
-    if (!hasNodeIp) return { ...local, active: true }
+    if (!hasNodeIp) return { ...local, active: true, withHalfClosed: true }
     return {
       active: true,
+      withHalfClosed: true,
       matches: ({ destination, published }, i) =>
         destination[i] === local.destination!.index || connections.addressOf(published[i]!)?.own !== undefined,
     }
@@ -107,15 +111,19 @@ export class LongLivedConnections {
     this.#fullScanMs = nowMs
     this.#removed = this.#countRemoved()
     const missing = new Map(this.all)
+    const added = new Map<string, ProbedConnection>()
     // The flows that a daemon recovers at its start look new.
     const created = { fromMs: -Infinity, toMs: isFirst || isRestoring ? Infinity : nowMs - LONG_LIVED_MS }
     for await (const page of this.#options.connections.pages({ ...this.#selection(hasNodeIp), created })) {
-      const found = page.map((connection) => [keyOf(connection), connection] as const)
-      for (const [key] of found) missing.delete(key)
-      this.#add(found)
+      for (const connection of page) {
+        const key = keyOf(connection)
+        if (!missing.delete(key) && added.size < LISTED_MAX) added.set(key, connection)
+      }
     }
-    if (missing.size === 0) return
+    // The closed connections go first, because they may have filled the list.
     for (const key of missing.keys()) this.all.delete(key)
+    this.#add(added)
+    if (missing.size === 0) return
     this.version++
     if (isRestoring || this.#countRemoved() !== removedBefore)
       await this.#probeVanished(

@@ -27,6 +27,7 @@ class Scene {
   nowMs = 100_000
   unsure = false
   flowMissesWait = false
+  failoverMs = -Infinity
   restarting = new Set<string>()
   /** Findings about hosts that are asked; undefined: the answer is still out. */
   findings = new Map<string, HostFinding | undefined>()
@@ -88,6 +89,7 @@ class Scene {
       members,
       flowsAt: (id) => this.flows.get(id) ?? 0,
       flowMissesWait: this.flowMissesWait,
+      failoverMs: () => this.failoverMs,
       isRestarting: (id) => this.restarting.has(id),
       unsure: this.unsure,
       nowMs: this.nowMs,
@@ -201,6 +203,18 @@ describe('an unreachable host', () => {
     expect(scene.untilReset('h2', 60_000)).toBeDefined()
     expect(scene.nowMs - cutMs).toBeGreaterThanOrEqual(HOLD_UNVOUCHED_MS)
     expect(scene.nowMs - cutMs).toBeLessThanOrEqual(HOLD_UNVOUCHED_MS + 1_000)
+  })
+
+  it.each([
+    ['after', 2_000, 'reset'],
+    ['before', -500, 'hold'],
+  ])('with only a router as witness, and a floating IP taken %s its last report', (_, offsetMs, existing) => {
+    const scene = new Scene(2)
+    scene.failoverMs = scene.nowMs + offsetMs
+    scene.cut('h2')
+    scene.findings.set('id-h2', 'unvouched')
+    scene.run(RESET_AFTER_MS)
+    expect(scene.watch.existing('id-h2')).toBe(existing)
   })
 
   it('has its flows reset until it returns, and forwarded immediately if the boot id is unchanged', () => {
