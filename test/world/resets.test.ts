@@ -124,6 +124,20 @@ it.for(['bpf', 'tun'] as const)('lists half-closed connections, but no closed on
   }),
 )
 
+it.for<[string, (c: Cluster, holder: string) => () => void]>([
+  ['crashes', (c, holder) => c.crash(holder)],
+  ['stalls', (c, holder) => c.stall(holder)],
+  ['loses its only peer', (c, holder) => c.isolate(holder === 'h1' ? 'h2' : 'h1')],
+])("resets no client while a floating IP's holder %s for 20 s", LONG, ([, fail]) =>
+  inCluster({ mode: 'floating-ip', nodes: 2 }, async (c) => {
+    await c.pass(4_000)
+    const clients = await connect(c)
+    await during(c, 20_000, fail(c, clients.owner))
+    await c.pass(10_000)
+    expect(new Set(c.names.flatMap(clients.of).map(({ state }) => state))).toEqual(new Set(['established']))
+  }),
+)
+
 it('probes no client of a host that has only lost its daemon', LONG, () =>
   inCluster({ nodes: 2 }, async (c) => {
     const clients = await connect(c)
