@@ -95,7 +95,9 @@ export class SessionCopies {
     for (const row of rowsOf(flows, ENDED_WORDS)) {
       const [address, firstMs] = [row[1]!, row[3]!]
       // Only the flow table has the times of a recovered session.
-      if (firstMs === 0 || !this.#standbys.has(address)) this.#standbys.set(address, undefined)
+      if (firstMs === 0) this.#standbys.set(address, undefined)
+      else if (!this.#standbys.has(address))
+        this.#standbys.set(address, this.#context.view().standbysOf(address).daemons)
       const ages = { firstMs: (atMs - firstMs) >>> 0, lastMs: 0 }
       if (firstMs !== 0) sessions.push({ address, flow: { ...flowOfRow(row, CONFIRMED), ages }, atMs })
     }

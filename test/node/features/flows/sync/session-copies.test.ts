@@ -41,6 +41,17 @@ it('a local session is reported at once, and again to a restarted standby; a sho
   expect(reported()).toMatchObject([{ clientPort: 1 }])
 })
 
+it('the first session of another address causes no scan of the flow table', async () => {
+  const report = async (address: number) => {
+    a.emit('sessions', Uint32Array.of(0x0a09_0009, address, 80, a.now() - 2_500), a.now())
+    await a.pass(2_000)
+  }
+  await report(0x0a08_0001)
+  const scan = vi.spyOn(a.datapath, 'exportFlows')
+  await report(0x0a08_0002)
+  expect(scan).not.toHaveBeenCalled()
+})
+
 describe("the copy of a dead peer's session", () => {
   beforeEach(async () => {
     await a.asks.ask('id-b', 'sessions', pageOf([sessionOf(1), flowOf(2), { ...sessionOf(3), publishedPort: 22 }]))
