@@ -76,6 +76,11 @@ export class ArpChecks {
         code: 'announcing-passive',
         text: 'no peer or router responds to this node: it sends no gratuitous ARP for its VIPs until one does',
       })
+    else if (this.isPassive && this.#members.some(({ self, record: { anycast } }) => self && anycast !== undefined))
+      found.push({
+        code: 'announcing-passive',
+        text: 'no peer or router responds to this node: it probably gets no clients',
+      })
     return found
   }
 
