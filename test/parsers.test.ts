@@ -586,7 +586,10 @@ test('every RPC topic has a fuzzed parser', () => {
     .filter((name) => name.endsWith('.ts'))
     .map((name) => readFileSync(join(import.meta.dirname, '../node', name), 'utf8'))
   const served = sources.flatMap((text) =>
-    Array.from(text.matchAll(/(?:\.onAsk\((?!topicOf)|answerPeers\(membership,)\s*([\w.]+)/gu), ([, topic]) => topic!),
+    Array.from(
+      text.matchAll(/(?:\.onAsk\((?!topic)|onReport\(|answerPeers\(membership,)\s*([\w.]+)/gu),
+      ([, topic]) => topic!,
+    ),
   )
   expect(served.toSorted()).toEqual(Object.keys(TOPICS).toSorted())
   expect(Object.keys(PARSERS)).toEqual(expect.arrayContaining(Object.values(TOPICS).flat()))

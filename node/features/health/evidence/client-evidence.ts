@@ -137,7 +137,7 @@ export class ClientEvidence {
     this.#conditionCount = length
   }
 
-  get routes(): Pick<ClientRoutes, 'to'> {
+  get routes(): ClientRoutes {
     return this.#routes
   }
 

@@ -16,15 +16,23 @@ import type { ClientRoute } from './prober.ts'
 export const REREAD_MS = 60_000
 const OTHER_ROUTERS_MAX = 3
 
+export type ClientLink = Omit<ClientRoute, 'source'> & { source: string | undefined }
+
 export class ClientRoutes {
   readonly #interfaces: HostInterfaces
-  readonly #finder = new Memo<(vip: Vip) => ClientRoute | undefined>()
+  readonly #finder = new Memo<(vip: Vip) => ClientLink | undefined>()
 
   constructor(interfaces: HostInterfaces) {
     this.#interfaces = interfaces
   }
 
   to(vip: Vip, clusterState: ClusterState): ClientRoute | undefined {
+    const route = this.linkTo(vip, clusterState)
+    return route?.source === undefined ? undefined : (route as ClientRoute)
+  }
+
+  /** Like `to`, but also for a host that has only a link-local IPv6 address, which is enough for NDP. */
+  linkTo(vip: Vip, clusterState: ClusterState): ClientLink | undefined {
     const { wanted, routers, config, plan, nowMs } = clusterState
     const inputs = [wanted, routers, config, plan, Math.floor(nowMs / REREAD_MS)]
     try {
@@ -54,9 +62,9 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     })
     .toSorted((a, b) => Number(b.isAttached) - Number(a.isAttached))
   const uplink = routes.defaultInterface() ?? wanted[0]?.ifindex
-  const found = new Map<string, ClientRoute | undefined>()
+  const found = new Map<string, ClientLink | undefined>()
 
-  function find(vip: Vip): ClientRoute | undefined {
+  function find(vip: Vip): ClientLink | undefined {
     const address = shownAddress(vip)
     const isIpv6 = isIpv6Text(address)
     const subnetOn = ({ subnets }: (typeof links)[0]) => subnets.find(({ block }) => isIn(block, parseIp(address)!))
@@ -72,7 +80,7 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     // If a provider moves the address, its router selects the host, regardless of ARP replies.
     const isRouted = vip.isFloatingIp === true || config.hooks.announce !== undefined
     const nextHop = onLink === undefined || (isRouted && router !== undefined) ? router : address
-    if (source === undefined || nextHop === undefined) return undefined
+    if ((source === undefined && !isIpv6) || nextHop === undefined) return undefined
     // The kernel lists IPv6 default routes last.
     const more = others.length > 0 && {
       otherRouters: isIpv6 ? others.slice(-OTHER_ROUTERS_MAX) : others.slice(0, OTHER_ROUTERS_MAX),
@@ -80,7 +88,7 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     return { link: { name, ifindex, mac, address: ipv4 ?? '0.0.0.0' }, source, nextHop, router, ...more, isAttached }
   }
 
-  return (vip: Vip): ClientRoute | undefined => {
+  return (vip: Vip): ClientLink | undefined => {
     if (!found.has(vip.address)) found.set(vip.address, find(vip))
     return found.get(vip.address)
   }

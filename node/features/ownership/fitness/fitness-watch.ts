@@ -13,8 +13,8 @@ import { FailbackDelays } from '../../../state/failback-delays.ts'
 import { addressSetOf, isConnected } from '../../../state/fitness.ts'
 import type { DrainedServices } from '../../../state/own-record.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
-import { REREAD_MS, type ClientRoutes } from '../../health/evidence/client-routes.ts'
-import { witnessesOn, type ClientRoute, type Prober } from '../../health/evidence/prober.ts'
+import { REREAD_MS, type ClientLink, type ClientRoutes } from '../../health/evidence/client-routes.ts'
+import { witnessesOn, type Prober } from '../../health/evidence/prober.ts'
 import { BackendReach } from './backend-reach.ts'
 import { YieldedServices } from './yielded-services.ts'
 import { Uplink, type UplinkFacts } from './uplink.ts'
@@ -25,7 +25,7 @@ const TEST_MS = { entryNode: 1_000, other: 3_000, perMember: 60 }
 export interface FitnessWatchOptions {
   clusterState: () => ClusterState
   prober: Pick<Prober, 'neighbour'>
-  routes: Pick<ClientRoutes, 'to'>
+  routes: Pick<ClientRoutes, 'linkTo'>
   /** When a client last completed a handshake at an address through this node. */
   handshakeMs: (address: string) => number
   publish: (unfit: Unfit | undefined, yielded: DrainedServices) => void
@@ -34,7 +34,7 @@ export interface FitnessWatchOptions {
 
 interface Watched {
   uplink: Uplink
-  route: ClientRoute
+  route: ClientLink
   vips: AnnouncedAddress[]
   intervalMs: number
 }
@@ -138,7 +138,7 @@ export class FitnessWatch {
       // A host may hide the addresses and routes of an interface without a carrier.
       const last = before.values().find(({ uplink }) => uplink === uplinksBefore.get(vip.address))?.route
       const isDown = links.claimLinks.some(({ ifindex, up }) => !up && ifindex === last?.link.ifindex)
-      const route = isDown ? last : this.#options.routes.to(vip, clusterState)
+      const route = isDown ? last : this.#options.routes.linkTo(vip, clusterState)
       if (route?.isAttached !== true) continue
       const key = `${route.link.name} ${route.router}`
       const uplink = before.get(key)?.uplink ?? new Uplink(this.#options.prober, this.#options.nowMs)

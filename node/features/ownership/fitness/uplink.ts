@@ -5,7 +5,8 @@
  * The witness is the router. Without a router that has ever answered this node or answers a peer, it is any other
  * host on the segment.
  */
-import type { ClientRoute, Prober } from '../../health/evidence/prober.ts'
+import type { ClientLink } from '../../health/evidence/client-routes.ts'
+import type { Prober } from '../../health/evidence/prober.ts'
 
 const REPLY_MS = 150
 /** Consecutive timeouts after which the link counts as cut off. At 20 % frame loss, one test in 30,000 ends that way. */
@@ -19,7 +20,7 @@ const CUT_OFF_EVERY_MS = 200
 const RECOVERY_MS = 2_000
 
 export interface UplinkFacts {
-  route: ClientRoute
+  route: ClientLink
   hasCarrier: boolean
   /** The addresses of live peers on the segment. */
   peers: readonly string[]
