@@ -126,6 +126,8 @@ export class BringUp {
       },
       true,
     )
+    // Pending resets read the flow table, so they end before the datapath does.
+    undo.add('pending resets', () => parts.ender.close())
     undo.add(
       'clients',
       async () => {

@@ -64,7 +64,7 @@ export function makeParts(wiring: Wiring) {
     handoff,
     resets,
     endConnections,
-    probesSent: core.probesSent,
+    ender: core.ender,
     failover,
     floatingIps,
     fitness,

@@ -297,7 +297,7 @@ function makeMetrics(sources: Sources): Metrics {
       sockets.counters(),
       startedMs,
     ),
-    handoff: { ...handoff.figures(), clientsAsked: parts.probesSent.unverified },
+    handoff: { ...handoff.figures(), clientsAsked: parts.ender.sent.unverified },
     process: host.resources.figures(),
     health: health.figures(),
     encryption: mesh?.status() ?? null,

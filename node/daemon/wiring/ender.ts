@@ -28,5 +28,5 @@ export function wireEnder({ host, reloader, choice, undo, log }: Wiring, datapat
     ender.close()
     prober.close()
   })
-  return { connections, endConnections: ender.endConnections, probesSent: ender.sent }
+  return { connections, endConnections: ender.endConnections, ender }
 }
