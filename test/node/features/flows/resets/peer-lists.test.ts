@@ -32,14 +32,14 @@ function scene() {
   })
   return {
     selectors,
-    send(connections: ProbedConnection[], changes: Partial<ListBatch> = {}): boolean {
+    send: (connections: ProbedConnection[], changes: Partial<ListBatch> = {}): boolean => {
       const batch = { bootId: `${boot}`, list: 1, offset: 0, isLast: true, packed: packConnections(connections) }
       const isAccepted = lists.receive(memberOf('h2').record.id, { ...batch, ...changes })
       lists.follow(state)
       return isAccepted
     },
     /** @returns the client ports that are probed */
-    reboot(): number[] {
+    reboot: (): number[] => {
       boot++
       state = stateNow()
       lists.follow(state)
