@@ -1,6 +1,7 @@
 /**
  * A hosting provider's network: it filters source addresses, and delivers each floating IP to the server to which it is
- * assigned. It follows the rules of the emulated cloud (lab/cloud/rules.ts), except that it passes IPIP.
+ * assigned. It follows the rules of the emulated cloud (lab/cloud/rules.ts), except that it passes IPIP, and that node
+ * IPs are public if the anchor is a second address, as at DigitalOcean.
  */
 import { ARP_REQUEST, arpReply, parseArp } from '../../../datapath/packet/arp.ts'
 import { parseIpv4, put32, u32 } from '../../../system/ip/bytes.ts'
@@ -13,8 +14,8 @@ import { addressesOf, isRented, nodesOf } from '../spec.ts'
 import type { World } from '../world.ts'
 
 const API = parseIpv4(API_ADDRESS)
-/** Source of the hairpinned packets of a server without a floating IP. */
-const SHARED_ADDRESS = parseIpv4('198.51.100.100')
+/** Plus a server's number: its own public address, from which its packets are hairpinned while it has no floating IP. */
+const NAT_BASE = parseIpv4('198.51.100.100')
 
 export class Cloud {
   /** The server of each address, according to the API. */
@@ -23,15 +24,19 @@ export class Cloud {
   hasHairpin = true
   readonly #world: World
   readonly #bindings = new Map<number, Binding>()
-  readonly #servers: ReadonlyMap<string, { address: number; anchor: number | undefined }>
+  readonly #servers: ReadonlyMap<string, { address: number; anchor: number | undefined; nat: number }>
 
   constructor(world: World) {
     const { spec, topology } = world
     this.#world = world
     this.#servers = new Map(
-      nodesOf(spec).map(({ name, publicAddress, anchor }) => [
+      nodesOf(spec).map(({ name, number, publicAddress, anchor }) => [
         name,
-        { address: parseIpv4(publicAddress), anchor: anchor === undefined ? undefined : parseIpv4(anchor) },
+        {
+          address: parseIpv4(publicAddress),
+          anchor: anchor === undefined ? undefined : parseIpv4(anchor),
+          nat: NAT_BASE + number,
+        },
       ]),
     )
     if (!isRented(spec) && !spec.hooks) return
@@ -77,9 +82,10 @@ export class Cloud {
     if (!this.hasHairpin && this.#bindings.has(destination)) return false
     if (source !== server.anchor)
       return source === server.address || (server.anchor === undefined && this.#bindings.get(source)?.sender === from)
-    if (destination >>> 24 === 10 || destination === API) return true
+    const isPrivate = server.anchor === server.address && destination >>> 24 === 10
+    if (isPrivate || destination === API) return true
     const [floating] = [...this.#bindings].find(([, { sender }]) => sender === from) ?? []
-    put32(frame, SOURCE_AT, floating ?? SHARED_ADDRESS)
+    put32(frame, SOURCE_AT, floating ?? server.nat)
     withChecksums(frame)
     return floating !== undefined || this.#bindings.has(destination)
   }
@@ -87,8 +93,10 @@ export class Cloud {
   #deliver(frame: Uint8Array): number | undefined {
     const destination = u32(frame, DESTINATION_AT)
     const binding = this.#bindings.get(destination)
-    if (binding === undefined) return destination
-    const server = this.#servers.get(binding.receiver ?? '')
+    const server = binding
+      ? this.#servers.get(binding.receiver ?? '')
+      : this.#servers.values().find(({ nat }) => nat === destination)
+    if (binding === undefined && server === undefined) return destination
     if (server?.anchor !== undefined) {
       put32(frame, DESTINATION_AT, server.anchor)
       withChecksums(frame)
