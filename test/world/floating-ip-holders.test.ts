@@ -135,6 +135,23 @@ describe('a node that has lost contact', () => {
       }),
     )
 
+  it.each(['anchor', 'node-ip'] as const)('leaves an address that answers through NAT: %s', LONG, (delivery) =>
+    inCloud({ ...FAST, delivery }, async (c) => {
+      c.partition(['h2'], isGossip)
+      await c.pass(10_000)
+      expect(movers(c)).toEqual([])
+    }),
+  )
+
+  it('calls the API within 15 s as the last of four nodes', LONG, () =>
+    inCloud({ ...FAST, nodes: 4 }, async (c) => {
+      for (const name of ['h2', 'h4']) c.powerOff(name)
+      await c.pass(500)
+      c.powerOff('h1')
+      await c.within(15_000, () => movers(c).includes('h3'))
+    }),
+  )
+
   it.each<[string, number, (c: Cluster) => () => void, number]>([
     ['by the majority', 3, (c) => c.partition(['h2']), 32_000],
     ['by the other of two nodes', 2, (c) => c.partition(['h2']), 47_000],

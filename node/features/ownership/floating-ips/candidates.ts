@@ -9,8 +9,11 @@ import { shareOf, votersOf } from '../../../state/quorum.ts'
 
 /** How long each candidate waits for the one ahead of it, which must read the assignment and gossip its claim. */
 export const TURN_MS = 2_000
-/** A node that has just lost contact with most of its peers is probably the one that is cut off, so it waits longer. */
-const MINORITY_MS = 10_000
+/**
+ * A node that has just lost contact with most of its peers is probably the one that is cut off, so it waits longer. A
+ * last survivor needs about 6 s to declare its peers dead, and must still call the API within 15 s.
+ */
+const MINORITY_MS = 8_000
 const JUST_LOST_MS = 30_000
 
 /** Returns the candidates in order. Among equals, the receiver is first because it needs no move, then ready nodes. */
