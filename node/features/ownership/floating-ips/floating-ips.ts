@@ -36,7 +36,7 @@ const OWNER_READS = { minMs: 15_000, eachMs: 10_000 }
 const STANDBY_READS = { minMs: 60_000, eachMs: 20_000 }
 /** Longest pause after a failed read, for each place among the candidates, while an address needs a new owner. */
 const URGENT_RETRY_MS = 5_000
-/** Interval of the flow syncs during a move, because the receiver keeps placing new flows. */
+/** Interval of the flow syncs until a move's first packet, because the old receiver keeps placing new flows. */
 const SYNC_MS = 5_000
 /** A longer pause between two ticks is a stall of this process, during which it has sent no probes. */
 const TICK_MAX_MS = 500
@@ -236,7 +236,7 @@ export class FloatingIps {
       one.syncedMs = nowMs
     } else {
       if (receiver.isHere && !wasHere) one.syncedMs = -Infinity
-      const isDue = one.syncedMs === -Infinity || (timer.isMoving && nowMs - one.syncedMs >= SYNC_MS)
+      const isDue = one.syncedMs === -Infinity || (timer.isUnproven && nowMs - one.syncedMs >= SYNC_MS)
       if (!isDue || !handoff.isPulledFromAll(address)) return
       handoff.repeat(address)
       one.syncedMs = nowMs
