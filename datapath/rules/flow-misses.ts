@@ -186,7 +186,23 @@ export class FlowMisses {
     return this.asked.foresee(hash, source, destination, ports, nowMs, true, sequence) === LOOKUP_PENDING
   }
 
-  /** Starts a flow lookup although the packet's flow has an entry, and buffers the packet if it is held. */
+  /**
+   * True if a peer may have forwarded this unknown packet speculatively, and another node may have its connection. The
+   * peer may instead have missed that this node has stopped, and then the client needs a RST.
+   */
+  mayBeGuess(hash: number, missPolicy: number, nowMs: number): boolean {
+    if (nowMs >= this.#routing.guessesUntilMs) return false
+    if (!this.verifiesGuesses(missPolicy)) return true
+    const { source, destination, ports, sequence } = this.#packet
+    return this.asked.foresee(hash, source, destination, ports, nowMs, true, sequence) !== LOOKUP_NOT_FOUND
+  }
+
+  /** A flow lookup proves nothing while this node is starting, or while its cluster state may be stale. */
+  verifiesGuesses(missPolicy: number): boolean {
+    return missPolicy === FLOW_MISSES_WAIT && this.#routing.guessesUntilMs < Infinity
+  }
+
+  /** Starts a flow lookup to check an entry or a peer's guess, and buffers the packet if it is held. */
   verify(hash: number, isHeld: boolean, nowMs: number): void {
     const { source, destination, ports, sequence } = this.#packet
     this.asked.treat(hash, source, destination, ports, nowMs, !isHeld, sequence, isHeld ? VERIFY_RETRIES : 0)

@@ -276,7 +276,7 @@ export class TcpFlows {
       // have entries, even those older than this daemon. Hold the packet, because the local kernel would reset a
       // connection that is open on another node.
       const mayWait = !flows.isFull(nowMs) && !this.#active.local.isHidden(packet.destinationPort)
-      if (mayWait && nowMs < this.#routing.guessesUntilMs) return packet.hold(REASON['orphan-guessed'])
+      if (mayWait && this.#flowMisses.mayBeGuess(hash, missPolicy, nowMs)) return packet.hold(REASON['orphan-guessed'])
       // Anycast: treat the packet as a flow miss, because the forwarding peer's entry may be stale. It may belong to an
       // earlier connection on the same port, which closed through another entry node.
       if (mayWait && this.#routing.isAnycast(packet.destination))
@@ -482,6 +482,10 @@ export class TcpFlows {
         // The lookup makes the sender remove its entry, which would otherwise misdirect the flow for good.
         if (this.#routing.isAnycast(packet.destination)) this.#flowMisses.verify(hash, false, nowMs)
         return verdict
+      case REASON['orphan-guessed']:
+        // The packet is not buffered, because a replay after the time for guesses would reset its connection.
+        if (this.#flowMisses.verifiesGuesses(missPolicy)) this.#flowMisses.verify(hash, false, nowMs)
+        break
       case REASON['orphan-asked']:
         if (entry < 0 || this.#flowMisses.isStale(entry)) break
         // The packet may be forged, so the entry stays until a peer claims the flow.

@@ -315,6 +315,21 @@ export function coreRules(Kind: typeof Harness): void {
       expect(full.send(tcpPacket({ sourcePort: 999, flags: 'A' }), fromMember)).toBe('local')
     })
 
+    it.each([
+      ['a floating VIP', {}, 16_000, 'local'],
+      ['an anycast VIP', { isAnycast: true }, 16_000, 'local'],
+      ['a node with a stale cluster state', {}, Infinity, 'hold'],
+    ] as const)('decides a possible guess once no peer has the flow: %s', (_name, kind, forMs, verdict) => {
+      const h = new Kind()
+      const vip = { ...h.snapshot.addresses[0]!, ...kind, flowMisses: { do: 'wait' } } as const
+      h.change({ addresses: [vip], guessesUntilMs: h.nowMs + forMs })
+      const send = () => h.send(tcpPacket({ flags: 'A' }), { fromMember: true })
+      const { flows, flowMisses } = h.core
+      expect([send(), send()]).toEqual(['hold', 'hold'])
+      flowMisses.asked.deny(flowMisses.asked.drain() ?? Uint32Array.of(), (...key) => flows.hashOf(...key, 6), h.nowMs)
+      expect(send()).toBe(verdict)
+    })
+
     it('delivers packets locally that are not for a service, not TCP or not for a VIP', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ destinationPort: 22 }))).toBe('local')
