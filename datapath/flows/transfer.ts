@@ -63,7 +63,7 @@ export interface FlowTransfer {
   end(flows: EndedFlows, member: MemberNumber, sinceMs: number): Promise<number>
   /**
    * Registers a listener for four kinds of flows: flow misses that need a lookup (answer with `take` or `deny`), new
-   * flows of watched VIPs, local flows that closed unnoticed by their entry node (`EndedFlows`), and new local UDP
+   * flows of watched VIPs, local flows that closed unnoticed by their entry node (`EndedFlows`), and new UDP
    * sessions (the same format, ending in the time of the first packet modulo 2^32, or 0 if unknown). The listener also
    * gets the current CLOCK_BOOTTIME in ms. Entries created after that time take precedence over lookup results.
    */

@@ -100,7 +100,10 @@ export class ActiveFlows implements FlowListener {
    * the other entry node.
    */
   readonly back = new FlowNotificationQueue(TUPLE_WORDS)
-  /** Local UDP flows that have become sessions. Nodes that may become their entry node keep a copy. */
+  /**
+   * Local UDP flows that have become sessions. Nodes that may become their entry node keep a copy. The TUN datapath adds
+   * those that it redirects from its node IP, which are saved in case of a crash.
+   */
   readonly sessions = new FlowNotificationQueue(ENDED_WORDS)
   readonly unanswered: UnansweredSyns
   readonly #routing: Routing
@@ -174,6 +177,9 @@ export class ActiveFlows implements FlowListener {
         this.#isCounted[entry] = 0
         return
       }
+      const mayBeLost = from < UDP_CONFIRMED && to >= UDP_CONFIRMED && this.#kernel === undefined
+      if (mayBeLost && this.#routing.localAliasByAlias(this.flows.published[entry]!) !== undefined)
+        this.sessions.add(this.flows, entry)
       if (to === OPENED) this.unanswered.acknowledged(destination)
       if (from === STRAYED && IS_ACTIVE[to] === 1) this.back.add(this.flows, entry)
       // Count an active flow without checking its entry node. Either one of its packets has just arrived, or it was

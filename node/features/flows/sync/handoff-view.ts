@@ -6,6 +6,7 @@ import { inCandidateOrder, isCandidate } from '../../../state/candidates.ts'
 import type { PreviousVipOwner } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
+import { lastPathReplyMs } from '../../../state/path-choice.ts'
 import type { ProbeLink } from '../../health/evidence/prober.ts'
 
 /** Number of peers that get copies of an address's UDP sessions. Routers may choose any node for an anycast VIP. */
@@ -44,6 +45,8 @@ export interface HandoffView {
   standbysOf: (published: number) => Standbys
   /** Returns whether a peer's host has shown that it is up, whatever the state of its daemon. */
   hostOf: (id: string) => 'up' | 'unknown' | 'gone'
+  /** Whether a peer's datapath has answered a path probe of this daemon. */
+  hasPathReply: (id: string) => boolean
   /** Whether flow entries may refer to an earlier boot of a peer's host. */
   hasRebooted: (id: string) => boolean
   isAnycast: (address: string) => boolean
@@ -126,6 +129,7 @@ function handoffView(latest: () => ClusterState): HandoffView {
       if (one === undefined || one.status === 'left' || one.existing === 'reset') return 'gone'
       return one.status !== 'suspect' && one.existing === 'forward' ? 'up' : 'unknown'
     },
+    hasPathReply: (id) => lastPathReplyMs(latest().known.find((one) => one.id === id)?.path) > 0,
     hasRebooted: (id) => byId.get(id)?.generation !== byId.get(id)?.firstGeneration,
     self: { id: self.id, index: self.index },
     indexOf(id) {

@@ -45,7 +45,7 @@ const WAITING_MS = 30_000
 const UNANSWERED_MS = 60_000
 const CONFIRMED = FLOW_STATES.indexOf('confirmed')
 
-interface Session {
+export interface Session {
   address: number
   /** Its ages apply at `atMs`. */
   flow: HandedFlow
@@ -89,7 +89,7 @@ export class SessionCopies {
     })
   }
 
-  /** Reports local flows that have become sessions. */
+  /** Reports flows that have become sessions. They are local, or at the node IP, which has no standbys. */
   report(flows: Uint32Array, atMs: number): void {
     const sessions: Session[] = []
     for (const row of rowsOf(flows, ENDED_WORDS)) {
@@ -222,7 +222,7 @@ function hasExpired({ flow, atMs }: Session, nowMs: number): boolean {
   return flow.ages!.lastMs + nowMs - atMs > SESSION_IDLE_MS
 }
 
-function flowsAt(sessions: readonly Session[], nowMs: number): HandedFlow[] {
+export function flowsAt(sessions: readonly Session[], nowMs: number): HandedFlow[] {
   return sessions
     .filter((session) => !hasExpired(session, nowMs))
     .map(({ flow, atMs }) => ({

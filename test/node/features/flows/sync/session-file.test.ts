@@ -1,6 +1,6 @@
 import { expect, it, vi } from 'vitest'
 import { udpPacket } from '../../../../../lab/harness/packets.ts'
-import { SyncBench, VIP } from './sync-bench.ts'
+import { flowOf, pageOf, SyncBench, VIP } from './sync-bench.ts'
 
 it.each([
   ['a crash', ['1 a confirmed']],
@@ -25,4 +25,29 @@ it.each([
   vi.useRealTimers()
   const next = await start(event === 'a reboot' ? 'second' : 'first')
   expect(await next.flows()).toEqual(flows)
+})
+
+it("restores a node IP's redirected session once its dead backend node answers a path probe", async () => {
+  let text = ''
+  const files = {
+    read: () => Buffer.from(text),
+    replace: async (_path: string, data: string) => void (text = data),
+    remove: () => undefined,
+  }
+  const start = () => SyncBench.start({ sessionFile: { files, directory: '/run/dpr', bootId: 'first' } })
+  const a = await start()
+  Object.assign(a.view, { entryNodes: new Map([[VIP, '']]), isOwn: () => true })
+  a.asks.prepare('id-b', 'pull', () => pageOf([{ ...flowOf(1, 'confirmed'), ages: { firstMs: 5_000, lastMs: 0 } }]))
+  a.handoff.begin(VIP, 1)
+  await a.pass(100)
+  a.emit('sessions', new Uint32Array(), a.now())
+  await a.pass()
+  vi.useRealTimers()
+  const next = await start()
+  next.set('b', 'dead')
+  await next.pass(1_000)
+  expect(await next.flows()).toEqual([])
+  next.view.hasPathReply = () => true
+  await next.pass()
+  expect(await next.flows()).toEqual(['1 b confirmed'])
 })

@@ -37,6 +37,7 @@ export const PLAIN_VIEW: HandoffView = {
   entryNodes: new Map(),
   standbysOf: () => ({ ids: [], daemons: '' }),
   hostOf: () => 'up',
+  hasPathReply: () => false,
   hasRebooted: () => false,
   isAnycast: () => false,
   isFloatingIp: () => false,
