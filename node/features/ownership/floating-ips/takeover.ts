@@ -133,6 +133,9 @@ export class Takeovers {
     if (holder === undefined) return this.#fromForeign(server, view)
     if (holder.self) return { do: 'keep' }
     if (!present(holder)) return this.#fromUnreachable(holder, view)
+    // A suspect node that has the address without a known claim may have become fit since its last record.
+    if (holder.status === 'suspect' && floatingIpOf(holder.record, this.#address)!.epoch === 0)
+      return { do: 'leave', holder }
     return yieldsTo(holder.record, view.self.record, this.#address) ? { do: 'take' } : { do: 'leave', holder }
   }
 
