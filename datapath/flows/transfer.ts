@@ -170,6 +170,8 @@ export interface StaleFlows {
   sinceMs?: number
   /** Selects the UDP flows instead, whose next packets are then placed like those of new flows. */
   isUdp?: true
+  /** Selects only the established entries that a flow sync has created, and that none has confirmed since `sinceMs`. */
+  isUnconfirmed?: true
 }
 
 export function createHandoffFlows(count: number, word: HandoffFlows['word'], sinceMs: number): HandoffFlows {

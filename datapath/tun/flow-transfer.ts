@@ -31,7 +31,7 @@ import {
 import type { WorkerLink } from './worker-link.ts'
 import type { ForwardingCore } from '../rules/core.ts'
 import { COUNTER } from '../counters.ts'
-import { ESTABLISHED, FIN, FREE, HALF_OPEN, LOCAL, OPENED } from '../rules/flow-table.ts'
+import { CREATED_UNIT_MS, ESTABLISHED, FIN, FREE, HALF_OPEN, LOCAL, OPENED } from '../rules/flow-table.ts'
 import { endFlows } from '../rules/ended-flows.ts'
 import { mergeHandoffFlows } from '../rules/handoff-flows.ts'
 import { partitionIndices } from './workers.ts'
@@ -174,6 +174,7 @@ interface Removal {
   generations: ReadonlyMap<number, number>
   sinceMs: number
   isLate: boolean
+  isUnconfirmed: boolean
   protocol: number
   count: number
   done: (count: number) => void
@@ -259,6 +260,7 @@ export class WorkerFlowTransfer {
       generations,
       sinceMs: stale.sinceMs ?? this.#clock(),
       isLate: stale.sinceMs !== undefined,
+      isUnconfirmed: stale.isUnconfirmed === true,
       protocol: stale.isUdp ? PROTOCOL_UDP : PROTOCOL_TCP,
       count: 0,
       done,
@@ -294,9 +296,14 @@ export class WorkerFlowTransfer {
     removal.count++
   }
 
-  #isStale(entry: number, { generations, sinceMs, isLate, protocol }: Removal): boolean {
+  #isStale(entry: number, { generations, sinceMs, isLate, isUnconfirmed, protocol }: Removal): boolean {
     const { flows, routing } = this.#core
     if (flows.protocol[entry] !== protocol || flows.createdAtMs(entry) >= sinceMs) return false
+    if (isUnconfirmed) {
+      const hasPackets = flows.initialSequence[entry] !== 0 || flows.nextSequence[entry] !== 0
+      const isConfirmed = flows.seenAtMs(entry) + CREATED_UNIT_MS > sinceMs
+      if (hasPackets || isConfirmed || flows.state[entry] !== ESTABLISHED) return false
+    }
     const [destination, generation] = [flows.destination[entry]!, flows.generation[entry]!]
     // Besides flows to the listed nodes, remove flows to dead hosts. The client may have reused the port for a new
     // connection while another node owned the VIP.

@@ -1,7 +1,8 @@
 /** Floating IP failover with whole daemons. The address starts on h1. */
 import { describe, expect, it } from 'vitest'
+import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import type { Rejection } from '../../lab/world/cloud/api.ts'
-import { DESTINATION_AT, PROTOCOL_AT } from '../../lab/world/network/frames.ts'
+import { DESTINATION_AT, hasPort, PROTOCOL_AT } from '../../lab/world/network/frames.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import { parseIpv4, u32 } from '../../system/ip/bytes.ts'
@@ -103,6 +104,28 @@ it.each([
     const { connections } = world.history
     expect(connections.filter(({ end, receivedMs }) => end ?? receivedMs < c.nowMs - 2_000)).toEqual([])
     expect(connections.length).toBeGreaterThan(150)
+  }),
+)
+
+it.each(['bpf', 'tun'] as const)('ports reused at a partitioned owner during a slow move work: %s', LONG, (datapath) =>
+  inCloud({ nodes: 3, datapath, confirmsEarly: true, moves: { moveMs: 15_000 } }, async (c) => {
+    const { world } = c.site
+    const clients = new ClientMachine(world)
+    const to = { service: 'web', address: VIP, client: 0 } as const
+    const open = () => Array.from({ length: 30 }, () => new TcpSession(clients, to, 'echo', () => {}))
+    const first = open()
+    await c.pass(1_000)
+    expect(first.some(({ connection }) => connection!.backend !== 'h1')).toBe(true)
+    const heal = c.partition(['h1'], (frame) => hasPort(frame, GOSSIP_PORT))
+    await c.within(5_000, () => moves(c).length > 0)
+    for (const session of first) session.finish()
+    await c.pass(8_000)
+    const second = open()
+    await c.pass(10_000)
+    heal()
+    await c.pass(5_000)
+    expect(receiver(c)).not.toBe('h1')
+    expect(second.flatMap(({ connection }) => connection!.end ?? [])).toEqual([])
   }),
 )
 

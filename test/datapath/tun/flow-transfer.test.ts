@@ -147,6 +147,20 @@ describe('flow transfer', () => {
     expect(bench.ports()).toEqual([2, 3, 4])
   })
 
+  it('keeps the flows that a repeated sync has confirmed, or that have had a packet', () => {
+    const bench = new Bench()
+    const { flows } = bench.h.core
+    for (const port of [1, 2, 3]) bench.entry(port, B)
+    const [, confirmed, used] = [...flows.used()].toSorted((a, b) => flows.ports[a]! - flows.ports[b]!)
+    const sinceMs = (bench.clockMs += 5_000)
+    flows.touch(confirmed!, sinceMs)
+    flows.nextSequence[used!] = 1
+    const destinations = [{ index: B, generation: 1 }]
+    bench.transfer.forget({ published: parseIpv4(P1), destinations, sinceMs, isUnconfirmed: true }, () => undefined)
+    bench.work()
+    expect(bench.ports()).toEqual([2, 3])
+  })
+
   it('keeps the flows since the start of the sync for a node that returns late', () => {
     const bench = new Bench()
     bench.entry(1, B)

@@ -7,7 +7,7 @@
  * UDP has no flow lookup, so only a pull corrects a session that this node has placed on the wrong backend node.
  */
 import { FLOW_STATES } from '../../../../datapath/flows/flow.ts'
-import { sliceHandoffFlows } from '../../../../datapath/flows/transfer.ts'
+import { sliceHandoffFlows, type StaleFlows } from '../../../../datapath/flows/transfer.ts'
 import type { Member } from '../../../../gossip/types.ts'
 import { ipNumber } from '../../../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP } from '../../../../system/ip/protocols.ts'
@@ -53,6 +53,7 @@ interface Sync {
   sinceMs: number
   previous: PreviousVipOwner | undefined
   hasOwnFlows: boolean
+  isRepeated?: true
   /** The figures for the event that ends the sync; undefined afterwards. */
   progress: { flows: number; members: number } | undefined
   claims: PulledClaims | undefined
@@ -122,7 +123,7 @@ export class EntryFlows {
 
   repeat(address: string): void {
     const sync = this.#syncs.get(address)
-    if (sync !== undefined) this.#start(address, { ...sync, progress: undefined })
+    if (sync !== undefined) this.#start(address, { ...sync, progress: undefined, isRepeated: true })
   }
 
   end(address: string): void {
@@ -199,7 +200,7 @@ export class EntryFlows {
     return this.#context.now() <= pair.awaitedUntilMs + SUBSCRIPTION_MS + REPORT_MS
   }
 
-  #start(address: string, kept: Pick<Sync, 'epoch' | 'previous' | 'stale' | 'progress'>): void {
+  #start(address: string, kept: Pick<Sync, 'epoch' | 'previous' | 'stale' | 'progress' | 'isRepeated'>): void {
     const sync = { ...kept, sinceMs: this.#context.now(), hasOwnFlows: false, claims: undefined }
     this.#syncs.set(address, sync)
     this.#pairs.delete(address)
@@ -301,6 +302,9 @@ export class EntryFlows {
       }
       throw error
     }
+    // Connections that have ended since the last pull may have left their ports to new ones on the old receiver.
+    if (sync.isRepeated && this.#isCurrent(pair))
+      void this.#forget(address, [peer.id], { sinceMs, isUnconfirmed: true })
     pair.flows = 'pulled'
     pair.awaitedUntilMs = now()
     this.counters.pullsAnswered++
@@ -335,7 +339,7 @@ export class EntryFlows {
     this.#changed()
   }
 
-  async #forget(address: string, ids: readonly string[], limit: { sinceMs?: number } = {}): Promise<void> {
+  async #forget(address: string, ids: readonly string[], limit: Partial<StaleFlows> = {}): Promise<void> {
     const { datapath, view, reportError } = this.#context
     const stale = {
       published: ipNumber(address),

@@ -104,7 +104,7 @@ export class FlowHandoff {
     this.#misses.update()
   }
 
-  /** Repeats the flow sync for an address whose flows another node has kept placing. Existing entries stay. */
+  /** Repeats the flow sync for an address whose flows another node has kept placing. Open flows keep their entries. */
   repeat(address: string): void {
     this.#seeMembers()
     this.#entry.repeat(address)
