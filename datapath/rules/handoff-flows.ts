@@ -104,6 +104,8 @@ function takeOne(
       if (flows.ids !== undefined) table.ids.take(known, flows.ids, i * ID_WORDS)
       return true
     }
+    // A UDP session has left a node that refuses it, but copies from before that move still name the node.
+    if (times !== undefined && routing.tables[tableIndex]!.refusing?.includes(flows.destination[i]!)) return false
     // Only the sequence number of the client's next packet shows whether a handshake or an established socket is real.
     const isRival = flows.word === 'destination' && destination !== flow.LOCAL && !isGone(table, routing, known)
     if (isRival && isHandshakeDisputed(table, known, state, flows.sinceMs)) {

@@ -50,6 +50,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'floating-ip-at-suspect-node': randomPlan(1154),
   'drained-node-takes-address': plan(CLOUD, [
     ['drain', 'h3', 0, 40],
     ['dead-server', 'h3', 1, 39],

@@ -448,6 +448,13 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(query(1))).toBe('ipip c')
     })
 
+    it('does not return a session to a backend node that refuses it', () => {
+      const h = new Kind()
+      session(h, B, 3)
+      h.change({ tables: h.snapshot.tables.map((table) => ({ ...table, refusing: Uint16Array.of(C) })) })
+      expect([report(h, [C, 7, 4]), h.send(query(1))]).toEqual([0, 'mac b'])
+    })
+
     // Only the TUN datapath loses its flows in a crash.
     if (Kind.isAlone)
       it('keeps unknown flows local after a crash, until a peer reports them', () => {
