@@ -90,6 +90,17 @@ function listedMs(run: Run, backend: string, startedMs: number): number {
   return doneMs
 }
 
+/** Whether a floating IP arrived at the anchor or node IP of a host on which DPR was not running yet. */
+function arrivesWithoutDpr(run: Run, address: string, atMs: number): boolean {
+  return (
+    run.world.spec.mode === 'floating-ip' &&
+    run.world.spec.delivery !== 'routed' &&
+    stepsIn(run, ['power-loss', 'stop'], atMs - STARTUP_MS, atMs).some(
+      ({ node }) => node === holderOf(run, address, atMs - 10),
+    )
+  )
+}
+
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // A partition from the primary looks like its power loss, after which the other services must stay available.
   problem('address-partitioned-from-primary', ['new connections succeed', 'moves are bounded'], (violation, run) => {
@@ -107,7 +118,8 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   }),
   // No running node knows the connection: its host died before it could list it, or together with the list's keeper.
   problem('idle-clients-not-listed', ['dead connections are reset'], ({ connection, atMs }, run) => {
-    const { backend, startedMs } = connection
+    const { address, backend, startedMs } = connection
+    if (arrivesWithoutDpr(run, address, startedMs)) return false
     const ends = stepsIn(run, ['power-loss', 'stop'], startedMs - STARTUP_MS, atMs)
     return ends.some(
       ({ node, fromMs }) =>
@@ -167,7 +179,8 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
           ),
       ),
   ),
-  // The flow became a session after its backend node's daemon was lost, so no other node has a copy.
+  // The flow became a session after its backend node's daemon was lost, so no other node has a copy. Or it was
+  // not yet a session when its backend node became ineligible, so it moved like a one-off request.
   problem(
     'udp-session-not-reported',
     ['connections survive'],
@@ -181,14 +194,10 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
   problem(
     'receiver-without-dpr-resets',
-    ['connections survive'],
-    ({ connection: { end, address, startedMs }, atMs }, run) =>
-      end?.how === 'reset' &&
-      run.world.spec.delivery !== 'routed' &&
-      [startedMs, atMs].some((ms) =>
-        stepsIn(run, ['power-loss', 'stop'], ms - STARTUP_MS, ms).some(
-          ({ node }) => node === holderOf(run, address, ms - 10),
-        ),
-      ),
+    ['connections survive', 'dead connections are reset'],
+    ({ invariant, connection: { end, address, startedMs }, atMs }, run) =>
+      invariant === 'connections survive'
+        ? end?.how === 'reset' && [startedMs, atMs].some((ms) => arrivesWithoutDpr(run, address, ms))
+        : arrivesWithoutDpr(run, address, startedMs),
   ),
 ]

@@ -50,6 +50,8 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'stop-missed-by-peers': randomPlan(792),
+  'tun-crash-with-blocked-gossip': randomPlan(651),
   'floating-ip-at-suspect-node': randomPlan(1154),
   'drained-node-takes-address': plan(CLOUD, [
     ['drain', 'h3', 0, 40],
