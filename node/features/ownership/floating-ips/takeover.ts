@@ -30,6 +30,8 @@ const RECOVERY_MS = { withEvidence: 2_000, majority: 30_000, half: 45_000, minor
 const OTHER_SIDE_MS = 10_000
 /** An outage of this node explains the peers that it declares dead within this time. */
 const OUTAGE_MS = 8_000
+/** A load report that arrives this soon after an outage may have been queued during it. */
+const QUEUED_MS = 200
 
 /** What failover needs to know about the cluster. */
 export interface ClusterView {
@@ -78,6 +80,8 @@ export class Takeovers {
   saved: SavedTakeovers
   #answeredMs = -Infinity
   #outageMs = -Infinity
+  /** The version of each peer's load report when the outage ended. A later report shows that contact had resumed. */
+  #reportsAfterOutage = new Map<string, number>()
   /** The dead peers that this node has lost through an outage of its own, so no partition is known. */
   #lostInOutage = new Set<string>()
   /** The unreachable node to which the address is being left. */
@@ -104,9 +108,13 @@ export class Takeovers {
     }
     if (holderProbe === 'answers') this.#answeredMs = nowMs
     if (hasOutage) this.#outageMs = nowMs
+    if (nowMs - this.#outageMs <= QUEUED_MS)
+      this.#reportsAfterOutage = new Map(members.map(({ record, reportVersion }) => [record.id, reportVersion]))
     const dead = members.filter(({ status }) => status === 'dead')
-    const isExplained = ({ record, statusSinceMs }: Member): boolean =>
-      this.#lostInOutage.has(record.id) || Math.abs(statusSinceMs - this.#outageMs) < OUTAGE_MS
+    const isExplained = ({ record, statusSinceMs, reportVersion }: Member): boolean =>
+      this.#lostInOutage.has(record.id) ||
+      (Math.abs(statusSinceMs - this.#outageMs) < OUTAGE_MS &&
+        reportVersion === this.#reportsAfterOutage.get(record.id))
     this.#lostInOutage = new Set(dead.filter(isExplained).map(({ record }) => record.id))
     const claim = owner && floatingIpOf(owner.record, this.#address)
     if (dead.every(({ record }) => record.id !== this.#left?.id)) this.#left = undefined
