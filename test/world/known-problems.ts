@@ -191,6 +191,14 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
           host === backend && fromMs < startedMs + UDP_COPIED_MS && isUnreported(atMs, toMs),
       ),
   ),
+  // A node that has left is not monitored, because an alarm would follow every planned removal of a host.
+  problem('stopped-host-not-monitored', ['the status shows failures'], ({ target, atMs }, run) =>
+    stepsIn(run, ['stop'], atMs).some(({ node, fromMs }) =>
+      [`${target}: ${node} is not serving it, and a node IP`, `${node}: left`].every((text) =>
+        hasLogged(run, text, fromMs, atMs),
+      ),
+    ),
+  ),
   // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
   problem(
     'receiver-without-dpr-resets',

@@ -24,6 +24,7 @@ const ACTIVE_PASSIVE = { services: ['db'], database: 'active-passive' } as const
 
 export const SCENARIOS: Readonly<Record<string, Plan>> = {
   // Known problems
+  'stopped-host-not-monitored': randomPlan(1_453),
   'idle-clients-not-listed': plan({ nodes: 2 }, [
     ['power-loss', 'h1', 0, 3],
     ['power-loss', 'h2', 0.5, 3],
@@ -50,6 +51,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'floating-ip-partition-after-stall': randomPlan(1420),
   'stop-missed-by-peers': randomPlan(792),
   'tun-crash-with-blocked-gossip': randomPlan(651),
   'floating-ip-at-suspect-node': randomPlan(1154),
