@@ -1,5 +1,5 @@
 /**
- * Finds the sessions on a node whose check passes while another node has the role. With `shutdown-sessions` it ends them,
+ * Finds the sessions on this node while another node has the role. With `shutdown-sessions` it ends them,
  * and otherwise it reports their number. It acts on the current roles and not on their changes, so it also covers a role
  * that was lost while the daemon was down.
  */
@@ -108,7 +108,7 @@ function lostRoleOf(cluster: ClusterState, state: ServiceState): LostRole | unde
   // A server that fails in one address family leaves only that family to another node.
   const lost = [...Map.groupBy(addressesOf(service, cluster), (address) => groupAt(state, address))].flatMap(
     ([group, addresses]) => {
-      const successor = successorIn(cluster, group)
+      const successor = successorIn(cluster, service, group)
       return successor === undefined ? [] : { successor, addresses }
     },
   )
@@ -116,9 +116,10 @@ function lostRoleOf(cluster: ClusterState, state: ServiceState): LostRole | unde
 }
 
 /** Regular nodes share one role, and so do backups. A node that is only drained has not lost it to its equals. */
-function successorIn(cluster: ClusterState, group: ServiceGroup): KnownMember | undefined {
+function successorIn(cluster: ClusterState, service: Service, group: ServiceGroup): KnownMember | undefined {
   const own = group.backends.get(cluster.self.index)
-  if (own?.health !== 'healthy') return undefined
+  // A failed check has ended the sessions of its time, but one can begin later, in the moment of a crash.
+  if (own === undefined || (own.health !== 'healthy' && !shutsDownSessions(service))) return undefined
   return selectedOf(cluster, group).find(
     ({ member, index }) =>
       !member.self &&
