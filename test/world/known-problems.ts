@@ -191,6 +191,15 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
           host === backend && fromMs < startedMs + UDP_COPIED_MS && isUnreported(atMs, toMs),
       ),
   ),
+  // All datagrams reached the host while it had no datapath, so not even its next daemon can report the session.
+  problem(
+    'udp-session-during-tun-crash',
+    ['connections survive'],
+    ({ connection: { end, backend, startedMs, receivedMs } }, run) =>
+      end?.how === 'moved' &&
+      run.world.spec.datapath === 'tun' &&
+      stepsIn(run, ['crash'], startedMs).some(({ node, toMs }) => node === backend && receivedMs <= toMs),
+  ),
   // A node that has left is not monitored, because an alarm would follow every planned removal of a host.
   problem('stopped-host-not-monitored', ['the status shows failures'], ({ target, atMs }, run) =>
     stepsIn(run, ['stop'], atMs).some(({ node, fromMs }) =>

@@ -45,6 +45,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-session-not-reported': plan({ ...CLOUD, nodes: 2, moves: { moveMs: 6_000 }, services: ['voice'] }, [
     ['stall', 'h1', 0, 40],
   ]),
+  'udp-session-during-tun-crash': randomPlan(1_761),
   'host-answers-no-probe': plan({ mode: 'node-ip', datapath: 'tun' }, [
     ['stall', 'h3', 0, 8],
     ['gossip-and-ping', 'h3', 0, 8],
@@ -110,6 +111,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'receiver-returns-during-move': plan({ ...AWS, confirmsEarly: true, moves: { moveMs: 6_000 } }, [
     ['crash', 'h1', 0, 11],
   ]),
+  'reused-port-of-returning-peer': randomPlan(1_874),
   'reused-port-after-tun-restart': randomPlan(11_470),
   'reused-port-of-tunnelled-flow': { ...randomPlan(11_720), steps: randomPlan(11_720).steps.slice(0, 1) },
   'vip-stays-on-one-side': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),

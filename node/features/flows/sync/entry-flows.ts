@@ -17,7 +17,7 @@ import { acceptedFlows, CannotAnswer, REPORT_MS, SUBSCRIPTION_MS, type PulledFlo
 import { exceedsLimits, PULL_MS, pullFrom, type PullProgress } from './flow-pull.ts'
 import type { OwnFlows } from './own-flows.ts'
 import { PeerQuota } from './peer-quota.ts'
-import { PulledClaims, withoutHalfOpen } from './pulled-claims.ts'
+import { PulledClaims } from './pulled-claims.ts'
 import type { Difference, Peer } from './reconciler.ts'
 import { memberOf, nameOf, type SyncContext, validationOf } from './sync-context.ts'
 
@@ -284,8 +284,7 @@ export class EntryFlows {
         belief: { ...validationOf(this.#context, ipNumber(address), peer.id), sinceMs, mayHaveRewritten: rewritten },
         question: { epoch: sync.epoch >>> 0, rewritten, udpSessions: speaksUdp() ? 'too' : 'none' },
         admit: async (flows) => {
-          // A returning peer's half-open sockets are old, and their clients have probably connected to another node.
-          const admission = claims.admit(begunMs - sinceMs < HOLD_MS ? flows : withoutHalfOpen(flows))
+          const admission = claims.admit(begunMs - sinceMs < HOLD_MS ? flows : claims.withoutOutdated(flows))
           responded()
           // The removal would otherwise remove the new entries too.
           await stale?.removed

@@ -17,6 +17,7 @@ import { ResponseBarrier } from './response-barrier.ts'
 
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
 const ESTABLISHED = FLOW_STATES.indexOf('established')
+const FIN = FLOW_STATES.indexOf('fin')
 /**
  * Maximum number of tracked connections (20 MiB). Beyond this limit, the datapath still removes flows that two peers
  * claim.
@@ -42,6 +43,19 @@ export class PulledClaims {
   /** Records this node's half-open sockets. Its established ones take precedence anyway. */
   noteHandshakes(flows: HandoffFlows): void {
     for (const [i, state] of flows.state.entries()) if (state === HALF_OPEN) this.#note(flows, i)
+  }
+
+  /**
+   * Filters a returning peer's flows. Its half-open sockets are old, and their clients have probably connected to another
+   * node. A closing socket is outdated if another node has reported a handshake from the same client port.
+   */
+  withoutOutdated(flows: HandoffFlows): HandoffFlows {
+    const places = [...flows.state.keys()].filter((i) => {
+      if (flows.state[i] !== FIN) return flows.state[i] !== HALF_OPEN
+      const claimant = this.#claimants.get(keyOf(flows, i))
+      return claimant === undefined || claimant < OPENING || claimant === OPENING + flows.destination[i]!
+    })
+    return handoffFlowsAt(flows, places)
   }
 
   /**
@@ -79,13 +93,6 @@ export class PulledClaims {
     this.#claimants.set(key, DISPUTED)
     return true
   }
-}
-
-export function withoutHalfOpen(flows: HandoffFlows): HandoffFlows {
-  return handoffFlowsAt(
-    flows,
-    [...flows.state.keys()].filter((i) => FLOW_STATES[flows.state[i]!] !== 'half-open'),
-  )
 }
 
 /**

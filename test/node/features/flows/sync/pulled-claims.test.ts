@@ -74,6 +74,15 @@ describe('flows that peers report during a flow sync', () => {
     expect(taken).toEqual(['a: 1'])
   })
 
+  it("exclude a returning peer's handshakes, and its closing sockets whose port is reused on another node", async () => {
+    claims.expect()()
+    await name(flowsOf(A, [1], { state: 'half-open' }))
+    await name(flowsOf(B, [2], { state: 'half-open' }))
+    await name(claims.withoutOutdated(flowsOf(B, [1, 2, 3], { state: 'fin' })))
+    expect(taken.at(-1)).toBe('b: 2 3')
+    expect(claims.withoutOutdated(flowsOf(B, [4], { state: 'half-open' })).client).toHaveLength(0)
+  })
+
   it('do not wait for an unresponsive peer; its late claim removes the flow from the first claimant, once', async () => {
     const heard = [claims.expect(), claims.expect()]
     void name(flowsOf(A, [1, 2]))
