@@ -26,8 +26,9 @@ export function candidatesFor(address: string, members: readonly Member[], recei
 
 /** Returns how long this node's side of the cluster waits before the first candidate's turn. */
 export function minorityDelayMs(members: readonly Member[], nowMs: number): number {
+  // Suspects count as lost, because the owner may be the first of many peers to be declared dead.
   const counts = ({ status, statusSinceMs }: Member): boolean =>
-    status === 'alive' || (status === 'dead' && nowMs - statusSinceMs < JUST_LOST_MS)
+    status !== 'dead' || nowMs - statusSinceMs < JUST_LOST_MS
   return shareOf(votersOf(members, counts)) === 'minority' ? MINORITY_MS : 0
 }
 
