@@ -73,6 +73,7 @@ interface Draft {
 export function eventSummariesOf(events: readonly MergedEventJson[]): EventSummary[] {
   const drafts: Draft[] = []
   for (const event of events) {
+    if (isFirstOwner(event, events)) continue
     const turn = transitionOf(event)
     const host = turn && (isDiscovery(event, events) ? event.host : subjectOf(event))
     const recent = drafts.filter((one) => event.at - one.events.at(-1)!.at <= PAUSE_MS)
@@ -129,6 +130,13 @@ function isDiscovery(join: MergedEventJson, events: readonly MergedEventJson[]):
     // The peer is no newcomer, or its events are missing. Check that the reporter is arriving.
     return isNear(start) || isBack(reporter) || seenByPeer.some(({ member }) => member === reporter)
   })
+}
+
+/** Whether an event only means that a starting daemon has learned who owns a VIP. */
+function isFirstOwner({ type, host, also, seq, at }: MergedEventJson, events: readonly MergedEventJson[]): boolean {
+  const isStart = (one: MergedEventJson): boolean =>
+    one.type === 'started' && one.host === host && one.seq > seq && one.at >= at && one.at - at <= PAUSE_MS
+  return type === 'announcer' && also.length === 0 && events.some(isStart)
 }
 
 /** Whether a transition of a node is part of the node's latest summary. */
