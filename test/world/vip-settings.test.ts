@@ -58,6 +58,9 @@ describe('a VIP with an enforced service', () => {
   it.each(['h2', 'h3'])('fails over to %s, the only other enforcing node, even if no check passes', (next) =>
     inCluster(enforcedOn(['h1', next]), async (c) => {
       c.powerOff('h1')
+      // The other node does not know that it is excluded. It may claim at the same time, but must lose at once.
+      await c.within(3_000, async () => (await c.events('claimed')).length > 0)
+      await c.pass(50)
       expect(await succession(c, 10_000)).toEqual([next])
     }),
   )

@@ -172,8 +172,8 @@ export class PeerFailures {
 
   #end(selector: ConnectionSelector): Promise<EndedConnections | undefined> {
     const { endConnections, log } = this.#options
-    return endConnections(selector).catch(
-      (error: unknown) => void log.warn({ event: 'clients-told', error }, "failed to list a failed peer's connections"),
-    )
+    return endConnections(selector).catch((error: unknown): undefined => {
+      log.warn({ event: 'clients-told', error }, "failed to list a failed peer's connections")
+    })
   }
 }
