@@ -37,14 +37,15 @@ function clientOf(c: Cluster) {
 }
 
 describe('active-passive without failback', () => {
-  const rows: [title: string, nodes: number, fault: Fault, durationMs: number, winner: string][] = [
+  const rows: [title: string, nodes: number, fault: Fault, durationMs: number, winner: string, end?: string][] = [
     ['the standby is isolated', 2, (c) => c.isolate('h2'), 7_000, 'h1'],
     ['the standby is isolated briefly', 2, (c) => c.isolate('h2'), 2_500, 'h1'],
     ['the standby is unplugged', 2, (c) => c.unplug('h2'), 30_000, 'h1'],
     ['the next standby is isolated', 3, (c) => c.isolate('h2'), 7_000, 'h1'],
     ['the last standby is isolated', 3, (c) => c.isolate('h3'), 7_000, 'h1'],
     ['all nodes are isolated', 3, (c) => c.drop(() => true), 7_000, 'h1'],
-    ['both sides have a witness', 2, (c) => c.partition(['h2']), 25_000, 'h1'],
+    // h2 takes the VIP and confirms h1 down, as after a power loss, so it resets the listed clients of h1.
+    ['both sides have a witness', 2, (c) => c.partition(['h2']), 25_000, 'h1', 'reset'],
     ['both halves have a witness', 4, (c) => c.partition(['h2', 'h3']), 7_000, 'h1'],
     ['a standby has only a witness', 3, (c) => c.partition(['h2']), 7_000, 'h1'],
     ['the standby stalls', 2, (c) => c.stall('h2'), 15_000, 'h1'],
@@ -54,7 +55,7 @@ describe('active-passive without failback', () => {
     ['the active node stalls', 2, (c) => c.stall('h1'), 20_000, 'h2'],
     ["the active node's daemon is down", 2, (c) => c.crash('h1'), 20_000, 'h2'],
   ]
-  rows.forEach(([title, nodes, fault, durationMs, winner], row) =>
+  rows.forEach(([title, nodes, fault, durationMs, winner, end], row) =>
     it(`${winner} of ${nodes} nodes has the role and the only sessions after ${title}`, optionsOf(row), () =>
       inCluster({ ...ACTIVE_PASSIVE, nodes }, async (c) => {
         const open = clientOf(c)
@@ -64,7 +65,7 @@ describe('active-passive without failback', () => {
         repair()
         await c.pass(12_000)
         expect([await active(c), (await open())?.backend]).toEqual([winner, winner])
-        expect([session!.backend, session!.end?.how]).toEqual(['h1', winner === 'h1' ? undefined : 'reset'])
+        expect([session!.backend, session!.end?.how]).toEqual(['h1', winner === 'h1' ? end : 'reset'])
       }),
     ),
   )
