@@ -99,6 +99,9 @@ ${config.keepStickyClients === undefined ? '# keepStickyClients: true' : `keepSt
 # Probe the addresses of peers on the clients' path, so that the status shows when one stops answering.
 ${config.probeAddresses === undefined ? '# probeAddresses: true' : `probeAddresses: ${config.probeAddresses}`}
 
+# Treat programs, containers and routed clients on this node like other clients: they reach a node that can serve them.
+${config.localClients === undefined ? '# localClients: true' : `localClients: ${config.localClients}`}
+
 datapath:
   # auto | bpf | tun. auto uses the eBPF datapath if the host supports it, and otherwise the slower user-space TUN
   # datapath. dpr status and dpr doctor show which one is used and why.

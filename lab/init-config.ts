@@ -17,6 +17,7 @@ export const INIT_SECTIONS: Sections = {
   load: { source: 'requests', countConnections: true },
   keepStickyClients: true,
   probeAddresses: true,
+  localClients: true,
 }
 
 /** Overrides that give every host of a lab these sections. */

@@ -66,6 +66,7 @@ export default class Init extends Command {
       tunnelNetwork: 'auto',
       keepStickyClients: true,
       probeAddresses: true,
+      localClients: true,
     } as const
     const config: ConfigFile = { ...given, encryption, ...newKeys }
     const text = renderConfig(config, hasPlaceholder)

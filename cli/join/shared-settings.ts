@@ -26,6 +26,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   resetAfterMs: true,
   keepStickyClients: true,
   probeAddresses: true,
+  localClients: true,
   nopreempt: true,
   exits: true,
   name: false,

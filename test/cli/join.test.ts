@@ -73,6 +73,7 @@ tunnels: udp
 wireguard: { port: 51821 }
 resetAfterMs: 9000
 probeAddresses: true
+localClients: true
 exits: { drainTimeoutMs: 0 }
 services:
   - { name: ftp, protocol: tcp, ports: [21, 30000-30100], affinity: client, check: { type: tcp, rise: 5 } }

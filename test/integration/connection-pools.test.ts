@@ -14,7 +14,13 @@ import { untilConverged, writeConfig } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
 const SECTIONS = { ...INIT_SECTIONS, policy: { slowStartMs: 0 } }
-const RELEASED = { ...SECTIONS, keepStickyClients: undefined, probeAddresses: undefined, load: { source: 'requests' } }
+const RELEASED = {
+  ...SECTIONS,
+  keepStickyClients: undefined,
+  probeAddresses: undefined,
+  localClients: undefined,
+  load: { source: 'requests' },
+}
 const name = uniqueName()
 const directory = temporaryDirectory('pools')
 let lab: Lab

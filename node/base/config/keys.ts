@@ -471,6 +471,13 @@ export const configSchema = a.section({
       'a SYN that no server logs. Without it, an address at which no packets arrive is only unverified',
     reload: true,
   }),
+  localClients: key(a.flag.optional(), {
+    otherwise: '`false`; `dpr init` writes `true`',
+    is:
+      '[clients on this node](../primary.md#clients-on-the-nodes) reach another node while this one cannot serve ' +
+      "them, reach the owner at a VIP's other ports, and have the node IP as their source. Needs the eBPF datapath",
+    reload: true,
+  }),
   nopreempt: key(a.flag.optional(), {
     otherwise: 'off',
     is:

@@ -30,6 +30,7 @@ const FOR_0_2_0 = {
   '`load.countConnections`': '/countConnections:/d',
   '`keepStickyClients`': '/^keepStickyClients:/d',
   '`probeAddresses`': '/^probeAddresses:/d',
+  '`localClients`': '/^localClients:/d',
   '`check.halfOpen`': 's/, halfOpen: true//',
 }
 const FOR_501E46E = {

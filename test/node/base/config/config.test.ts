@@ -157,6 +157,7 @@ test('only the expected keys are reloadable', () => {
     'tunnelNetwork',
     'keepStickyClients',
     'probeAddresses',
+    'localClients',
     'nopreempt',
     'hooks.announce',
     'hooks.release',
