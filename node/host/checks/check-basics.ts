@@ -2,6 +2,7 @@
 import { connect } from 'node:net'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { errnoOf } from '../../base/errors.ts'
+import { keepLocal } from './local-socket.ts'
 
 export type CheckResult =
   | { outcome: 'passed'; answer?: string }
@@ -48,7 +49,7 @@ export function connectCheck(
   signal: AbortSignal,
 ): Promise<CheckResult> {
   return new Promise((resolve) => {
-    const socket = connect({ host, port, localAddress, signal })
+    const socket = keepLocal(connect({ host, port, localAddress, signal }))
     const timer = setTimeout(() => end(timedOut(spec)), spec.timeoutMs)
     const end = (result: CheckResult): void => {
       clearTimeout(timer)

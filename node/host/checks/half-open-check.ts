@@ -14,6 +14,7 @@ import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { isIpv6Text, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { markLocal } from './local-socket.ts'
 
 const SOCK_STREAM = 1
 const SOL_TCP = 6
@@ -31,7 +32,7 @@ const ERRNO_NAMES = Object.entries(constants.errno)
 
 const memory = new libc.NativeMemory(ADDRESS_BYTES)
 
-/** Without `localAddress`, the kernel chooses the source address. */
+/** Without `localAddress`, the target is a remote host, and the kernel chooses the source address. */
 export async function halfOpenCheck(
   spec: Pick<CheckSpec, 'timeoutMs'>,
   { address, localAddress }: { address: string; localAddress?: string },
@@ -41,6 +42,7 @@ export async function halfOpenCheck(
   const fd = libc.socket(familyOf(address), SOCK_STREAM | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
   if (fd < 0) return verdictOnErrno(errnoName())
   try {
+    if (localAddress !== undefined) markLocal(fd)
     if (
       !setOptions(fd) ||
       (localAddress !== undefined && libc.bind(fd, socketAddress(localAddress, 0), ADDRESS_BYTES) < 0)

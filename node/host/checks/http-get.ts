@@ -2,9 +2,10 @@
  * A single HTTP GET with time and size limits, safe to use against an unhealthy server. Each request opens and closes
  * its own connection. Used by health checks and load sources.
  */
-import { request as httpRequest, type IncomingMessage, type RequestOptions } from 'node:http'
-import { request as httpsRequest } from 'node:https'
-import { isIP, isIPv6 } from 'node:net'
+import { Agent as HttpAgent, request as httpRequest, type IncomingMessage, type RequestOptions } from 'node:http'
+import { Agent as HttpsAgent, request as httpsRequest } from 'node:https'
+import { isIP, isIPv6, type Socket } from 'node:net'
+import { keepLocal } from './local-socket.ts'
 
 const HEADER_BYTES_MAX = 16_384
 
@@ -47,7 +48,7 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
     host: address,
     port,
     path,
-    agent: false,
+    agent: localAgent(scheme),
     headers: { host: host ?? hostHeader(address, port, scheme), 'user-agent': 'dpr', connection: 'close' },
     maxHeaderSize: HEADER_BYTES_MAX,
     signal,
@@ -92,6 +93,14 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
     })
     request.end()
   })
+}
+
+/** Returns an agent for one request, which no peer answers in place of this host. */
+function localAgent(scheme: Get['scheme']): HttpAgent {
+  const agent: HttpAgent = scheme === 'https' ? new HttpsAgent() : new HttpAgent()
+  const connect = agent.createConnection.bind(agent)
+  agent.createConnection = (...args) => keepLocal(connect(...args) as Socket)
+  return agent
 }
 
 /** Extracts the host name or address from a Host header. */

@@ -2,6 +2,7 @@
 import { connect } from 'node:net'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { keepLocal } from './local-socket.ts'
 import { verdictOnResponse } from './udp-check.ts'
 
 /** Maximum number of bytes that are searched. */
@@ -14,7 +15,7 @@ export function tcpExchangeCheck(
   signal: AbortSignal,
 ): Promise<CheckResult> {
   return new Promise((resolve) => {
-    const socket = connect({ host, port, localAddress, signal, allowHalfOpen: true })
+    const socket = keepLocal(connect({ host, port, localAddress, signal, allowHalfOpen: true }))
     let response = Buffer.alloc(0)
     /** Ends the check with the verdict on the response so far, or with `otherwise` if there is none. */
     const end = (otherwise: CheckResult): void => {

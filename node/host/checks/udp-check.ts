@@ -3,6 +3,7 @@ import { createSocket } from 'node:dgram'
 import { isIPv6 } from 'node:net'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { keepUdpLocal } from './local-socket.ts'
 
 /** Maximum number of bytes shown from an unexpected response. */
 const SHOWN_BYTES_MAX = 32
@@ -22,7 +23,7 @@ export async function udpCheck(
     if (error) resolve(udpVerdictOn(error))
   }
   const onAbort = (): void => resolve({ outcome: 'unknown', why: 'aborted' })
-  const socket = createSocket(isIPv6(address) ? 'udp6' : 'udp4')
+  const socket = keepUdpLocal(createSocket(isIPv6(address) ? 'udp6' : 'udp4'))
   socket.on('error', onError)
   socket.on('message', (response) => resolve(verdictOnResponse(response, spec)))
   socket.on('connect', () => socket.send(Buffer.from(spec.sendHex ?? '', 'hex'), onError))

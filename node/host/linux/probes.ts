@@ -12,6 +12,7 @@ import { createCommands } from '../../../system/linux/command.ts'
 import { readTranslations } from '../../../system/sockets/translations.ts'
 import { halfOpenCheck } from '../checks/half-open-check.ts'
 import { sourceReader } from '../checks/load-sources.ts'
+import { keepLocal, keepUdpLocal } from '../checks/local-socket.ts'
 import { checkRunner } from '../checks/run-check.ts'
 import { WebCheck } from '../checks/web-check.ts'
 import { readFirewall } from '../firewall/read-firewall.ts'
@@ -49,11 +50,12 @@ export async function probeByLoopback({ protocol, address, port }: ServiceEndpoi
   const onError = (error: NodeJS.ErrnoException): void => resolve(error.code === 'ECONNREFUSED' ? 'closed' : undefined)
   const timer = setTimeout(() => resolve(undefined), LOOPBACK_TIMEOUT_MS)
   if (protocol === 'tcp') {
-    const socket = connect({ host: address, port, localAddress: address }, () => resolve('open')).on('error', onError)
+    const socket = keepLocal(connect({ host: address, port, localAddress: address }, () => resolve('open')))
+    socket.on('error', onError)
     await promise
     socket.destroy()
   } else {
-    const socket = createSocket(isIpv6Text(address) ? 'udp6' : 'udp4')
+    const socket = keepUdpLocal(createSocket(isIpv6Text(address) ? 'udp6' : 'udp4'))
     socket.on('error', onError).on('message', () => resolve('open'))
     socket.on('connect', () => socket.send(''))
     socket.bind({ address }, () => socket.connect(port, address))
