@@ -10,6 +10,7 @@ import { TranslationTable } from '../../datapath/delivery/translation-table.ts'
 import type { HostLog } from '../../datapath/host/host-context.ts'
 import { createHostSetup, type HostSetup } from '../../datapath/host/host-setup.ts'
 import { removeHalfWritten } from '../../system/files/atomic-file.ts'
+import { removeLeftoverCgroups } from '../../system/linux/cgroup.ts'
 import { SocketReader } from '../../system/sockets/socket-reader.ts'
 import { readStored } from '../../system/files/stored-file.ts'
 import { readBootId } from '../host/links/host-table.ts'
@@ -112,6 +113,7 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
     try {
       await clients.send()
       await host.undo()
+      removeLeftoverCgroups()
       rmSync(join(runtimeDirectory, CONTROL_SOCKET), { force: true })
     } finally {
       await lock.release()

@@ -8,6 +8,7 @@ import type { ServiceEndpoint } from '../../datapath/tun/hairpin-device.ts'
 import type { Translations } from '../../system/sockets/translations.ts'
 import type { Config } from '../base/config/keys.ts'
 import type { ReadSource } from './checks/load-sources.ts'
+import type { LocalPrograms } from './checks/local-program.ts'
 import type { RunCheck } from './checks/run-check.ts'
 import type { readFirewall } from './firewall/read-firewall.ts'
 
@@ -23,6 +24,8 @@ export type ProbeResult = 'open' | 'closed' | undefined
 export interface ServerProbes {
   /** Runs one health check. Never rejects. */
   readonly check: RunCheck
+  /** Runs a check program whose connections stay on this host. Never rejects. */
+  readonly localProgram: LocalPrograms['run']
   /** Probes an IPv4 port as if from outside, so that DNAT rules apply. */
   readonly portProbe: (endpoint: ServiceEndpoint) => Promise<ProbeResult>
   /** Probes a port over loopback. */

@@ -1,8 +1,9 @@
 /** The child process of `dpr node deploy`, and the signals that interrupt a deploy. */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { accessSync, constants, statSync } from 'node:fs'
+import { accessSync, constants, statSync, writeFileSync } from 'node:fs'
 import { constants as system } from 'node:os'
 import { delimiter, resolve } from 'node:path'
+import type { CheckCgroup, CheckScope } from '../../../datapath/kernel/check-cgroup.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import type { CommandResult } from '../../../node/interfaces/api/deploy-client.ts'
 
@@ -19,6 +20,7 @@ export class DeployCommand {
   readonly #args: readonly string[]
   readonly #isJson: boolean
   #child: ChildProcess | undefined
+  #cgroup: CheckCgroup | undefined
 
   /**
    * @param isJson whether to keep standard output free, by sending the command's output to standard error
@@ -45,6 +47,18 @@ export class DeployCommand {
     }
     for (const signal of SIGNALS) process.on(signal, onSignal)
     return () => SIGNALS.forEach((signal) => process.off(signal, onSignal))
+  }
+
+  /** Keeps the command's connections on this node until `close`, so that no peer answers its tests of the new release. */
+  async keepLocal(scope: CheckScope): Promise<void> {
+    const loaded = await import('../../../datapath/kernel/check-cgroup.ts')
+    this.#cgroup = new loaded.CheckCgroup()
+    writeFileSync(this.#cgroup.prepare(scope), '0')
+  }
+
+  /** Makes the servers that the command has started ordinary clients. */
+  close(): void {
+    this.#cgroup?.close()
   }
 
   run(): Promise<CommandResult> {

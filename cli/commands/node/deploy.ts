@@ -2,10 +2,12 @@
 import { randomUUID } from 'node:crypto'
 import { Command, Flags } from '@oclif/core'
 import { NodeError } from '../../../node/base/errors.ts'
+import type { LastDeployJson } from '../../../node/base/schema/deploy-api.ts'
 import { escapeInvisible } from '../../../node/base/text.ts'
 import { jsonText } from '../../output.ts'
 import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
+import { controlGet } from '../../../node/interfaces/api/control-client.ts'
 import { DeployClient, daemonAt } from '../../../node/interfaces/api/deploy-client.ts'
 import { DeployCommand } from './deploy-command.ts'
 
@@ -70,8 +72,15 @@ export default class NodeDeploy extends Command {
     })
     const stopCatching = command.catchSignals()
     try {
+      // The first step of the deploy reports an unreachable or older daemon.
+      const last = await controlGet<LastDeployJson>(flags.socket, '/v1/deploy').catch(() => undefined)
+      if (last?.localScope !== undefined)
+        await command
+          .keepLocal(last.localScope)
+          .catch((error: Error) => this.warn(`a peer may answer the command's connections to a VIP: ${error.message}`))
       await client.run()
     } finally {
+      command.close()
       stopCatching()
       if (flags.json && client.result !== undefined) this.log(jsonText(client.result))
     }

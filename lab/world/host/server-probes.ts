@@ -5,6 +5,7 @@ import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Process } from '../machine/kernel.ts'
 import type { SimulatedNode } from '../machine/node.ts'
 import { PRIMARY_PATH } from '../spec.ts'
+import { simulatedProviders } from './providers.ts'
 
 const RESPONSE_MS = 2
 
@@ -41,6 +42,7 @@ export function serverProbes(node: SimulatedNode, process: Process): ServerProbe
           })
         }
       }),
+    localProgram: (program) => simulatedProviders(node.stack, process).runProgram(program),
     portProbe: probe,
     loopback: probe,
     translations: async () => 'none',

@@ -1,4 +1,5 @@
 /** JSON types of the control API routes for rolling deploys and run-time weights. */
+import type { CheckScope } from '../../../datapath/kernel/check-cgroup.ts'
 
 /**
  * The phases of a deploy, in order:
@@ -53,6 +54,8 @@ export interface DeployJson {
 export interface LastDeployJson {
   /** This node's current or last deploy; null if there was none. */
   deploy: DeployJson | null
+  /** With `localClients`: the connections that a deploy's command keeps on this node. */
+  localScope?: CheckScope
 }
 
 export interface WeightJson {

@@ -48,6 +48,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
     nodeIpv6,
+    canRedirectLocalClients: choice.programs !== undefined,
     lastVerdict: (service, isIpv6) => gates.lastVerdict(service, isIpv6),
     config,
     services: reloader.services.current.table,

@@ -1,13 +1,15 @@
 /**
  * Keeps the sockets of health checks on this host. The datapath may send a local client's connection to a peer, and an
- * unhealthy node would then pass its check. It never redirects packets with JUDGED_MARK.
+ * unhealthy node would then pass its check. It never redirects packets with CHECK_PRIORITY.
  *
- * Node.js has no API for SO_MARK, so the descriptor comes from the socket's libuv handle.
+ * Node.js has no API for SO_PRIORITY, so the descriptor comes from the socket's libuv handle.
  */
 import type { Socket as UdpSocket } from 'node:dgram'
 import type { Socket } from 'node:net'
-import { JUDGED_MARK } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { CHECK_PRIORITY } from '../../../datapath/kernel/filters-layout.generated.ts'
 import * as libc from '../../../system/linux/libc.ts'
+
+const SO_PRIORITY = 12
 
 interface TcpHandle {
   readonly fd: number
@@ -17,7 +19,7 @@ interface TcpHandle {
 
 /** Fails only without CAP_NET_ADMIN, which every daemon has. */
 export function markLocal(fd: number): void {
-  libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
+  libc.setIntOption(fd, libc.SOL_SOCKET, SO_PRIORITY, CHECK_PRIORITY)
 }
 
 /** Marks a TCP or TLS socket before its SYN. Call it in the same tick as `connect`. */

@@ -12,6 +12,7 @@ import { createCommands } from '../../../system/linux/command.ts'
 import { readTranslations } from '../../../system/sockets/translations.ts'
 import { halfOpenCheck } from '../checks/half-open-check.ts'
 import { sourceReader } from '../checks/load-sources.ts'
+import { LocalPrograms } from '../checks/local-program.ts'
 import { keepLocal, keepUdpLocal } from '../checks/local-socket.ts'
 import { checkRunner } from '../checks/run-check.ts'
 import { WebCheck } from '../checks/web-check.ts'
@@ -33,14 +34,16 @@ export const linuxProbes: HostProbes = {
 
 function serverProbes(stopped: AbortSignal): ServerProbes {
   const outside = new HairpinDevice()
+  const programs = new LocalPrograms()
   const commands = createCommands()
   return {
     check: checkRunner(outside, new WebCheck({ signal: stopped })),
+    localProgram: (program, scope) => programs.run(program, scope),
     portProbe: (endpoint) => outside.portProbe(endpoint),
     loopback: probeByLoopback,
     translations: () => readTranslations(commands),
     firewall: () => readFirewall(commands),
-    close: () => outside.close(),
+    close: () => programs.close().finally(() => outside.close()),
   }
 }
 

@@ -13,6 +13,10 @@ const INTERPRETER_BYTES_MAX = 256
 const OUTPUT_MAX = 500
 /** Time to wait for remaining output after the hook exits. A background child could keep the pipe open forever. */
 const OUTPUT_WAIT_MS = 50
+/** Enters the cgroup before the program runs, which `spawn` cannot do. */
+const ENTER_CGROUP = 'echo 0 >&3 && exec "$@" 3>&-'
+/** The shell's messages start with this name. */
+const SHELL_NAME = 'cannot start'
 
 export interface HookProgram {
   path: string
@@ -24,6 +28,8 @@ export interface HookProgram {
   signal?: AbortSignal
   /** Whether to kill background children when the program exits. */
   killsLeftovers?: boolean
+  /** Descriptor of `cgroup.procs` of the cgroup in which the program runs. */
+  cgroupFd?: number
   /** Receives the start of the standard output when the program has ended. */
   onOutput?: (text: string) => void
 }
@@ -45,12 +51,19 @@ export async function runHookProgram(program: HookProgram): Promise<string | und
 
 /** Like `runHookProgram`, but also reports the error code if the program cannot be started. */
 export function runProgram(program: HookProgram): Promise<ProgramFailure | undefined> {
-  const { path, args, env, timeoutMs, signal, killsLeftovers = false, onOutput } = program
+  const { path, args, env, timeoutMs, signal, killsLeftovers = false, onOutput, cgroupFd } = program
   return new Promise((resolve) => {
     let child: ChildProcess
     try {
-      const all = { ...process.env, ...env }
-      child = spawn(path, args, { env: all, cwd: '/', detached: true, stdio: ['ignore', 'pipe', 'pipe'] })
+      const options = { env: { ...process.env, ...env }, cwd: '/', detached: true }
+      const stdio = ['ignore', 'pipe', 'pipe'] as const
+      child =
+        cgroupFd === undefined
+          ? spawn(path, args, { ...options, stdio: [...stdio] })
+          : spawn('/bin/sh', ['-c', ENTER_CGROUP, SHELL_NAME, path, ...args], {
+              ...options,
+              stdio: [...stdio, cgroupFd],
+            })
     } catch (error) {
       // `spawn` throws for a few causes, such as lack of memory or permissions. It reports most as `error` events.
       resolve({ why: error instanceof Error ? error.message : String(error), errno: errnoOf(error) })
@@ -72,7 +85,8 @@ export function runProgram(program: HookProgram): Promise<ProgramFailure | undef
       child.stderr?.destroy()
       onOutput?.(readStdout())
       const text = outputs.map((readOutput) => readOutput().trim()).find((readOutput) => readOutput !== '')
-      resolve(how === undefined ? undefined : { why: text === undefined ? how : `${how}: ${text}`, errno })
+      const hint = text?.startsWith(`${SHELL_NAME}:`) && !text.includes('denied') ? interpreterFault(path) : ''
+      resolve(how === undefined ? undefined : { why: text === undefined ? how : `${how}: ${text}${hint}`, errno })
     }
     child.once('error', (error) => {
       end(`${error.message}${errnoOf(error) === 'ENOENT' ? interpreterFault(path) : ''}`, errnoOf(error))

@@ -90,7 +90,7 @@ export function queryRoutes({ peers, status, flows, events, metrics }: Partial<Q
 export interface RouteActions {
   pid: number
   drain: Drain
-  deploys: Pick<Deploys, 'json' | 'step' | 'undrain'>
+  deploys: Pick<Deploys, 'json' | 'scope' | 'step' | 'undrain'>
   weights: Pick<Weights, 'list' | 'set'>
   exits: ExitRequests
   /** Returns the configured time that `dpr node stop` waits for connections to finish. */
@@ -134,7 +134,7 @@ export function actionRoutes({
       },
     },
     '/v1/deploy': {
-      get: (): LastDeployJson => ({ deploy: deploys.json }),
+      get: (): LastDeployJson => ({ deploy: deploys.json, ...(deploys.scope && { localScope: deploys.scope }) }),
       post: (body) => deploys.step(parseBody(deployBody, body)),
     },
     '/v1/weights': {

@@ -14,6 +14,9 @@
  */
 #define JUDGED_MARK 0x2000
 
+/* `skb->priority` of health checks, which stay on their host. Firewall rules would overwrite a mark. */
+#define CHECK_PRIORITY 0x44505200
+
 /* bypass.bpf.c: a flow key, with the fields in the same order as in the packet. */
 struct connection {
 	__be32 source;

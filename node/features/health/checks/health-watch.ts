@@ -37,6 +37,8 @@ import { failsClosed, hasGate } from '../../../base/config/gates.ts'
 import { checksRole } from '../../../state/services/role-checks.ts'
 import { runsOn, serviceName, type Health, type OwnService, type Service } from '../../../state/services/service.ts'
 import type { Serving } from '../../../state/services/advertised.ts'
+import type { CheckScope } from '../../../../datapath/kernel/check-cgroup.ts'
+import { checkScopeOf } from './check-scope.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
@@ -69,6 +71,8 @@ export interface HealthWatchOptions {
   nodeIpv6?: () => string | undefined
   /** Returns the verdict from which a new check of a service with a gate continues. */
   lastVerdict?: (service: Service, isIpv6: boolean) => Health | undefined
+  /** Whether the datapath can send local clients to peers. */
+  canRedirectLocalClients?: boolean
   /** Records an event in the event log without writing a log line. */
   note: (event: RecordedEvent) => void
 }
@@ -99,6 +103,8 @@ export class HealthWatch {
   #own: ReadonlyMap<string, string>
   /** Service addresses for which this node is the entry node. */
   readonly #arriving = new Memo<readonly string[]>(isDeepStrictEqual)
+  readonly #canRedirectLocalClients: boolean
+  readonly #checkScope = new Memo<CheckScope>(isDeepStrictEqual)
   readonly #listeners: ListenerWatch
   readonly #hung: HungServers
   #config: Config
@@ -125,6 +131,7 @@ export class HealthWatch {
     this.#nowMs = host.clock.boottimeMs
     this.#deliversToOwnAddress = options.deliversToOwnAddress ?? (() => undefined)
     this.#completedHandshakes = options.completedHandshakes ?? (() => 0)
+    this.#canRedirectLocalClients = options.canRedirectLocalClients === true
     this.#control = control
     this.#record = options.record
     this.#log = log
@@ -160,7 +167,10 @@ export class HealthWatch {
       services: checkedServices(this.#host.files, config, services),
       run: serviceCheckRunner({
         network: followingRedirects(this.#probes.check, this.#listeners),
-        program: new ProgramCheck(config.name, host.runProgram),
+        program: new ProgramCheck(config.name, (program) => {
+          const scope = this.checkScope()
+          return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
+        }),
         shown: (address) => shownBy()(address),
         destinationsOf: this.#destinationsOf,
       }),
@@ -200,6 +210,14 @@ export class HealthWatch {
     this.#listen()
     this.#hung.tick()
     this.#advertise()
+  }
+
+  /** Returns the connections that check programs and deploy commands must keep local; undefined if they stay anyway. */
+  checkScope(): CheckScope | undefined {
+    if (!this.#canRedirectLocalClients || !this.#config.localClients) return undefined
+    return this.#checkScope.get([this.#addressesOf], () =>
+      checkScopeOf(this.#table, this.#config, this.#accepted, [...this.#own.values()]),
+    )
   }
 
   /** Returns the failing TCP servers that panic mode could use. */

@@ -29,7 +29,7 @@ export interface DeploysOptions extends StateOptions {
   isMoving: DeployParts['isMoving']
   /** This node, with the real health of its withdrawn services. */
   self: FreshHealthParts['self']
-  health: Pick<HealthWatch, 'update' | 'status'>
+  health: Pick<HealthWatch, 'update' | 'status' | 'checkScope'>
   /** `close` closes it. */
   listeners: ListenerSource
   /** Monotonic clock, ms. */
@@ -97,6 +97,11 @@ export class Deploys {
 
   get json(): DeployJson | null {
     return this.#participant.deploy.json
+  }
+
+  /** The connections that the command must keep on this node. */
+  get scope(): ReturnType<HealthWatch['checkScope']> {
+    return this.#options.health.checkScope()
   }
 
   get conditions(): Condition[] {
