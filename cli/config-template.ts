@@ -1,5 +1,5 @@
 /** Template of the configuration file that `dpr init` writes. It has the commonly used keys, each with a comment. */
-import { WEB_PORTS } from '../node/host/checks/web-check.ts'
+import { WEB_PORTS } from '../node/base/config/ports.ts'
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { isPlaceholder, withoutPlaceholder } from '../node/base/config/placeholder.ts'
 import type { OwnService } from '../node/state/services/service.ts'

@@ -6,16 +6,9 @@ import type { IncomingMessage } from 'node:http'
 import { isIP } from 'node:net'
 import { checkServerIdentity, TLSSocket } from 'node:tls'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
+import { WEB_PORTS } from '../../base/config/ports.ts'
 import { httpGet, hostHeader, nameIn } from './http-get.ts'
 import { connectCheck, connectVerdict, timedOut, type CheckSpec, type CheckResult } from './check-basics.ts'
-
-/** Ports for which `dpr init` configures a web check. On other ports, a GET could disturb a non-HTTP server. */
-export const WEB_PORTS: ReadonlyMap<number, Scheme> = new Map([
-  [80, 'http'],
-  [443, 'https'],
-  [8080, 'http'],
-  [8443, 'https'],
-])
 
 const REDIRECTS_MAX = 3
 /** 5xx statuses that pass the check, because a working server sends them for a request that it does not support. */

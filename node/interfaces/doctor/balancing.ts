@@ -5,7 +5,7 @@
  */
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { serviceName } from '../../state/services/service.ts'
-import { WEB_PORTS } from '../../host/checks/web-check.ts'
+import { WEB_PORTS } from '../../base/config/ports.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { ok, warning, type CheckResult } from './check.ts'
