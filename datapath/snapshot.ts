@@ -213,6 +213,8 @@ export interface SnapshotTable {
   isRemote?: true
   /** True if peers also forward the connections of their own programs, which have the peer's IP as their source. */
   hasLocalClients?: true
+  /** True if local clients leave this node: it must not serve them, or it is not eligible and a peer is. */
+  sendsLocalClients?: true
   /** True if the ring is used in turn even while other tables select backend nodes by live request counts. */
   ignoresLoad?: true
   /**
@@ -275,6 +277,8 @@ export interface Snapshot {
   leaseUntilMs: number
   /** True if the datapath must only answer ARP and NDP requests for its VIPs, and send no announcements. */
   isPassive?: true
+  /** True until this node has checked its servers and met its peers, so that its tables may be wrong. */
+  isStarting?: true
   rivals?: SnapshotRivals
 }
 

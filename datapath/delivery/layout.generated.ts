@@ -14,6 +14,9 @@ export const NAT_CLIENT_FIN = 64
 export const NAT_SERVER_FIN = 128
 export const NAT_LOCAL_CLIENT = 256
 export const NAT_FROM_VIP = 512
+export const NAT_ROUTED = 1024
+export const NAT_SHIFTED = 2048
+export const NAT_SESSION = 4096
 export const NAT_CLOSED = 192
 export const NAT_STATE = 224
 export const TRANSLATION = {
@@ -25,6 +28,19 @@ export const TRANSLATION = {
   slot: 14,
   extra: 12,
   bytes: 16,
+} as const
+export const LOCAL_TO_OWNER = 65533
+export const LOCAL_PORT_SHIFT = 28672
+export const LOCAL_PLACES_ALL = 1
+export const LOCAL_IS_FIRST_START = 2
+export const LOCAL_ROUTE = {
+  nodeIp: 0,
+  linkIp: 16,
+  nextHop: 32,
+  ifindex: 48,
+  mtu: 52,
+  flags: 54,
+  bytes: 56,
 } as const
 export const NAT_WAYS = 8
 export const NAT_BUCKET = {
@@ -132,6 +148,7 @@ export const DATAGRAM_KEY = {
 } as const
 export const DATAGRAM = {
   link: 0,
+  ports: 0,
   alias: 12,
   seen: 16,
   isOutbound: 20,

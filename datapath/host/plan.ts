@@ -75,6 +75,8 @@ export interface HostPlan {
   openPorts?: readonly OpenPort[]
   /** Whether some service places the connections that this host's own programs open to a VIP. */
   hasLocalClients?: true
+  /** Whether that applies to all services and to the VIPs' other ports (`localClients`). */
+  placesAllLocalClients?: true
   /** Kubernetes in node-IP mode. Applies only together with `openPorts`. */
   portGuard?: PortGuard
 }

@@ -89,6 +89,7 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
     ...options,
     ...(view.isRemote && { isRemote: true }),
     ...(group.selection && { hasLocalClients: true }),
+    ...(sendsLocalClients(view, fallback, refusing) && { sendsLocalClients: true }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
     ring: slotsOf(ring, known?.ring),
     fallback: slotsOf(fallback, known?.fallback),
@@ -101,6 +102,19 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
     result,
     loadThreshold: loadThreshold(view, settings),
   }
+}
+
+const nodesOfSlots = new WeakMap<readonly number[], readonly number[]>()
+
+/** @param slots the Maglev table, which has the nodes in service, or only this node if there are none */
+function sendsLocalClients({ members, isRemote }: PolicyView, slots: readonly number[], refusing: number[]): boolean {
+  if (isRemote === true) return true
+  const { index, forwarding, health } = members.find(({ self }) => self)!
+  // A restarting daemon advertises that it is draining.
+  if (forwarding === 'starting' && health === 'healthy') return false
+  if (!nodesOfSlots.has(slots)) nodesOfSlots.set(slots, [...new Set(slots)])
+  const serving = nodesOfSlots.get(slots)!.filter((node) => !refusing.includes(node))
+  return serving.length > 0 && !serving.includes(index)
 }
 
 const hashTables = new WeakMap<readonly number[], Uint16Array>()

@@ -56,6 +56,7 @@ export function hostPlan(
     | 'encryption'
     | 'floatingIps'
     | 'kubernetes'
+    | 'localClients'
     | 'nodeAddress'
     | 'nodeAddressIpv6'
     | 'portGuard'
@@ -92,6 +93,8 @@ export function hostPlan(
     ...keptApart,
   ])
   const anycast = vips.filter((address) => spread.has(address))
+  // On Kubernetes, kube-proxy places the local clients.
+  const placesAll = config.localClients === true && config.kubernetes === undefined
   const foreignIpip = leavesIpipToKernel(config) && { hasForeignIpip: true as const }
   return {
     device: datapath.device,
@@ -117,7 +120,8 @@ export function hostPlan(
     ...((isNat || own.length > 0) && {
       nodePorts: nodePortsOf(services),
     }),
-    ...(services.hasGates && { hasLocalClients: true as const }),
+    ...((services.hasGates || placesAll) && { hasLocalClients: true as const }),
+    ...(placesAll && { placesAllLocalClients: true as const }),
     ...(config.kubernetes !== undefined && { openPorts: openPortsOf(services, vips) }),
     ...(config.portGuard !== undefined && { portGuard: config.portGuard }),
   }

@@ -84,6 +84,7 @@ export const ENUM_MODE = {
 export const MEMBER_ELIGIBLE = 1
 export const MEMBER_FORWARD = 2
 export const MEMBER_DOWN = 4
+export const MEMBER_STARTING = 128
 export const MEMBER = {
   generation: 0,
   address: 4,
@@ -166,12 +167,14 @@ export const OPTION_AFFINITY = 2
 export const OPTION_IS_REMOTE = 4
 export const OPTION_IGNORES_LOAD = 8
 export const OPTION_HAS_LOCAL_CLIENTS = 16
+export const OPTION_SENDS_LOCAL_CLIENTS = 32
 export const ENUM_TABLE_OPTION = {
   stateless: 1,
   affinity: 2,
   isRemote: 4,
   ignoresLoad: 8,
   hasLocalClients: 16,
+  sendsLocalClients: 32,
 } as const
 export const TABLE = {
   limit: 0,

@@ -32,8 +32,11 @@
 #define NAT_OPEN 0x20 /* TCP: the server has accepted the connection */
 #define NAT_CLIENT_FIN 0x40
 #define NAT_SERVER_FIN 0x80
-#define NAT_LOCAL_CLIENT 0x100 /* a program on this host has connected to a VIP, and a peer serves it */
+#define NAT_LOCAL_CLIENT 0x100 /* a local client's flow (local-flows.h) */
 #define NAT_FROM_VIP 0x200 /* with NAT_LOCAL_CLIENT: the socket's own address is the VIP */
+#define NAT_ROUTED 0x400 /* with NAT_LOCAL_CLIENT: a container, or another client that this host routes */
+#define NAT_SHIFTED 0x800 /* with NAT_LOCAL_CLIENT: the client's port is the key's plus LOCAL_PORT_SHIFT */
+#define NAT_SESSION 0x1000 /* with NAT_LOCAL_CLIENT: a UDP flow that has outlasted its first second */
 #define NAT_CLOSED (NAT_CLIENT_FIN | NAT_SERVER_FIN)
 #define NAT_STATE (NAT_OPEN | NAT_CLOSED)
 
@@ -54,6 +57,24 @@ struct translation {
 		};
 		__u32 extra; /* with NAT_LOCAL_CLIENT: the generation of the peer, whose index is in `other_port` */
 	};
+};
+
+/* Like HERE and a peer's index, a destination of a local client's flow: the host that the network has for the VIP. */
+#define LOCAL_TO_OWNER 0xfffd
+/* Moves Linux's ephemeral ports to a range that is neither ephemeral nor privileged. */
+#define LOCAL_PORT_SHIFT 28672
+
+#define LOCAL_PLACES_ALL 1 /* `localClients` is set; otherwise only services with a gate are placed */
+#define LOCAL_IS_FIRST_START 2 /* no earlier daemon has placed this host's clients */
+
+/* How local clients reach a service address. IPv4 addresses use the first word. */
+struct local_route {
+	struct in6_addr node_ip; /* the source address for services; zero if there is none */
+	struct in6_addr link_ip; /* the source address for other ports */
+	struct in6_addr next_hop; /* only for IPv6 */
+	__u32 ifindex; /* the interface toward the owner; 0 if the address is on one of this host's NICs */
+	__u16 mtu;
+	__u16 flags;
 };
 
 #define NAT_WAYS 8
@@ -204,7 +225,10 @@ struct datagram_key {
 
 /* How a datagram's first fragment was translated and delivered. Later fragments are treated the same way. */
 struct datagram {
-	struct link link;
+	union {
+		struct link link;
+		__be16 ports[2]; /* a local client's datagram: the client's port and the server's */
+	};
 	__be32 alias; /* 0 if no address was rewritten */
 	__u32 seen;
 	__u32 is_outbound;

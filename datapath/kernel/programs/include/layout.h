@@ -130,6 +130,7 @@ enum mode {
 #define MEMBER_ELIGIBLE 1
 #define MEMBER_FORWARD 2
 #define MEMBER_DOWN 4 /* the host is confirmed to be down */
+#define MEMBER_STARTING 128 /* only for this node: see `Snapshot.isStarting` */
 
 struct member {
 	__u32 generation;
@@ -237,6 +238,7 @@ enum table_option {
 	OPTION_IS_REMOTE = 4,
 	OPTION_IGNORES_LOAD = 8,
 	OPTION_HAS_LOCAL_CLIENTS = 16,
+	OPTION_SENDS_LOCAL_CLIENTS = 32,
 };
 
 struct table {
