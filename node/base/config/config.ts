@@ -49,6 +49,22 @@ export function loadConfig({ file, env, flags }: LoadConfigInput): ConfigFile {
   return parseConfig(readText(path), path, env, flags)
 }
 
+/** Reads the top-level keys that are valid by themselves. A file that cannot be read or parsed counts as empty. */
+export function loadValidSections(path: string, env: Environment): Sections & Pick<ConfigFile, 'runtimeDirectory'> {
+  const sectionsOf = (text: string): Sections => {
+    const file = parseYaml(text, () => path)
+    if ('problems' in file) return sectionsOf('{}')
+    return wellFormedSections(withOptionalRanges(applyOverrides(file.value, file.place, env, {}).value))
+  }
+  const runtimeDirectory = configSchema.shape.runtimeDirectory.parse(undefined)
+  try {
+    return { runtimeDirectory, ...sectionsOf(readText(path)) }
+  } catch (error) {
+    if (!(error instanceof NodeError)) throw error
+    return { runtimeDirectory, ...sectionsOf('{}') }
+  }
+}
+
 /** Returns the configuration path to use when `--config` is not given. */
 export function configFileOf(env: Environment): string {
   return env['DPR_CONFIG'] || CONFIG_FILE_DEFAULT
