@@ -21,6 +21,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   'node:reload': () => import('./commands/node/reload.ts'),
   'node:rotate-key': () => import('./commands/node/rotate-key.ts'),
   'node:open': () => import('./commands/node/open.ts'),
+  'node:boot': () => import('./commands/node/boot.ts'),
   peers: () => import('./commands/peers.ts'),
   'peers:forget': () => import('./commands/peers/forget.ts'),
   services: () => import('./commands/services.ts'),

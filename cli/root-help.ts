@@ -18,6 +18,7 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'node:stop',
       'node:remove',
       'node:open',
+      'node:boot',
       'node:rotate-key',
       'peers:forget',
       'policy:show',

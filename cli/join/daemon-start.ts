@@ -4,9 +4,9 @@ import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { NodeError } from '../../node/base/errors.ts'
+import { isUnitEnabled, isUnitUsed } from '../../node/host/boot/systemd-unit.ts'
 import { makeDirectory } from '../../node/host/files/directory.ts'
 import { isInstanceAlive } from '../../node/host/process/single-instance.ts'
-import { isUnitEnabled, isUnitUsed } from '../systemd-unit.ts'
 
 export interface StartedDaemon {
   /** Says how the daemon runs. */

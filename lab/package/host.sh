@@ -11,6 +11,8 @@ library=/usr/lib/dpr
 unpacked=$library/package
 link=/usr/local/bin/dpr
 services='dpr.service dpr-shutdown.service'
+# dpr.service pulls in this unit, so it is never enabled. postrm searches this script for its name.
+boot=dpr-boot.service
 
 say() {
   echo "dpr: $*" >&2
@@ -75,13 +77,14 @@ take_over() {
     say "$link now points to the packaged version; if you no longer need the checkout, run: rm -r $checkout"
     taken=yes
   fi
-  for name in $services; do
+  for name in $services $boot; do
     file=/etc/systemd/system/$name
     [ -f "$file" ] || continue
     taken=yes
     sum=$(sha256sum <"$file")
     if grep -qF "${sum%% *}" "$library/current/former-units"; then
-      rm "$file"
+      rm -f "$file" "/etc/systemd/system/dpr.service.wants/$name"
+      rmdir /etc/systemd/system/dpr.service.wants 2>/dev/null || true
     else
       say "$file has local changes and overrides the packaged unit. Move the changes to a drop-in: systemctl edit $name"
     fi
@@ -131,10 +134,12 @@ case ${1:-} in
     ! command -v systemctl >/dev/null || systemctl --quiet disable $services || true
     "$library/current/cli/dpr" node stop || true
     # shellcheck disable=SC2086
-    ! has_systemd || systemctl stop $services || true
+    ! has_systemd || systemctl stop $services $boot || true
+    "$library/current/cli/dpr" node boot --undo >/dev/null || true
     [ "$(readlink "$link" || true)" != /usr/bin/dpr ] || rm "$link"
     [ "$1" = remove ] || exit 0
     rm -rf "$library" /usr/bin/dpr /usr/lib/systemd/system/dpr.service /usr/lib/systemd/system/dpr-shutdown.service \
+      "/usr/lib/systemd/system/$boot" /usr/lib/systemd/system/dpr.service.wants \
       /usr/share/doc/dpr /usr/share/man/man8/dpr.8.gz /usr/share/man/man8/dpr-*.8.gz \
       /usr/share/bash-completion/completions/dpr /usr/share/zsh/vendor-completions/_dpr \
       /usr/share/lintian/overrides/dpr

@@ -84,8 +84,7 @@ ${debianScript('postinst')}
 set -- remove
 ${debianScript('prerm')}
 %postun
-[ "$1" = 0 ] || exit 0
-set -- remove
+if [ "$1" = 0 ]; then set -- remove; else set -- upgrade; fi
 ${debianScript('postrm')}`
 }
 

@@ -21,6 +21,7 @@ import { homedir } from 'node:os'
 import { dirname, join, relative } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { gzipSync } from 'node:zlib'
+import { BOOT_UNIT, BOOT_UNIT_LINK } from '../../node/host/boot/systemd-unit.ts'
 import { releaseLine } from '../../node/interfaces/doctor/node-release.ts'
 import { bundle, PROJECT } from './bundle.ts'
 import { bashCompletion, zshCompletion } from './completion.ts'
@@ -34,7 +35,7 @@ export const MACHINES = [
 ] as const
 export type Machine = (typeof MACHINES)[number]
 
-const UNITS = ['dpr.service', 'dpr-shutdown.service'] as const
+const UNITS = ['dpr.service', 'dpr-shutdown.service', BOOT_UNIT] as const
 /** SHA-256 of every released unit that users may have copied to /etc, since 501e46e. Unmodified copies can be removed. */
 const RELEASED_UNITS = [
   'db67ca5bfa201f9ad8aa8bda1e42cd558ea47eba4e51464bd5c6adf105ea8aa8',
@@ -42,6 +43,9 @@ const RELEASED_UNITS = [
   '5a5ffb9f1612211648bc0899b326686c99af4c2315c51f48b5239ddaf8cf3470',
   'e75ee458b86324d013df1f2acc4dd994e0741361525c55a68cd3477cb5f2fa4f',
   'b4c63322b21216c5a3e5c2742275d65309d6b525cad4b53d2ac93729d33c386e',
+  '04b1294f3bc5d26105d009f7ab2cdd32cf5779b06127f5dccad6f055385f2755',
+  'beb4684c04973f9f6c179a8fdb89ebc3dc1032cb9c9957493ffba4d554fcc244',
+  '22f20eb4b2723afbcd99688a0c060876297d110bb931847c4cc30ed3ea8ab9e4',
 ]
 
 export interface Build {
@@ -112,6 +116,9 @@ export async function writeTree(root: string, program: Program, machine: Machine
 
   const units = UNITS.map((name) => [name, readFileSync(join(PROJECT, 'docs', name), 'utf8')] as const)
   for (const [name, text] of units) writeInto(join(root, 'usr/lib/systemd/system', name), packagedUnit(text))
+  const link = join(root, 'usr/lib/systemd/system', BOOT_UNIT_LINK)
+  mkdirSync(dirname(link))
+  symlinkSync(`../${BOOT_UNIT}`, link)
   const sums = units.map(([, text]) => createHash('sha256').update(text).digest('hex'))
   writeInto(join(place, 'former-units'), [...RELEASED_UNITS, ...sums, ''].join('\n'))
 

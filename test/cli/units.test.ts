@@ -21,7 +21,10 @@ function complaints(line: string, change: (text: string) => string = (text) => t
   const wants = join(path, 'multi-user.target.wants')
   mkdirSync(wants)
   const web = `[Unit]\n${line}\n[Service]\nExecStart=/bin/true\n`
-  for (const [name, text] of [['web.service', web], ...UNITS.map((name) => [name, change(unit(name))])] as const) {
+  for (const [name, text] of [
+    ['web.service', web],
+    ...[...UNITS, 'dpr-boot.service'].map((name) => [name, change(unit(name))]),
+  ] as const) {
     writeFileSync(join(path, name), text.replaceAll(PROGRAM, '/bin/true'))
     symlinkSync(`../${name}`, join(wants, name))
   }

@@ -10,6 +10,7 @@ import { configFileOf, loadConfig } from '../../../node/base/config/config.ts'
 import type { ConfigFile } from '../../../node/base/config/keys.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import type { StatusJson } from '../../../node/base/schema/control-api.ts'
+import { setNonlocalBind } from '../../../node/host/boot/nonlocal-bind.ts'
 import { deleteClusterFiles } from '../../cluster-files.ts'
 import { configFlags } from '../../socket-flags.ts'
 import { failIfCut, resultText, stopFlags, stopNode } from './stop.ts'
@@ -43,6 +44,7 @@ export default class NodeRemove extends Command {
       this.log(`${path} renamed to ${path}${SUFFIX}`)
     }
     deleteClusterFiles(config.stateDirectory)
+    await setNonlocalBind([], config.runtimeDirectory)
     this.log(
       `${config.name} is removed, and does not rejoin at boot. The renamed key is still valid: delete it if this host is given away.`,
     )

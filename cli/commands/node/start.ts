@@ -25,7 +25,7 @@ export default class NodeStart extends Command {
     // Raise the scheduling priority first, because loading the other modules takes seconds on a busy host.
     const { raisePriority } = await import('../../../node/host/process/priority.ts')
     raisePriority()
-    const { loadConfig } = await import('../../../node/base/config/config.ts')
+    const { configFileOf, loadConfig } = await import('../../../node/base/config/config.ts')
     const read = () => loadConfig({ file: flags.config, env: process.env, flags: overrideValues('start', flags) })
     const config = read()
     const { isSupervised } = await import('../../../node/host/process/exits.ts')
@@ -34,6 +34,10 @@ export default class NodeStart extends Command {
     const { earlyLinuxHost } = await import('../../../node/host/linux/early-host.ts')
     const host = earlyLinuxHost()
     const early = await startEarly(host, config)
+    const { addMissingBootUnit } = await import('../../../node/host/boot/unit-upgrade.ts')
+    addMissingBootUnit(config, flags.config ?? configFileOf(process.env), process.env['DPR_CALLED_AS'] ?? '').catch(
+      (error: Error) => this.warn(`cannot install dpr-boot.service: ${error.message}`),
+    )
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
     const { linuxHost } = await import('../../../node/host/linux/linux-host.ts')
     const code = await runDaemon(linuxHost(host), config, read, isSupervised(process.env, flags.supervised), early)

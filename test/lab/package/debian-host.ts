@@ -3,7 +3,7 @@
  * so each test starts with a fresh host.
  */
 import { execFile, execFileSync, spawn, type ChildProcess } from 'node:child_process'
-import { readFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
@@ -16,12 +16,13 @@ const HERE = import.meta.dirname
 const KEPT = join(homedir(), '.cache/dpr/debian')
 
 /**
- * Layers of a host's files, which are fetched once for all runs: a plain Debian, the same with rpm or with the servers
+ * Layers of a host's files, which are fetched once for all runs: a plain Debian, the same with rpm, nginx or the servers
  * of the manual's job pages, what an installation of 501e46e adds to it, and tools that some hosts have.
  */
 const LAYERS = {
   bookworm: 'fetch-debian.sh',
   rpm: 'fetch-rpm.sh',
+  nginx: 'fetch-nginx.sh',
   jobs: 'fetch-jobs.sh',
   released: 'fetch-released.sh',
   tools: 'fetch-tools.sh',
@@ -39,15 +40,23 @@ export interface DebianHostOptions {
   network?: string
 }
 
+interface Machine extends DebianHostOptions {
+  /** Directories of the layers, the uppermost first. */
+  layers: readonly string[]
+  files: string
+}
+
 export class DebianHost {
   readonly #namespaces: ChildProcess
   readonly #cgroups: HostCgroups
   readonly #pid: number
+  readonly #machine: Machine
 
-  private constructor(namespaces: ChildProcess, cgroups: HostCgroups, pid: number) {
+  private constructor(namespaces: ChildProcess, cgroups: HostCgroups, pid: number, machine: Machine) {
     this.#namespaces = namespaces
     this.#cgroups = cgroups
     this.#pid = pid
+    this.#machine = machine
   }
 
   /**
@@ -57,11 +66,16 @@ export class DebianHost {
   static async start(
     layers: readonly (keyof typeof LAYERS)[],
     files: string,
-    { init = ['/lib/systemd/systemd', '--show-status=0'], name = 'web-1', network }: DebianHostOptions = {},
+    options: DebianHostOptions = {},
   ): Promise<DebianHost> {
     for (const layer of layers) execFileSync('sh', [join(HERE, LAYERS[layer]), join(KEPT, layer)], { stdio: 'inherit' })
+    return DebianHost.#boot({ ...options, layers: layers.map((layer) => join(KEPT, layer)), files })
+  }
+
+  static async #boot(machine: Machine): Promise<DebianHost> {
+    const { layers, files, init = ['/lib/systemd/systemd', '--show-status=0'], name = 'web-1', network } = machine
     const cgroups = new HostCgroups()
-    const directories = layers.map((layer) => join(KEPT, layer)).join(':')
+    const directories = layers.join(':')
     const net = network === undefined ? 'unshare --net' : `nsenter --net='/run/netns/${network}' unshare`
     const script = `${cgroups.enterAsInit}exec ${net} --mount --pid --uts --ipc --cgroup --fork "$@"`
     const command = ['sh', join(HERE, 'host.sh'), name, directories, files, ...init]
@@ -70,9 +84,19 @@ export class DebianHost {
     })
     const first = `/proc/${namespaces.pid}/task/${namespaces.pid}/children`
     const pid = await eventually('process 1', () => Number(readFileSync(first, 'latin1').trim() || 0), Boolean)
-    const host = new DebianHost(namespaces, cgroups, pid)
+    const host = new DebianHost(namespaces, cgroups, pid, machine)
     await eventually('the root', () => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith(init[0]!), Boolean)
     return host
+  }
+
+  /** Cuts the power, and boots again. The host's writes are kept as a layer in the directory at /mnt. */
+  async powerCycle(): Promise<DebianHost> {
+    const { layers, files } = this.#machine
+    const written = mkdtempSync(join(files, 'layer-'))
+    const inside = ['--target', String(this.#pid), '--mount']
+    execFileSync('nsenter', [...inside, 'cp', '-aT', '/sys/upper', written])
+    await this.stop()
+    return DebianHost.#boot({ ...this.#machine, layers: [written, ...layers] })
   }
 
   /** Waits until systemd has started all units. */

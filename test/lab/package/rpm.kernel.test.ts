@@ -6,6 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { untilPasses } from '../../patience.ts'
 import { DebianHost } from './debian-host.ts'
 import { EchoService, INIT, VIP } from './echo-service.ts'
 import { packVersions } from './packages.ts'
@@ -27,6 +28,7 @@ const install = (version: string, mode = '--upgrade'): Promise<string> =>
   host.runAside(`${RPM} --nodeps ${mode} /mnt/${version}.rpm`)
 const daemon = () => JSON.parse(host.run('dpr status --json')) as { version: string; pid: number; id: string }
 const units = (query: string): string => host.run(`systemctl ${query} dpr dpr-shutdown || true`)
+const nonlocalBind = (): string => host.run('cat /proc/sys/net/ipv4/ip_nonlocal_bind')
 const identity = (): string => host.run('sha256sum /etc/dpr/* /var/lib/dpr/identity.key')
 
 describe('on a host with systemd', () => {
@@ -63,6 +65,7 @@ describe('on a host with systemd', () => {
     await host.runAside('systemctl start dpr')
     expect(await host.runAside('dpr token')).toMatch(/^dpr1\./mu)
     await service.connect()
+    await untilPasses(() => expect(nonlocalBind()).toBe('1\n'))
     configured = identity()
   })
 
@@ -100,6 +103,7 @@ describe('on a host with systemd', () => {
     await host.runAside(`${RPM} --erase dpr`)
     expect(host.run('ip address show; nft list ruleset')).not.toMatch(/dpr|10\.1\.0\.101/u)
     expect(units('is-active')).toBe('inactive\ninactive\n')
+    expect(nonlocalBind()).toBe('0\n')
     expect(identity()).toBe(configured)
     expect(host.run(`find /etc /usr /var -name '*dpr*' | grep -E '(/|_)dpr' | sort`)).toBe('/etc/dpr\n/var/lib/dpr\n')
   })

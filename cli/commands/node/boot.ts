@@ -1,0 +1,32 @@
+/** `dpr node boot`: makes the host changes that must precede the servers. dpr-boot.service runs this command. */
+import { existsSync } from 'node:fs'
+import { Command, Flags } from '@oclif/core'
+import { configFileOf, loadValidSections } from '../../../node/base/config/config.ts'
+import { setNonlocalBind, vipFamilies } from '../../../node/host/boot/nonlocal-bind.ts'
+import { configFlags } from '../../socket-flags.ts'
+
+export default class NodeBoot extends Command {
+  static override summary = 'Prepare the host early at boot, so that servers can bind VIPs before the daemon runs.'
+  static override description =
+    'Sets ip_nonlocal_bind for each address family that has VIPs, and adds no address. dpr-boot.service runs this ' +
+    'command; without systemd, run it before the servers start. The change stays after dpr node stop. A missing or ' +
+    'invalid configuration is not an error.'
+  static override examples = ['<%= config.bin %> node boot', '<%= config.bin %> node boot --undo']
+  static override flags = {
+    config: configFlags.config,
+    undo: Flags.boolean({ summary: 'revert the changes of this command' }),
+  }
+
+  override async run(): Promise<void> {
+    const { flags } = await this.parse(NodeBoot)
+    const file = flags.config ?? configFileOf(process.env)
+    // An error in an unrelated key stops the daemon, and must not stop the servers too.
+    const sections = loadValidSections(file, process.env)
+    if (!flags.undo && sections.publishedRanges === undefined) {
+      if (existsSync(file)) this.warn(`cannot read the VIP ranges from ${file}; run dpr config check`)
+      return
+    }
+    const families = flags.undo ? [] : vipFamilies(sections)
+    for (const assignment of await setNonlocalBind(families, sections.runtimeDirectory)) this.log(assignment)
+  }
+}

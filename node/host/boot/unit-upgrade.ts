@@ -1,0 +1,37 @@
+/**
+ * Adds dpr-boot.service to units that the operator copied from an earlier version. An upgrade with npm or git runs no
+ * installation script, so `dpr node start` does this.
+ */
+import { execFile } from 'node:child_process'
+import { existsSync, readFileSync, realpathSync, rmSync, symlinkSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { promisify } from 'node:util'
+import { readTextOr } from '../../../system/files/optional-file.ts'
+import { writeFileAtomic } from '../files/atomic-file.ts'
+import { makeDirectory } from '../files/directory.ts'
+import { vipFamilies, type VipConfig } from './nonlocal-bind.ts'
+import { BOOT_UNIT, BOOT_UNIT_LINK, isUnitUsed, LOCAL_UNITS, unitFile } from './systemd-unit.ts'
+
+/**
+ * Installs and starts the unit if the cluster has VIPs, this process is dpr.service, and the unit is neither present
+ * nor masked.
+ * @param program path by which systemd has started dpr
+ */
+export async function addMissingBootUnit(config: VipConfig, configFile: string, program: string): Promise<void> {
+  if (vipFamilies(config).length === 0 || !isUnitUsed(configFile) || unitFile(BOOT_UNIT) !== undefined) return
+  // Other characters would need quoting in a unit.
+  if (!/\/dpr\.service$/mu.test(readTextOr('/proc/self/cgroup')) || !/^\/[\w./+-]+$/u.test(program)) return
+  const source = join(realpathSync(program), '../../docs', BOOT_UNIT)
+  if (!existsSync(source)) return
+  // The link comes first, because the unit's file marks the installation as complete.
+  const link = join(LOCAL_UNITS, BOOT_UNIT_LINK)
+  makeDirectory(dirname(link), 0o755)
+  rmSync(link, { force: true })
+  symlinkSync(`../${BOOT_UNIT}`, link)
+  const text = readFileSync(source, 'utf8').replaceAll('/usr/local/bin/dpr', program)
+  writeFileAtomic(join(LOCAL_UNITS, BOOT_UNIT), text, { mode: 0o644 })
+  for (const args of [['daemon-reload'], ['--no-block', 'start', BOOT_UNIT]]) {
+    // Without NOTIFY_SOCKET, because systemctl would report its own status there.
+    await promisify(execFile)('systemctl', args, { env: { PATH: process.env['PATH'] } })
+  }
+}
