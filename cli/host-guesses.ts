@@ -7,7 +7,7 @@ import { hostname, networkInterfaces } from 'node:os'
 import { canonicalIp, ipBlockOf, isIn, parseIpPrefix } from '../node/base/config/ip.ts'
 import { CONFIG_FILE_DEFAULT } from '../node/base/config/keys.ts'
 import { splitEndpoint } from '../node/base/config/values.ts'
-import { isUnitUsed } from './systemd-unit.ts'
+import { isUnitUsed } from '../node/host/boot/systemd-unit.ts'
 
 /** Returns the hostname without its domain and without characters that are invalid in a node name. */
 export function guessName(host: string = hostname()): string {

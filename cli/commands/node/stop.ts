@@ -53,7 +53,9 @@ export default class NodeStop extends Command {
     if (flags.json) this.log(jsonText({ daemon: stopped.daemonRan, left: stopped.left ?? null }))
     else {
       this.log(resultText(stopped))
-      const isAtBoot = flags.socket === CONTROL_SOCKET_DEFAULT && (await import('../../systemd-unit.ts')).startsAtBoot()
+      const isAtBoot =
+        flags.socket === CONTROL_SOCKET_DEFAULT &&
+        (await import('../../../node/host/boot/systemd-unit.ts')).startsAtBoot()
       const when = isAtBoot ? 'at the next boot' : 'when its daemon starts again'
       if (isAtBoot || stopped.daemonRan)
         this.log(`this node rejoins the cluster ${when}; dpr node remove removes it permanently`)

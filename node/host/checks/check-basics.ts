@@ -38,6 +38,8 @@ export interface CheckSpec {
   readonly args?: readonly string[] | undefined
 }
 
+export const ADDRESS_MISSING: CheckResult = { outcome: 'failed', why: 'the address is not configured on this host' }
+
 /** Errors caused by local resource limits or permissions, which say nothing about the server. */
 const OWN_FAULTS = new Set(['EMFILE', 'ENFILE', 'ENOBUFS', 'ENOMEM', 'EPERM', 'EACCES', 'EAGAIN'])
 
@@ -70,7 +72,7 @@ export function connectVerdict(error: unknown): CheckResult | undefined {
   const code = errnoOf(error)
   if (code === 'ECONNREFUSED') return { outcome: 'refused', why: 'connection refused' }
   if (code !== undefined && OWN_FAULTS.has(code)) return { outcome: 'unknown', why: `cannot run the check (${code})` }
-  if (code === 'EADDRNOTAVAIL') return { outcome: 'failed', why: 'the address is not configured on this host' }
+  if (code === 'EADDRNOTAVAIL') return ADDRESS_MISSING
   if (code === 'EHOSTUNREACH' || code === 'ENETUNREACH') return { outcome: 'failed', why: code }
   return undefined
 }

@@ -6,8 +6,9 @@
  */
 import { isIPv6 } from 'node:net'
 import type { HairpinAddresses, HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
+import { isAddressMissing } from '../../../system/linux/local-address.ts'
 import { httpGet, hostHeader } from './http-get.ts'
-import { connectCheck, timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { ADDRESS_MISSING, connectCheck, timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
 import { halfOpenCheck } from './half-open-check.ts'
 import { tcpExchangeCheck } from './tcp-exchange-check.ts'
 import { udpCheck } from './udp-check.ts'
@@ -42,8 +43,9 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
     }
   }
   return async (spec, address, port, signal) => {
-    // Use the target as the source address too. If the address is not local, the check then fails instead of reaching
-    // another host.
+    if (isAddressMissing(address)) return ADDRESS_MISSING
+    // Use the target as the source address too. If the address disappears, the check then fails instead of reaching
+    // another host's server.
     const result = await check(spec, { address, localAddress: address }, port, signal)
     // Checks from outside support only IPv4.
     if (result.outcome !== 'refused' || isIPv6(address)) return result

@@ -9,6 +9,7 @@ import { Neighbours } from '../../../datapath/paths/neighbours.ts'
 import { HairpinDevice, type ServiceEndpoint } from '../../../datapath/tun/hairpin-device.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { createCommands } from '../../../system/linux/command.ts'
+import { isAddressMissing } from '../../../system/linux/local-address.ts'
 import { readTranslations } from '../../../system/sockets/translations.ts'
 import { halfOpenCheck } from '../checks/half-open-check.ts'
 import { sourceReader } from '../checks/load-sources.ts'
@@ -49,6 +50,7 @@ function serverProbes(stopped: AbortSignal): ServerProbes {
 
 /** Opens a TCP connection, or sends an empty datagram, from the address to itself. */
 export async function probeByLoopback({ protocol, address, port }: ServiceEndpoint): Promise<ProbeResult> {
+  if (isAddressMissing(address)) return undefined
   const { promise, resolve } = Promise.withResolvers<ProbeResult>()
   const onError = (error: NodeJS.ErrnoException): void => resolve(error.code === 'ECONNREFUSED' ? 'closed' : undefined)
   const timer = setTimeout(() => resolve(undefined), LOOPBACK_TIMEOUT_MS)

@@ -8,6 +8,7 @@ import { isLroEnabled } from '../../../system/linux/ethtool.ts'
 import { LinkTable, type KernelLink } from '../../../system/linux/links.ts'
 import { checkCapabilities, checkTunDevice } from '../../../system/linux/preflight.ts'
 import { readSysctl } from '../../../system/linux/sysctl.ts'
+import { configFileOf } from '../../base/config/config.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { isErrorCode } from '../../base/error-codes.ts'
 import { errnoOf } from '../../base/errors.ts'
@@ -18,6 +19,7 @@ import { linuxSockets } from '../../host/linux/sockets.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
 import { evaluateAddressProbes, evaluateAffinity, evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
+import { checkBoot } from './boot.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkEncryption } from './encryption.ts'
 import { readFirewall } from '../../host/firewall/read-firewall.ts'
@@ -116,6 +118,8 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   }
   await examineKernel(subject, loadError, check)
   if (attachments.length > 0) await examineNetwork(subject, check)
+  if (config !== undefined && kubernetes === undefined)
+    await check('boot', () => checkBoot(config, file ?? configFileOf(env)))
   if (config !== undefined && kubernetes !== undefined) {
     await check('other balancers', () =>
       readClusterObjects(kubernetes, env).then(
