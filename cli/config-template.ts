@@ -79,8 +79,8 @@ ${floatingIpsText(config)}
 # and allow and deny lists (docs/services.md).
 services: ${flow(serviceTableOf(config).all.map(checked))}
 
-# Interfaces that face clients and peers. Default: the interface of nodeAddress, with its subnet as the segment name.
-# Nodes on the same L2 segment forward packets to each other without a tunnel.
+# Interfaces that face clients and peers. Default: the interface of nodeAddress and those in the subnets of the VIPs,
+# each with its subnet as the segment name. Nodes on the same L2 segment forward packets without a tunnel.
 ${config.attachments.length === 0 ? '# attachments: [{ interface: eth0, segment: lan-a }]' : `attachments: ${flow(config.attachments)}`}
 
 # none | cross-segment | all: which traffic between nodes is encrypted with WireGuard. Requires wg (wireguard-tools),

@@ -16,6 +16,7 @@ import {
 } from '../node/interfaces/doctor/floating-ip-advice.ts'
 import { NodeError } from '../node/base/errors.ts'
 import { readHostNetwork, type HostNetwork } from './host-guesses.ts'
+import { vipInterfaces } from './vip-subnets.ts'
 
 /** The cluster-wide keys, before validation. */
 export interface WantedFloatingIps {
@@ -94,7 +95,11 @@ export function ownNetwork({ provider, addresses }: WantedFloatingIps, network: 
  */
 export function floatingIpHostKeys(
   wanted: WantedFloatingIps,
-  { nodeAddress, clusterKeyFile }: Pick<ConfigFile, 'nodeAddress' | 'clusterKeyFile'>,
+  {
+    nodeAddress,
+    clusterKeyFile,
+    publishedRanges = [],
+  }: Pick<ConfigFile, 'nodeAddress' | 'clusterKeyFile'> & { publishedRanges?: string[] },
   flags: FlagValues,
   { interfaces, routed }: HostNetwork,
 ): { keys: Pick<ConfigFile, 'attachments'> & { floatingIps: Partial<FloatingIpSettings> }; flags: FlagValues } {
@@ -108,7 +113,10 @@ export function floatingIpHostKeys(
   const facing = wanted.addresses.flatMap((address) => routed[address.includes(':') ? 1 : 0] ?? [])
   const anchored = Object.keys(interfaces).filter((name) => anchors.some(([, own]) => ipv4On(name).includes(own)))
   const others = [...new Set([...facing, ...anchored])].filter((name) => name !== carrier && ipv4On(name).length > 0)
-  const names = carrier === undefined || others.length === 0 ? [] : [carrier, ...others]
+  const names =
+    carrier === undefined || others.length === 0
+      ? []
+      : [...new Set([carrier, ...others, ...vipInterfaces(publishedRanges, carrier, interfaces)])]
   const keyFile = join(dirname(clusterKeyFile), 'provider.key')
   return {
     keys: {

@@ -7,6 +7,7 @@
  * repeated after a failure or a kill at any point.
  */
 import { existsSync, rmSync } from 'node:fs'
+import { networkInterfaces } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Args, Command, Flags } from '@oclif/core'
@@ -23,6 +24,7 @@ import { serviceTableOf } from '../../node/state/services/table.ts'
 import { escapeInvisible } from '../../node/base/text.ts'
 import { deleteClusterFiles } from '../cluster-files.ts'
 import { floatingIpNotes, PROVIDER_HOST_FLAGS } from '../floating-ip-setup.ts'
+import { vipRangeNotes } from '../vip-subnets.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../join/joined-config.ts'
 import { obstaclesOf, servedServices, STARTING, type Obstacle } from '../join/serving.ts'
@@ -106,7 +108,7 @@ export default class Join extends Command {
       if (!flags['no-start'] && !isRunning) await this.#examine(configFile, written)
       if (written.length > 0) this.log(`${written.join(' and ')} written, with the settings of ${token.from}`)
       await this.#listAdditions(config, additionsFor(config, token), configFile)
-      for (const note of floatingIpNotes(config)) this.log(note)
+      for (const note of [...floatingIpNotes(config), ...vipRangeNotes(config, networkInterfaces())]) this.log(note)
       if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
       const daemon = isRunning ? undefined : await startDaemon(configFile, config.stateDirectory)
       this.log(daemon?.text ?? 'the daemon is already running')

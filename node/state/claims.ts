@@ -10,11 +10,10 @@ import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Anycast, Attachment, Member, OwnAddress } from '../../gossip/types.ts'
 import { isIn, parseIp, type Ip, type IpBlock } from '../base/config/ip.ts'
-import { parseAddress } from '../base/config/ipv4.ts'
 import { someOf } from '../base/format.ts'
-import { segmentFinder } from '../host/links/pool-subnets.ts'
 import { aheadOfSelf, inCandidateOrder, isCandidate } from './candidates.ts'
 import { claimsOf, floatingIpOf } from './floating-ips.ts'
+import { missingSegmentFinder, segmentOf } from './vip-segments.ts'
 
 /**
  * Maximum number of service addresses per cluster, limited by the host setup and the member record. `fairShare` chooses
@@ -121,28 +120,6 @@ export class ClaimIndex {
   }
 }
 
-/**
- * Returns the L2 segment of a VIP. It is the segment of the preferred owner's interface that advertises the VIP's
- * subnet, or else whose address has the longest common prefix with the VIP. Routers resolve the VIP on that segment, so
- * only nodes on that segment can take it over. Any other IPv6 VIP belongs to the first interface, which has the node IP.
- */
-export function segmentOf(
-  address: string,
-  attachments: readonly Pick<Attachment, 'segment' | 'address' | 'subnets'>[],
-) {
-  const hasSubnets = attachments.length > 1 && attachments.some(({ subnets }) => subnets !== undefined)
-  const [onLink] = hasSubnets ? segmentFinder(attachments)(address) : []
-  if (onLink !== undefined) return onLink
-  const value = attachments.length > 1 ? parseAddress(address) : undefined
-  if (value === undefined) return attachments[0]?.segment
-  let best: { segment: string; bits: number } | undefined
-  for (const own of attachments) {
-    const bits = Math.clz32((parseAddress(own.address)! ^ value) >>> 0)
-    if (best === undefined || bits > best.bits) best = { segment: own.segment, bits }
-  }
-  return best?.segment
-}
-
 /** Configuration key by which a preferred owner waives failback. Member records carry it in `configured`. */
 export const NOPREEMPT_KEY = 'nopreempt'
 
@@ -157,7 +134,7 @@ export function waivesFailback({ record }: Member): boolean {
  * @param retained a node that comes before the preferred owners
  */
 export function successors(
-  { address, homes }: Vip,
+  { address, homes, missingSegment }: Vip,
   segments: ReadonlySet<string>,
   members: readonly Member[],
   rendezvous: Rendezvous,
@@ -168,7 +145,9 @@ export function successors(
   const candidates = members
     .filter((member) => isCandidate(member, address) && (withDraining || !member.record.draining))
     .filter(
-      (member) => isPreferredOwner(member) || member.record.attachments.some(({ segment }) => segments.has(segment)),
+      (member) =>
+        (isPreferredOwner(member) && missingSegment === undefined) ||
+        member.record.attachments.some(({ segment }) => segments.has(segment)),
     )
   const preference = (member: Member): number => (member === retained ? 2 : Number(isPreferredOwner(member)))
   return inCandidateOrder(address, candidates, rendezvous, preference)
@@ -204,7 +183,8 @@ export function isNearFront(
  * Returns the segments on which a VIP can be announced: those of its preferred owners or, if it has none, of its
  * current owner.
  */
-export function segmentsFor({ address, homes }: Vip, holder: Member | undefined): Set<string> {
+export function segmentsFor({ address, homes, missingSegment }: Vip, holder: Member | undefined): Set<string> {
+  if (missingSegment !== undefined) return new Set([missingSegment])
   const owners = homes.length > 0 || holder === undefined ? homes : [holder]
   return new Set(owners.flatMap(({ record }) => segmentOf(address, record.attachments) ?? []))
 }
@@ -244,6 +224,8 @@ export interface Vip {
    * omitted if its successor has the address configured.
    */
   homes: Member[]
+  /** The segment of a floating VIP whose preferred owner has no interface in its subnet. */
+  missingSegment?: string
 }
 
 export interface PublishedView {
@@ -314,18 +296,21 @@ export function publishedView(
   }
   const { kept, beyond } = fairShare([...listed.values()])
   refused.push(...beyond)
+  const findMissingSegment = missingSegmentFinder(members)
   const addresses = kept
     .toSorted(byValue)
     .filter(hasOwnNumber(kept, accepted, refused))
     .map(({ address, homes: all }) => {
       const list = withoutReplaced(all)
-      return {
+      const vip = {
         address,
         homes: list,
         ...(isAnycast(address, list) && { isAnycast: true as const }),
         ...(floatingIps.has(address) && { isFloatingIp: true as const }),
         ...ownOf(address, list),
       }
+      const missingSegment = isClaimed(vip) && list.length === 1 ? findMissingSegment(address, list[0]!) : undefined
+      return missingSegment === undefined ? vip : { ...vip, missingSegment }
     })
   return { addresses, refused, unmet: [...unmet] }
 }

@@ -10,6 +10,7 @@ import type { EventLog } from '../../base/event-log.ts'
 import { Saver } from '../../host/files/saver.ts'
 import type { Host, Discovery } from '../../host/host.ts'
 import type { HostAttachment } from '../../host/links/host-facts.ts'
+import { hasDetectedInterfaces } from '../../host/links/pool-subnets.ts'
 import { someOf } from '../../base/format.ts'
 import type { Logger } from '../../base/log.ts'
 import { VERSION } from '../../base/version.ts'
@@ -161,7 +162,7 @@ export class Cluster {
       this.#mdns = host.gossip.mdns({
         self: { id: membership.id, address: nodeAddress, port: gossip.port },
         tags: keys.tags,
-        interfaces: options.attachments,
+        interfaces: this.#facingPeers(options.attachments),
         discovered: (address) => membership.discovered(address),
         log: options.log,
       })
@@ -211,7 +212,11 @@ export class Cluster {
 
   /** Updates the interfaces used for mDNS. */
   setAttachments(attachments: readonly HostAttachment[]): void {
-    this.#mdns?.setInterfaces(attachments)
+    this.#mdns?.setInterfaces(this.#facingPeers(attachments))
+  }
+
+  #facingPeers(attachments: readonly HostAttachment[]): readonly HostAttachment[] {
+    return hasDetectedInterfaces(this.#config) ? attachments.slice(0, 1) : attachments
   }
 
   /** Cluster keys and number of allowed nodes, for `dpr status`. */

@@ -11,9 +11,9 @@
 import type { KernelLink } from '../../../system/linux/links.ts'
 import { egressHookProblem } from './egress-hook.ts'
 import type { Config } from '../../base/config/keys.ts'
-import { hostAddress } from '../../base/config/placeholder.ts'
+import { hostAddress, isPlaceholder } from '../../base/config/placeholder.ts'
 import { attachment, ownAddress, withSourceAddresses, type HostAttachment } from './host-facts.ts'
-import { withPoolInterfaces } from './pool-subnets.ts'
+import { withLostSubnets, withPoolInterfaces } from './pool-subnets.ts'
 import type { Logger } from '../../base/log.ts'
 import type { Warnings } from '../../base/warnings.ts'
 
@@ -42,8 +42,9 @@ export function attachedNow(
 ): Attached {
   const problems: string[] = []
   const attachments: HostAttachment[] = []
-  for (const { interface: name, segment } of wantedInterfaces(config, interfaces, before)) {
-    const found = interfaces.find((link) => link.name === name)
+  const restored = withLostSubnets(interfaces, before)
+  for (const { interface: name, segment } of wantedInterfaces(config, restored, before)) {
+    const found = restored.find((link) => link.name === name)
     if (found === undefined) {
       problems.push(`interface ${name} does not exist`)
       continue
@@ -52,8 +53,11 @@ export function attachedNow(
     const hookProblem = egressHookProblem(config, found)
     if (hookProblem !== undefined) problems.push(`${hookProblem.found}; ${hookProblem.remedy}`)
     const last = before.find(({ ifindex, interface: named }) => ifindex === found.ifindex && named === name)
-    const own = ownAddress(found, config, last?.address)
-    if (own !== undefined) attachments.push(attachment(found, own, segment, config))
+    const own = ownAddress(interfaces[restored.indexOf(found)]!, config, last?.address)
+    // An interface that loses its IPv4 address gets a placeholder if it is also in an IPv6 pool's subnet.
+    const hadIpv4 = last !== undefined && !isPlaceholder(last.address)
+    if (own !== undefined && !(hadIpv4 && isPlaceholder(own.address)))
+      attachments.push(attachment(found, own, segment, config))
     else if (last !== undefined) {
       problems.push(`interface ${name} has lost its address ${last.address}`)
       attachments.push(attachment(found, last, last.segment, config))
@@ -79,7 +83,7 @@ function unassignedNodeIps(config: Wanted, interfaces: readonly KernelLink[]): S
 
 /**
  * Returns the configured interfaces. If none are configured, returns the interface that has the node IP or, if the node
- * IP is missing, the interface that last had it, and the interfaces in the subnets of Kubernetes pools.
+ * IP is missing, the interface that last had it, and the interfaces in the subnets of the VIP ranges.
  */
 function wantedInterfaces(
   config: Wanted,

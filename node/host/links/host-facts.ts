@@ -12,7 +12,7 @@ import type { Config } from '../../base/config/keys.ts'
 import { hostAddress, isPlaceholder } from '../../base/config/placeholder.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { InterfaceAddresses } from '../interfaces.ts'
-import { cidrOf, poolAddresses, withPoolInterfaces, type PoolConfig } from './pool-subnets.ts'
+import { cidrOf, hasDetectedInterfaces, poolAddresses, withPoolInterfaces, type PoolConfig } from './pool-subnets.ts'
 import { sourceAddresses, type SourceConfig } from './source-addresses.ts'
 
 /** This host's interface on one L2 segment. `address` is the interface's own IP address, never a VIP. */
@@ -39,7 +39,7 @@ export interface HostAttachment extends KernelAddress {
 
 /**
  * Resolves the configured `attachments` against the host's interfaces. The default is the interface with the node IP
- * and, on Kubernetes, those in the subnets of the pools.
+ * and those in the subnets of the VIP ranges.
  * @throws NodeError E_ADDRESS_NOT_LOCAL, E_INTERFACE_UNKNOWN, E_HOST_FACTS
  */
 export function resolveAttachments(
@@ -144,39 +144,44 @@ function attach(
 }
 
 /**
- * Picks the host's address on an interface: the node IP, else the previous choice, else the first address that is not a
- * VIP.
+ * Picks the host's address on an interface: the node IP, else one in the subnet for which the interface was detected,
+ * else the previous choice, else the first address that is not a VIP.
  */
 export function ownAddress(
-  { addresses }: KernelLink,
-  { nodeAddress, published, floatingIps }: Pick<Config, 'nodeAddress' | 'published' | 'floatingIps'>,
+  link: KernelLink,
+  config: Pick<Config, 'nodeAddress' | 'published' | 'floatingIps'> & PoolConfig,
   before?: string,
 ): KernelAddress | undefined {
-  const own = addresses.filter(
+  const { nodeAddress, published, floatingIps } = config
+  const [inPool] = hasDetectedInterfaces(config) ? poolAddresses(config, link) : []
+  const own = link.addresses.filter(
     ({ address }) => !published.includes(address) && !floatingIps?.addresses.includes(address),
   )
   const kept = (wanted: string | undefined) => own.find(({ address }) => address === wanted)
-  return kept(nodeAddress) ?? kept(before) ?? own[0]
+  return kept(nodeAddress) ?? kept(inPool?.address) ?? kept(before) ?? own[0]
 }
 
 export function attachment(
   found: KernelLink,
   chosen: KernelAddress,
   segment: string | undefined,
-  config: PoolConfig = {},
+  config: PoolConfig & Partial<Pick<Config, 'nodeAddress'>> = {},
 ): HostAttachment {
   const inPools = poolAddresses(config, found)
+  const isDetected = hasDetectedInterfaces(config) && chosen.address !== config.nodeAddress
+  const lacksSubnet = isPlaceholder(chosen.address) || (isDetected && chosen.prefixLength === 32)
+  const hasPools = (config.publishedRanges ?? []).length > 0
   return {
     interface: found.name,
     ifindex: found.ifindex,
-    segment: segment ?? cidrOf(isPlaceholder(chosen.address) ? (inPools[0] ?? chosen) : chosen),
+    segment: segment ?? cidrOf(lacksSubnet ? (inPools[0] ?? chosen) : chosen),
     address: chosen.address,
     prefixLength: chosen.prefixLength,
     mac: found.mac,
     mtu: found.mtu,
     up: found.up,
     ...(found.hasIngressQdisc === true && { hasIngressQdisc: true }),
-    ...(inPools.length > 0 && { subnets: inPools.map(({ address, prefixLength }) => `${address}/${prefixLength}`) }),
+    ...(hasPools && { subnets: inPools.map(({ address, prefixLength }) => `${address}/${prefixLength}`) }),
   }
 }
 

@@ -10,7 +10,7 @@ import { isPlaceholder, placeholderFor } from '../../base/config/placeholder.ts'
 import { blockContains } from '../../base/config/rule.ts'
 import { WORKERS_MAX } from '../../base/config/values.ts'
 import { NodeError } from '../../base/errors.ts'
-import { type PoolConfig, poolsOf, poolAddresses } from './pool-subnets.ts'
+import { type PoolConfig, poolAddresses } from './pool-subnets.ts'
 import type { SourceConfig } from './source-addresses.ts'
 
 /**
@@ -41,7 +41,7 @@ export class HostTable extends LinkTable {
   constructor(config: OwnAddresses & SourceConfig & PoolConfig) {
     super()
     this.#config = config
-    this.#tracksIpv6 = config.publishNodeAddress === true || poolsOf(config).some(isIpv6Text)
+    this.#tracksIpv6 = config.publishNodeAddress === true || config.publishedRanges?.some(isIpv6Text) === true
   }
 
   override read(): KernelLink[] {
@@ -77,7 +77,9 @@ export function addPlaceholder(
 
 function withPoolPlaceholder(link: KernelLink, config: PoolConfig): KernelLink {
   // While the daemon restarts, the interface also has this node's IPv4 VIPs.
-  const hasIpv4 = link.addresses.some(({ address }) => !poolsOf(config).some((pool) => blockContains(pool, address)))
+  const hasIpv4 = link.addresses.some(
+    ({ address }) => !config.publishedRanges?.some((pool) => blockContains(pool, address)),
+  )
   const [own] = hasIpv4 ? [] : poolAddresses(config, link)
   if (own === undefined || !isIpv6Text(own.address)) return link
   return { ...link, addresses: [{ address: placeholderFor(own.address), prefixLength: 32 }, ...link.addresses] }

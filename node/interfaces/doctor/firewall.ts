@@ -22,6 +22,8 @@ import {
 } from '../../host/firewall/rules.ts'
 import { someOf } from '../../base/format.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
+import type { HostAttachment } from '../../host/links/host-facts.ts'
+import { hasDetectedInterfaces, longestMatch, type PoolConfig } from '../../host/links/pool-subnets.ts'
 import type { Service } from '../../state/services/service.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { orOk, problem, warning, type CheckResult } from './check.ts'
@@ -32,11 +34,14 @@ export interface FirewallFacts {
   tables: readonly FirewallTable[]
   /** Names of the interfaces that receive client traffic. */
   attachments: readonly string[]
+  /** The same interfaces with their subnets. Without it, any client may arrive on any interface. */
+  inSubnets?: readonly Pick<HostAttachment, 'interface' | 'segment' | 'subnets'>[]
   /** Name of the TUN device. */
   device: string
   /** Whether DPR's eBPF programs can make redirected connections look like direct connections to the firewall. */
   isTransparent: boolean
   config: AddressConfig &
+    PoolConfig &
     Pick<ConfigFile, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard' | 'tunnels' | 'name' | 'labels'>
 }
 
@@ -71,8 +76,9 @@ function toHost(
   return { ...FRESH, nfproto, daddr: hostAddress(config), daddrtype: 'local' }
 }
 
-/** With only floating IPs, peers arrive on the node IP's interface, which is first. Any other one faces clients. */
-function facingPeers({ attachments, config }: Host): readonly string[] {
+/** Peers arrive on the node IP's interface, which is first, if the others are there for floating IPs or VIP subnets. */
+function facingPeers({ attachments, inSubnets, config }: Host): readonly string[] {
+  if (inSubnets !== undefined && hasDetectedInterfaces(config)) return attachments.slice(0, 1)
   return config.floatingIps !== undefined && config.publishedRanges.length === 0 ? attachments.slice(0, 1) : attachments
 }
 
@@ -124,7 +130,7 @@ function evaluateServices(facts: FirewallFacts): CheckResult[] {
  * tested at both ends, and gets at most a warning, because a conntrack helper may open its ports on demand.
  */
 function evaluatePorts(
-  { tables, attachments, device, isTransparent }: FirewallFacts,
+  { tables, attachments, inSubnets = [], device, isTransparent, config }: FirewallFacts,
   { protocol, vips }: Service,
   range: PortRange,
   families: readonly ServedFamily[],
@@ -134,7 +140,9 @@ function evaluatePorts(
   const chainOf = (arrival: Arrival): string | undefined =>
     droppingChain(tables, { protocol, port: range.first }, arrival) ??
     (isRange ? droppingChain(tables, { protocol, port: range.last }, arrival) : undefined)
-  const direct = attachments.flatMap((iifname) => families.flatMap((family) => arrivalsOn(iifname, family)))
+  const direct = attachments
+    .flatMap((iifname) => families.flatMap((family) => arrivalsOn(iifname, family)))
+    .filter((arrival) => !isTransparent || isExpected(arrival, inSubnets, config))
   const viaDevice = families.flatMap((family) => [...arrivalsOn(device, family), ...aliasArrivals(device, family)])
   const needed = isTransparent ? direct : [...viaDevice, ...direct]
   const remedy = `allow ${name} on ${[...new Set(needed.map(({ iifname }) => iifname))].join(' and ')}`
@@ -152,6 +160,18 @@ function evaluatePorts(
       (arrival) => `${chainOf(arrival)}, drops connections to ${name} that arrive on ${arrival.iifname}`,
     ),
   ].map(([found, arrivals]) => warning(`${found} (to ${someOf(arrivals.map(destinationText), NAMED_MAX)})`, remedy))
+}
+
+/** Whether clients arrive this way. Those of a VIP in an interface's subnet arrive only on that interface. */
+function isExpected(
+  { iifname, nfproto, daddr }: Arrival,
+  attachments: NonNullable<FirewallFacts['inSubnets']>,
+  { publishedRanges, kubernetes }: Host['config'],
+): boolean {
+  const ranges = publishedRanges.filter((range) => isIpv6Text(range) === (nfproto === 'ipv6'))
+  const addresses = daddr === undefined ? ranges.map((range) => range.split('/', 1)[0]!) : [daddr]
+  const names = addresses.map((address) => longestMatch(address, attachments)?.attachment.interface ?? iifname)
+  return kubernetes !== undefined || ranges.length === 0 || names.includes(iifname)
 }
 
 /** Maximum number of addresses listed in one finding. */

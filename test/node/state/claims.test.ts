@@ -1,13 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import {
-  ClaimIndex,
-  commonSegment,
-  memberEndpoint,
-  publishedView,
-  segmentOf,
-  successors,
-} from '../../../node/state/claims.ts'
+import { ClaimIndex, commonSegment, memberEndpoint, publishedView, successors } from '../../../node/state/claims.ts'
+import { segmentOf } from '../../../node/state/vip-segments.ts'
 import { parseIpBlock } from '../../../node/base/config/ip.ts'
 import { parseBlock } from '../../../node/base/config/ipv4.ts'
 import { memberOf } from '../members.ts'

@@ -12,6 +12,7 @@ import { AddressProbes, type ArpChecks } from './arp-checks.ts'
 import {
   outranks,
   present,
+  segmentsFor,
   type ClaimIndex,
   type Claimants,
   type HeldClaim,
@@ -268,6 +269,12 @@ export class OwnClaims {
       this.ends.released++
       this.#drop(address, mine, undefined, 'released', 'the preferred owner no longer publishes the VIP')
       return
+    }
+    // The interface with the VIP's subnet may have appeared after the claim.
+    const segments = segmentsFor(published, undefined)
+    if (!segments.has(mine.segment)) {
+      const link = input.links.find(({ segment }) => segments.has(segment))
+      mine.segment = link?.segment ?? published.missingSegment ?? mine.segment
     }
     const isUp = input.links.some(({ segment, up }) => up && segment === mine.segment)
     mine.downSinceMs = isUp ? undefined : (mine.downSinceMs ?? nowMs)
