@@ -24,7 +24,10 @@ export interface Attachment {
   mac: string
   /** Wire MTU of the interface, bytes. */
   mtu: number
-  /** On Kubernetes: the interface's address and prefix length in each subnet that overlaps a pool, such as `10.2.0.1/24`. */
+  /**
+   * The interface's address and prefix length in each subnet that overlaps a VIP range, such as `10.2.0.1/24`. Absent
+   * without VIP ranges. Older nodes set it only on Kubernetes.
+   */
   subnets?: string[]
 }
 

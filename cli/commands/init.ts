@@ -6,12 +6,13 @@
  * conflicts with node-IP mode, the command configures floating-VIP mode with a placeholder VIP range.
  */
 import { existsSync } from 'node:fs'
+import { networkInterfaces } from 'node:os'
 import { join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
 import { items, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import { makeDirectory } from '../../node/host/files/directory.ts'
 import { problemsOf } from '../../node/base/errors.ts'
-import { coveringBlocks, formatIpBlock, isIn, parseIp, parseIpBlock } from '../../node/base/config/ip.ts'
+import { isIn, parseIp, parseIpBlock } from '../../node/base/config/ip.ts'
 import { hostAddress, isPlaceholder } from '../../node/base/config/placeholder.ts'
 import { writeFileAtomic } from '../../node/host/files/atomic-file.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
@@ -20,6 +21,7 @@ import { floatingIpHostKeys, floatingIpNotes, ownNetwork, wantedFloatingIps } fr
 import { guessPrivateAddress, readHostNetwork, remoteSeeds, startCommand } from '../host-guesses.ts'
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
+import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
@@ -103,6 +105,7 @@ export default class Init extends Command {
       const ranges = config.publishedRanges.join(', ')
       this.log(`publishedRanges is set to ${ranges}: use the same value on every node, wide enough for all VIPs`)
     }
+    if (!hasPlaceholder) for (const note of vipRangeNotes(config, networkInterfaces())) this.log(note)
     if (objections.length > 0) {
       this.logToStderr(
         `warning: the file is for floating-VIP mode, since node-IP mode is not possible: ${objections.join('; ')}`,
@@ -165,12 +168,14 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   const needsUdp = isOwn || floating !== undefined || flags['reached-at'] !== undefined
   const isIpv6Alone = nodeAddress.includes(':')
   const { encryption = 'all' } = flags
-  const own = floating && floatingIpHostKeys(floating, { nodeAddress, clusterKeyFile }, flags, network)
+  const guessedRanges = hasRanges ? rangesOf(flags['published'], nodeAddress, items(flags['seeds'] ?? '')) : []
+  const publishedRanges = [...guessedRanges, ...items(flags['published-ranges'] ?? '')]
+  const own = floating && floatingIpHostKeys(floating, { nodeAddress, clusterKeyFile, publishedRanges }, flags, network)
   const guesses = {
     ...host,
     ...own?.keys,
     clusterKeyFile,
-    publishedRanges: hasRanges ? rangesOf(flags['published'], nodeAddress, items(flags['seeds'] ?? '')) : [],
+    publishedRanges: guessedRanges,
     services: [{ protocol: 'tcp', port: 80 }],
     ...(isOwn && { publishNodeAddress: true }),
     ...((needsUdp || isIpv6Alone) && (encryption === 'all' ? { encryption } : { tunnels: 'udp' })),
@@ -178,20 +183,16 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   return parseConfig(JSON.stringify(guesses), 'guess', {}, own?.flags ?? flags)
 }
 
-/**
- * Returns the smallest prefix per address family that covers this node's VIPs. The operator may have to widen the
- * prefix to cover the other nodes' VIPs. VIPs that are scattered around a node's address get one prefix each.
- */
+/** Returns ranges that cover this node's VIPs. The operator may have to widen them to cover the other nodes' VIPs. */
 function rangesOf(published: string | undefined, nodeAddress: string, seeds: readonly string[]): string[] {
   const right = items(published ?? '').filter((text) => isPublished.safeParse(text).success)
-  const vips = right.map((text) => parseIp(text)!)
   const nodes = [parseIp(nodeAddress), ...seeds.map((seed) => parseIp(seed) ?? splitEndpoint(seed)?.ip)]
-  const blocks = coveringBlocks(vips).flatMap((block) =>
-    nodes.some((node) => node !== undefined && isIn(block, node))
-      ? [...new Set(vips)].filter((vip) => isIn(block, vip)).flatMap((vip) => coveringBlocks([vip]))
-      : block,
-  )
-  if (blocks.length > 0) return blocks.map(formatIpBlock)
+  if (right.length > 0)
+    return coveringRanges(
+      right,
+      nodes.filter((node) => node !== undefined),
+      networkInterfaces(),
+    )
   const own = parseIp(nodeAddress)
   return [PLACEHOLDER_RANGES.find((range) => own === undefined || !isIn(parseIpBlock(range)!, own))!]
 }

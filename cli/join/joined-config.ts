@@ -45,7 +45,8 @@ export function joinedConfig(
     clusterKeyFile: keyFile,
     privateAddress: guessPrivateAddress(),
   }
-  const detected = floating && floatingIpHostKeys(floating, own, flags, network)
+  const ranges = [publishedRanges ?? []].flat().map(String)
+  const detected = floating && floatingIpHostKeys(floating, { ...own, publishedRanges: ranges }, flags, network)
   const parse = (settings: Record<string, unknown>): ConfigFile => {
     const gossip = { ...(settings['gossip'] as object | undefined), seeds: token.seeds }
     const floatingIps = detected && { ...(settings['floatingIps'] as object), ...detected.keys.floatingIps }

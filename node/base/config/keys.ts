@@ -280,7 +280,7 @@ export const configSchema = a.section({
       .max(ATTACHMENTS_MAX, { error: `use at most ${ATTACHMENTS_MAX} interfaces` })
       .default([]),
     {
-      otherwise: 'the interface that has `nodeAddress` and, on Kubernetes, those in the subnet of a pool',
+      otherwise: 'the interface that has `nodeAddress` and those whose subnets overlap `publishedRanges`',
       is:
         'network interfaces that face clients and peers, at most one per L2 segment. Must include the interface that ' +
         'has `nodeAddress`',

@@ -62,6 +62,7 @@ import {
   attachmentsOf,
   type ExaminedHost,
 } from './check.ts'
+import { evaluateVipInterfaces } from './vip-interfaces.ts'
 import { checkConditions } from './conditions.ts'
 
 const DEVICE_USUAL = 'dpr0'
@@ -102,7 +103,10 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
     links = (config === undefined ? new LinkTable() : new HostTable(config)).read()
     attachments = attachmentsOf(config, links)
     const vips = kubernetes === undefined ? config?.published : config?.publishedRanges
-    return evaluateInterfaces(attachments, vips?.length !== 0, config?.nodeAddressIpv6)
+    return [
+      ...evaluateInterfaces(attachments, vips?.length !== 0, config?.nodeAddressIpv6),
+      ...evaluateVipInterfaces(config ?? {}, links, attachments),
+    ]
   })
   const device = config?.datapath.device ?? DEVICE_USUAL
   const loadError = bpfLoadError()
@@ -193,7 +197,7 @@ async function examineServices(
   await check('encryption', () => checkEncryption(commands, config))
   await check('firewall', async () => {
     tables = await readFirewall(commands)
-    return evaluateFirewall({ tables, attachments, device, isTransparent, config })
+    return evaluateFirewall({ tables, attachments, inSubnets: subject.attachments, device, isTransparent, config })
   })
   const readIsFiltered = async () => (await readSysctl('net/bridge/bridge-nf-call-iptables')) === 1
   if (config.kubernetes === undefined) {

@@ -60,7 +60,6 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
       })
       return { name, ifindex, mac, subnets, isAttached: wanted.some((one) => one.ifindex === ifindex) }
     })
-    .toSorted((a, b) => Number(b.isAttached) - Number(a.isAttached))
   const uplink = routes.defaultInterface() ?? wanted[0]?.ifindex
   const found = new Map<string, ClientLink | undefined>()
 
@@ -68,7 +67,10 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     const address = shownAddress(vip)
     const isIpv6 = isIpv6Text(address)
     const subnetOn = ({ subnets }: (typeof links)[0]) => subnets.find(({ block }) => isIn(block, parseIp(address)!))
-    const onLink = links.find(subnetOn)
+    const lengthOn = (one: (typeof links)[0]): number => subnetOn(one)!.block.prefixLength
+    const [onLink] = links
+      .filter(subnetOn)
+      .toSorted((a, b) => Number(b.isAttached) - Number(a.isAttached) || lengthOn(b) - lengthOn(a))
     const link = onLink ?? links.find(({ ifindex }) => ifindex === uplink)
     if (link === undefined) return undefined
     const { name, ifindex, mac, subnets, isAttached } = link
