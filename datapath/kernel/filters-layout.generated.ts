@@ -58,6 +58,7 @@ export const UDP_SETTINGS = {
   hasForeignIpip: 10,
   bytes: 12,
 } as const
+export const VPN_MAC_PREFIX = 1604
 export const WG_INGRESS_SETTINGS = {
   ifindex: 0,
   mac: 4,

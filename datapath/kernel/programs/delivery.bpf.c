@@ -8,10 +8,12 @@
  *   NIC egress, first   dpr_depart    restores the alias address and client port in replies
  *   socket lookup       dpr_observe   records that a sampled packet or a probe has passed the firewall
  *   run by the daemon   dpr_inject    injects a probe packet
+ *   VPN interface       dpr_vpn_*     add and remove an Ethernet header (include/vpn.h)
  */
 #include "include/departure.h"
 #include "include/own-services.h"
 #include "include/requests.h"
+#include "include/vpn.h"
 
 /*
  * Delivers a non-first fragment in the same way as the first fragment. The worker always delivers the first fragment

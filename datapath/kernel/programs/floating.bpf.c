@@ -143,7 +143,7 @@ int dpr_float_out(struct __sk_buff *skb)
 	struct packet *packet = this_packet();
 	const struct floating_ip *ip;
 
-	if (!state || !packet || !(ip = parse_floating(skb, state, packet, REPLY)))
+	if (!state || !packet || !(ip = parse_floating(skb, state, packet, REPLY)) || lacks_ethernet(skb))
 		return TC_ACT_UNSPEC;
 	if ((ip->flags & FLOATING_IS_REMOTE) && !(skb->mark & JUDGED_MARK) && is_server_reply(skb, packet))
 		return bpf_redirect(state->device, 0);

@@ -46,7 +46,7 @@ int dpr_wrap(struct __sk_buff *skb)
 	if (ip && (ip->protocol == IPPROTO_TCP || (ip->protocol == IPPROTO_UDP && here.known_as == here.own)))
 		return TC_ACT_UNSPEC;
 	if (skb->protocol != bpf_htons(ETH_P_IP) || copy_packet(skb, &outer, sizeof(outer)) != 0 || !is_plain(&outer) ||
-	    is_fragment(&outer) || outer.saddr != here.known_as)
+	    is_fragment(&outer) || outer.saddr != here.known_as || lacks_ethernet(skb))
 		return TC_ACT_UNSPEC;
 	is_bare = outer.protocol == IPPROTO_IPIP || outer.protocol == IPPROTO_IPV6;
 	if (!is_bare && (outer.protocol != IPPROTO_UDP || here.known_as == here.own))

@@ -81,6 +81,9 @@ struct udp_settings {
 	__u16 has_foreign_ipip;
 };
 
+/* vpn.h: the placeholder MAC of a VPN interface is this locally administered prefix and the interface index. */
+#define VPN_MAC_PREFIX 0x0644
+
 /* wg-ingress.bpf.c: the WireGuard ingress device. */
 struct wg_ingress_settings {
 	__u32 ifindex;

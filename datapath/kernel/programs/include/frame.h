@@ -232,6 +232,16 @@ inline_always int copy_inner(const struct __sk_buff *skb, void *to, __u32 bytes)
 	return bpf_skb_load_bytes(skb, ETH_HLEN + sizeof(struct iphdr), to, bytes);
 }
 
+/* Values of `tc_index` on the egress hook of a VPN interface (vpn.h). */
+#define VPN_UNFRAMED 0xd4f0 /* plus 1 if the packet had JUDGED_MARK before */
+#define VPN_FRAMED 0xd4f2
+#define VPN_FILTERED 0xd4f3
+
+inline_always int lacks_ethernet(const struct __sk_buff *skb)
+{
+	return (skb->tc_index & ~1) == VPN_UNFRAMED;
+}
+
 /* True if the worker sent the packet through its raw socket: a relayed reply or a RST. */
 inline_always int is_from_raw_socket(struct __sk_buff *skb)
 {
