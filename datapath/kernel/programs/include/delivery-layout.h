@@ -37,6 +37,7 @@
 #define NAT_ROUTED 0x400 /* with NAT_LOCAL_CLIENT: a container, or another client that this host routes */
 #define NAT_SHIFTED 0x800 /* with NAT_LOCAL_CLIENT: the client's port is the key's plus LOCAL_PORT_SHIFT */
 #define NAT_SESSION 0x1000 /* with NAT_LOCAL_CLIENT: a UDP flow that has outlasted its first second */
+#define NAT_ANCHOR 0x8000 /* the stack sees the anchor of the floating IP, not the node IP */
 #define NAT_CLOSED (NAT_CLIENT_FIN | NAT_SERVER_FIN)
 #define NAT_STATE (NAT_OPEN | NAT_CLOSED)
 
@@ -107,6 +108,10 @@ enum entrance {
 #define SEEN_ANSWERED 2 /* a SYN-ACK or a UDP reply was sent */
 #define SEEN_REFUSED 4 /* a RST or an ICMP error was sent */
 
+/* The sampled flow was translated for a server that is bound to one address. */
+#define SAMPLE_TO_NODE_IP 2
+#define SAMPLE_TO_ANCHOR 3
+
 /*
  * For one service slot and address family: how packets are passed to the local stack, and the first packet of one
  * sampled flow.
@@ -117,7 +122,7 @@ struct route {
 	struct in6_addr destination; /* destination address on the wire */
 	__u32 arrival; /* index of the ingress interface */
 	__u8 seen;
-	__u8 is_fixed; /* the sampled flow cannot use a fallback interface */
+	__u8 is_fixed; /* 1 or SAMPLE_TO_*: the sampled flow cannot use a fallback interface */
 	__u8 entrance;
 	__u8 keeps_alias;
 };
@@ -155,7 +160,7 @@ struct probe {
 /* The settings of a service slot that the backend node enforces, also while no daemon runs. */
 struct gate {
 	__u32 until[2]; /* with GATE_FAILS_CLOSED, by address family: new flows are refused from this time on */
-	__be16 target; /* the server's port at the node IP; 0 if it is the service port */
+	__be16 target; /* the server's port at the node IP; 0 if flows keep their destination */
 	__u16 flags;
 };
 
@@ -185,7 +190,7 @@ struct delivery {
 	/* When a UDP server last sent a datagram: by the hash of its port, and by the hash of the port and the client. */
 	__u32 answered_ports[ANSWERED_PORTS];
 	__u32 answered_clients[ANSWERED_CLIENTS];
-	__u16 has_gates; /* nonzero once a slot has had a gate; connections may outlive it */
+	__u16 has_gates; /* nonzero once a slot has had a gate or the host an anchor; connections may outlive both */
 	__u16 serves_own; /* nonzero in node-IP mode; otherwise no gate applies at the node IP */
 	struct link loopback;
 	struct gate gates[SERVICE_SLOTS];
@@ -229,7 +234,7 @@ struct datagram {
 		struct link link;
 		__be16 ports[2]; /* a local client's datagram: the client's port and the server's */
 	};
-	__be32 alias; /* 0 if no address was rewritten */
+	__be32 alias; /* 0 if no address was rewritten; for a request, the anchor if it goes there */
 	__u32 seen;
 	__u32 is_outbound;
 };
@@ -257,5 +262,41 @@ struct {
 	__type(key, struct reverse_path);
 	__type(value, __u32);
 } asymmetric SEC(".maps");
+
+struct anchor_list {
+	__be32 floating_ips[FLOATING_IPS]; /* 0 ends the list */
+	__be32 anchors[FLOATING_IPS];
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct anchor_list);
+} anchors SEC(".maps");
+
+#define OVERRIDE_KEEP 1 /* ignore the target port and the anchor */
+#define OVERRIDE_ANCHOR 2 /* deliver to the anchor, unless the server is bound to the floating IP */
+#define OVERRIDE_BLOCKED 4 /* the firewall drops the client at that address, so try no other address or interface */
+#define OVERRIDES_MAX 16384
+
+/* The clients of one service slot, interface and address. `bits` is 96 plus the prefix length of `client`. */
+struct override_key {
+	__u32 bits;
+	__u32 ifindex;
+	__be32 destination; /* the number of a VIP, or of the node IP for all alias addresses */
+	__u32 slot;
+	struct in6_addr client; /* IPv4 uses the first word */
+};
+
+/* The clients whose firewall rules a translation would hide. The value has the flags OVERRIDE_*. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, OVERRIDES_MAX);
+	__type(key, struct override_key);
+	__type(value, __u32);
+} overrides SEC(".maps");
 
 #endif
