@@ -6,6 +6,7 @@ import { NodeError, errnoOf } from '../node/base/errors.ts'
 import { readClusterKeyFile } from '../node/features/members/cluster-keys.ts'
 import { linuxFiles } from '../node/host/linux/files.ts'
 import { guessIpv4Address, guessIpv6Address, guessName, guessNodeAddress, type HostNetwork } from './host-guesses.ts'
+import { vpnIpv6Address, vpnWith } from './vpn-setup.ts'
 
 /**
  * Detects the name and the node IPs of this host.
@@ -25,10 +26,11 @@ export function hostKeys(
     })
   }
   const isDualStack = isNodeIpMode && !nodeAddress.includes(':')
+  const vpn = vpnWith(nodeAddress)
   return {
     name: guessName(),
     nodeAddress,
-    ...(isDualStack && { nodeAddressIpv6: guessIpv6Address(interfaces, routed[0]) }),
+    ...(isDualStack && { nodeAddressIpv6: vpn ? vpnIpv6Address(vpn) : guessIpv6Address(interfaces, routed[0]) }),
   }
 }
 

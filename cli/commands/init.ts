@@ -25,6 +25,7 @@ import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
+import { refuseUnsupportedInterface, vpnWith } from '../vpn-setup.ts'
 
 export default class Init extends Command {
   static override summary = 'Create a commented configuration file and a cluster key.'
@@ -58,8 +59,9 @@ export default class Init extends Command {
     const hasPlaceholder =
       given.publishedRanges.length > 0 && given.published.length === 0 && flags['published-ranges'] === undefined
     const remote = remoteSeeds(given.gossip.seeds)
+    const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress) : undefined
     const isAsked = flags['encryption'] !== undefined
-    const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
+    const encryption = isAsked || vpn ? given.encryption : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests', countConnections: true } as const
     const privateAddress = guessPrivateAddress()
     const newKeys = {
@@ -79,6 +81,7 @@ export default class Init extends Command {
       const present = sameAnswers(configFile, answers, given)
       return this.log(`nothing to do: ${configFile} already exists, for ${present.name} at ${hostAddress(present)}`)
     }
+    refuseUnsupportedInterface(config)
     const isNew = ensureKey(dir, keyFile)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
@@ -87,7 +90,7 @@ export default class Init extends Command {
     if (config.publishNodeAddress === true || config.floatingIps !== undefined) {
       const passedOn =
         config.encryption === 'none'
-          ? `is sent unencrypted over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
+          ? `is sent ${vpn ? `through ${vpn.name}, which must encrypt it,` : 'unencrypted'} over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
           : `is encrypted with WireGuard, which needs wireguard-tools and UDP port ${config.wireguard.port}`
       const nodeIps = config.publishNodeAddress === true ? [config.reachedAt ?? hostAddress(config)] : []
       const addresses = [...(config.floatingIps?.addresses ?? []), ...nodeIps].join(', ')
@@ -167,7 +170,8 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   // IP protocols 4 and 41, and for a node behind NAT, where IPIP does not work.
   const needsUdp = isOwn || floating !== undefined || flags['reached-at'] !== undefined
   const isIpv6Alone = nodeAddress.includes(':')
-  const { encryption = 'all' } = flags
+  // A VPN encrypts already, has few bytes to spare, and often uses WireGuard's port.
+  const { encryption = isOwn && vpnWith(nodeAddress) ? 'none' : 'all' } = flags
   const guessedRanges = hasRanges ? rangesOf(flags['published'], nodeAddress, items(flags['seeds'] ?? '')) : []
   const publishedRanges = [...guessedRanges, ...items(flags['published-ranges'] ?? '')]
   const own = floating && floatingIpHostKeys(floating, { nodeAddress, clusterKeyFile, publishedRanges }, flags, network)

@@ -37,6 +37,7 @@ import { milliseconds } from '../quantities.ts'
 import { failIfUnfit, renderFindings } from './doctor.ts'
 import { verification, type Verification } from '../join/verification.ts'
 import { requestProbes } from '../probe-request.ts'
+import { refuseUnsupportedInterface } from '../vpn-setup.ts'
 
 const POLL_MS = 500
 /** How long an obstacle lasts before it is printed. Most pass within this time in a normal start. */
@@ -166,6 +167,7 @@ export default class Join extends Command {
       const message = `a daemon already runs on this host, with another configuration than ${file}`
       throw new NodeError('E_JOIN_OTHER_CLUSTER', message, { remedy: LEAVE })
     }
+    refuseUnsupportedInterface(wanted)
     const reached = await this.#reachSeeds(wanted.gossip.seeds, secret, timeoutMs)
     const { ensureNodeId, writeNodeFiles } = await joining()
     // A token may name nodes that are gone, and addresses that this host cannot reach.

@@ -34,7 +34,17 @@ import { CELLS, ServiceSlots } from './service-slots.ts'
 import { TranslationTable } from './translation-table.ts'
 import { wasAnswered } from './udp-answers.ts'
 
-const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'dpr_observe', 'dpr_inject'] as const
+const PROGRAMS = [
+  'dpr_arrive',
+  'dpr_unjudged',
+  'dpr_from_tun',
+  'dpr_depart',
+  'dpr_observe',
+  'dpr_inject',
+  'dpr_vpn_in',
+  'dpr_vpn_out',
+  'dpr_vpn_end',
+] as const
 /** Maximum fraction of the host's memory used for the translation table: 24 MiB on a 4 GiB host. */
 const MEMORY_SHARE = 1 / 160
 const BUCKETS_MIN = 1_024
@@ -220,10 +230,12 @@ export class Delivery {
    */
   attach(plan: HostPlan, isAlone = true): void {
     const { dpr_arrive: first, dpr_unjudged: last, dpr_depart: egress } = this.#object.programs
+    const { dpr_vpn_in: vpnIn, dpr_vpn_out: vpnOut, dpr_vpn_end: vpnEnd } = this.#object.programs
+    const programs = { first, last, egress, vpnIn, vpnOut, vpnEnd }
     let hasEgress = true
     this.#catchUp()
     for (const link of plan.interfaces) {
-      if (!attachFilters(link, { first, last, egress }, isAlone) && link.isWgIngress !== true) hasEgress = false
+      if (!attachFilters(link, programs, isAlone) && link.isWgIngress !== true) hasEgress = false
     }
     this.#catchUp()
     this.#plan = plan

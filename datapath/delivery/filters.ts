@@ -16,18 +16,29 @@ import { hasEgressHook, type InterfaceIdentity } from '../../system/linux/links.
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 
 const NAME = 'dpr-delivery'
-/** tc priorities for IPv4 and IPv6: `first` runs before all other DPR filters, `last` after them. */
-const PRIORITIES = { first: [48_098, 48_097], last: [48_121, 48_122] } as const
+/**
+ * The tc priorities of each filter, in the order of removal. `first` runs before the datapath and `last` after it. The
+ * filters of a VPN interface enclose all others.
+ */
+const PLACES = {
+  first: { ipv4: 48_098, ipv6: 48_097 },
+  last: { ipv4: 48_121, ipv6: 48_122 },
+  egress: { ipv4: 48_098, ipv6: 48_097, isEgress: true },
+  vpnIn: { ipv4: 48_094, ipv6: 48_093 },
+  vpnOut: { ipv4: 48_094, ipv6: 48_093, isEgress: true },
+  vpnEnd: { ipv4: 48_123, ipv6: 48_124, isEgress: true },
+} as const
 
-export type Hook = 'first' | 'last' | 'egress'
-const HOOKS: readonly Hook[] = ['first', 'last', 'egress']
+export type Hook = keyof typeof PLACES
+const HOOKS = Object.keys(PLACES) as Hook[]
+const VPN_HOOKS: readonly Hook[] = ['vpnIn', 'vpnOut', 'vpnEnd']
 
 export const DELIVERY_MAPS = ['delivery', 'translations', 'aliases', 'datagrams'] as const
 export type DeliveryMap = (typeof DELIVERY_MAPS)[number]
 
 function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPosition, ipv6: FilterPosition] {
-  const [ipv4, ipv6] = PRIORITIES[hook === 'last' ? 'last' : 'first']
-  const place = { ifindex, ...(hook === 'egress' && { isEgress: true as const }) }
+  const { ipv4, ipv6, ...direction } = PLACES[hook]
+  const place = { ifindex, ...direction }
   return [
     { ...place, priority: ipv4 },
     { ...place, priority: ipv6, isIpv6: true },
@@ -46,7 +57,7 @@ function hasDatapathAt({ ifindex, isIpv6, isEgress }: FilterPosition): boolean {
  * @throws HostError as `attachFilter` does
  */
 export function attachFilters(
-  link: InterfaceIdentity & { isWgIngress?: true },
+  link: InterfaceIdentity & { isWgIngress?: true; isVpn?: true },
   programs: Readonly<Record<Hook, number>>,
   isAlone: boolean,
 ): boolean {
@@ -54,6 +65,11 @@ export function attachFilters(
   attachFilter(link, 'first', programs.first, isAlone)
   attachFilter(link, 'last', programs.last)
   if (hasEgress) attachFilter(link, 'egress', programs.egress, isAlone)
+  if (!link.isVpn) removeDeliveryFilters(link, VPN_HOOKS)
+  // No packet may get a header before the filter that removes it is attached.
+  else
+    for (const hook of hasEgress ? VPN_HOOKS.toReversed() : (['vpnIn'] as const))
+      attachFilter(link, hook, programs[hook])
   return hasEgress
 }
 
@@ -89,8 +105,11 @@ export function isAttached({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): boo
 }
 
 /** Removes the delivery filters from an interface, whichever daemon attached them. */
-export function removeDeliveryFilters({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): void {
-  for (const place of HOOKS.flatMap((hook) => placesOf(ifindex, hook))) {
+export function removeDeliveryFilters(
+  { ifindex }: Pick<InterfaceIdentity, 'ifindex'>,
+  hooks: readonly Hook[] = HOOKS,
+): void {
+  for (const place of hooks.flatMap((hook) => placesOf(ifindex, hook))) {
     if (filterName(place) === NAME) removeFilter(place)
   }
 }

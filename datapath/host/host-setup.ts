@@ -43,7 +43,7 @@ import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './
 import { removeLoopbackHook, setLoopbackHook } from './loopback-hook.ts'
 import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, setTables } from './nft.ts'
 import { TableWriter } from './table-writer.ts'
-import { checkPlan, type HostPlan, type RoutePlan } from './plan.ts'
+import { checkPlan, isMacText, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
 import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines, withdrawalLines } from './routes.ts'
 import { RouteWatchdog } from './route-watchdog.ts'
@@ -233,7 +233,9 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   async function haveTheirMacs(interfaces: HostPlan['interfaces']): Promise<boolean> {
     const devices = await readDevices(commands)
     return interfaces.every(({ ifindex, mac }) =>
-      devices.some((device) => device.ifindex === ifindex && device.mac === mac.toLowerCase()),
+      devices.some(
+        (device) => device.ifindex === ifindex && (!isMacText(device.mac) || device.mac === mac.toLowerCase()),
+      ),
     )
   }
 

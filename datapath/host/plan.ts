@@ -19,6 +19,8 @@ export interface HostInterface {
   address: string
   /** True for the WireGuard ingress device; see wireguard.ts. */
   isWgIngress?: true
+  /** True if DPR adds an Ethernet header to the interface's packets. `mac` is then a placeholder; see vpn.h. */
+  isVpn?: true
   /**
    * True if IP protocols 4 and 41 on this interface belong to the kernel's own tunnel devices. Those packets are then
    * neither steered nor UDP-encapsulated, so DPR's unencrypted tunnels must all use UDP (`hasUdpTunnels`).

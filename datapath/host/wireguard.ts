@@ -22,6 +22,7 @@ import { loadObject } from '../kernel/loader/libbpf.ts'
 import { interfacesWithoutQdisc } from './steering.ts'
 import { QUIET_IPV6, writeSysctl } from '../../system/linux/sysctl.ts'
 import { OUR_ALIAS } from './interfaces.ts'
+import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
 
 /** WireGuard overhead per packet. The usual value for an IPv6 outer header is used for IPv4 too. */
 export const WIREGUARD_BYTES = 80
@@ -268,7 +269,8 @@ export async function openWgIngress(
   await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
   const lines = [
     `address replace ${WG_INGRESS_ADDRESS}/32 dev ${name} scope link`,
-    `link set dev ${name} mtu ${mtu} up`,
+    // The kernel turns IPv6 off on a device with a smaller MTU.
+    `link set dev ${name} mtu ${Math.max(mtu, IPV6_MTU_MIN)} up`,
   ]
   await runBatch(commands, 'ip', lines)
   const wgIngress = { name, ifindex, mac }

@@ -26,7 +26,7 @@ const UDP_HEADER_BYTES = 8
 /** IPv6 extension headers (RFC 8200, 4; RFC 4302) that the parser skips, and their maximum number. */
 const HOP_BY_HOP = 0
 const ROUTING = 43
-const FRAGMENT_HEADER_BYTES = 8
+export const FRAGMENT_HEADER_BYTES = 8
 export const FRAGMENT = 44
 const AUTHENTICATION = 51
 const DESTINATION_OPTIONS = 60

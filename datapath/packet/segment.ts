@@ -6,7 +6,15 @@
 import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
 import { put16, put32, u32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
-import { IPV6_DESTINATION, IPV6_HEADER_BYTES, IPV6_SOURCE, type IpView, TCP_FIN } from './ip-view.ts'
+import {
+  FRAGMENT,
+  FRAGMENT_HEADER_BYTES,
+  IPV6_DESTINATION,
+  IPV6_HEADER_BYTES,
+  IPV6_SOURCE,
+  type IpView,
+  TCP_FIN,
+} from './ip-view.ts'
 
 const TCP_PSH = 0x08
 const TCP_CWR = 0x80
@@ -76,13 +84,27 @@ export function completeChecksum(bytes: Uint8Array, start: number, field: number
 
 /** Maximum payload per fragment, rounded down to a multiple of 8 bytes (RFC 791). */
 export function fragmentPayloadBytes(view: IpView, mtu: number): number {
-  return (mtu - view.headerBytes) & ~7
+  return (mtu - view.headerBytes - (needsFragmentHeader(view) ? FRAGMENT_HEADER_BYTES : 0)) & ~7
+}
+
+function needsFragmentHeader({ isIpv6, headerBytes }: IpView): boolean {
+  return isIpv6 && headerBytes === IPV6_HEADER_BYTES
+}
+
+/**
+ * Whether a tunnel splits a packet although its sender forbids that, because an ICMP error would not help. No IPv6 sender
+ * goes below 1,280 bytes (RFC 8200, 5), and QUIC needs almost as much over IPv4 (RFC 9000, 14).
+ * @param bytes size of the packet, or of its largest segment
+ */
+export function cannotShrink(view: IpView, bytes: number): boolean {
+  if (bytes > IPV6_MTU_MIN) return false
+  return view.isIpv6 ? needsFragmentHeader(view) : view.udpBytes > 0 && !view.moreFragments
 }
 
 /**
  * Writes the IP header of one fragment. The payload is not copied. All options are repeated in every fragment: RFC 791
- * requires this for options with the copied bit, and receivers may ignore the others. An IPv6 packet must already be a
- * fragment and have no other extension header.
+ * requires this for options with the copied bit, and receivers may ignore the others. An IPv6 packet must have no
+ * extension header other than a fragment header.
  * @returns number of header bytes written
  */
 export function writeFragmentHeader(
@@ -99,10 +121,16 @@ export function writeFragmentHeader(
   const more = start + payloadBytes < whole || view.moreFragments
   out.set(bytes.subarray(view.offset, view.offset + view.headerBytes), at)
   if (view.isIpv6) {
-    put16(out, at + 4, view.headerBytes - IPV6_HEADER_BYTES + payloadBytes)
+    put16(out, at + 4, FRAGMENT_HEADER_BYTES + payloadBytes)
+    if (needsFragmentHeader(view)) {
+      out[at + 6] = FRAGMENT
+      put16(out, at + IPV6_HEADER_BYTES, view.protocol << 8)
+      put32(out, at + IPV6_HEADER_BYTES + 4, view.id)
+    }
     put16(out, at + IPV6_HEADER_BYTES + 2, (view.fragmentOffset + start) | Number(more))
-    return view.headerBytes
+    return IPV6_HEADER_BYTES + FRAGMENT_HEADER_BYTES
   }
+  if (view.dontFragment) put16(out, at + 4, view.id & 0xffff)
   put16(out, at + 2, view.headerBytes + payloadBytes)
   put16(out, at + 6, ((view.fragmentOffset + start) >>> 3) | (more ? 0x2000 : 0))
   setIpv4Checksum(out, at, view.headerBytes)

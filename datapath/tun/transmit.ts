@@ -26,6 +26,7 @@ import { SendBatch } from './send-batch.ts'
 import { put16, put32, u32 } from '../../system/ip/bytes.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, type ResetKind, writeIpv6Reset, writeReset } from '../packet/reset.ts'
 import {
+  cannotShrink,
   completeChecksum,
   TOO_BIG_HEADER_BYTES,
   writePacketTooBig,
@@ -195,7 +196,8 @@ export class Transmitter {
     const innerMtu = Math.min(routing.tunnelMtu[member]!, this.#tunnelMtu[member]!) - OUTER_HEADER_BYTES
     const largest = this.#largest(slot)
     if (largest === 0) return
-    if (largest > innerMtu && packet.dontFragment) this.#raw.tooBig(slot, slotAddress, innerMtu, nowMs)
+    if (largest > innerMtu && packet.dontFragment && !this.#splitsAnyway(largest))
+      this.#raw.tooBig(slot, slotAddress, innerMtu, nowMs)
     else {
       decrementTtl(slot, packet.offset)
       // Node-IP mode: replace this node's IP with its alias address, which the peers accept.
@@ -293,6 +295,13 @@ export class Transmitter {
     this.#raw.sent()
   }
 
+  /** IPv4 keeps path MTU discovery, unless the interface itself is too small for the tunnel to carry 1,280 bytes. */
+  #splitsAnyway(bytes: number): boolean {
+    const { packet, routing } = this.#core
+    const isSmallLink = routing.tunnelMtu[packet.member]! < IPV6_MTU_MIN + OUTER_HEADER_BYTES
+    return (packet.isIpv6 || isSmallLink) && cannotShrink(packet, bytes)
+  }
+
   #queueFrame(slot: Uint8Array, slotAddress: number, frameBytes: number, ownMac: Uint8Array): void {
     const { packet, routing } = this.#core
     const { member } = packet
@@ -368,6 +377,7 @@ class RawTransmitter {
   readonly #ipv6: SendBatch
   #cutCount = 0
   #outerId: number
+  #fragmentId: number
   readonly #icmpLimit: TokenBucket
 
   /** @param flushAll sends all queued packets, including these batches, and then calls `sent` */
@@ -389,6 +399,8 @@ class RawTransmitter {
     this.#icmpLimit = new TokenBucket(icmpPerSecond, icmpPerSecond)
     // Stagger the workers' IP IDs, so that two fragmentable packets to one peer do not get the same ID (RFC 6864, 4.3).
     this.#outerId = Math.floor(share * 0xffff) + 1
+    // Several backend nodes may send fragments from one address to one client.
+    this.#fragmentId = (this.#outerId + Math.imul(nodeAddress, 0x9e37)) & 0xffff
   }
 
   get clear(): SendBatch {
@@ -462,21 +474,23 @@ class RawTransmitter {
   }
 
   /**
-   * Fragments a packet without DF. The inner packet is fragmented, because the receiving datapath does not reassemble
+   * Fragments a packet. The inner packet is fragmented, because the receiving datapath does not reassemble
    * outer fragments.
    */
   #fragments(slot: Uint8Array, slotAddress: number, innerMtu: number, outerBytes: number): void {
     const { packet } = this.#core
     const payloadMax = fragmentPayloadBytes(packet, innerMtu)
     const whole = packet.totalBytes - packet.headerBytes
+    // The sender has not given such a packet a unique ID (RFC 6864, 4.1). A raw socket would replace the ID 0.
+    if (packet.dontFragment) packet.id = this.#fragmentId = (this.#fragmentId % 0xffff) + 1
     for (let i = 0; i * payloadMax < whole; i++) {
       const at = this.#nextCut()
-      writeFragmentHeader(slot, packet, payloadMax, i, this.#cuts, at + outerBytes)
+      const headerBytes = writeFragmentHeader(slot, packet, payloadMax, i, this.#cuts, at + outerBytes)
       const start = i * payloadMax
       this.#cut(
         at,
         outerBytes,
-        packet.headerBytes,
+        headerBytes,
         slotAddress + packet.offset + packet.headerBytes + start,
         Math.min(payloadMax, whole - start),
         i === 0 ? 1 : 0,

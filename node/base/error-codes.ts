@@ -46,7 +46,7 @@ export const ERROR_GROUPS = {
       exitCode: 6,
       meaning:
         'The `attachments` do not match this host: an interface is missing or has no IPv4 address, ' +
-        'or no interface has the node IP.',
+        'no interface has the node IP, or an interface without an Ethernet header cannot serve an address.',
       remedy: 'specify an interface that has an IPv4 address in `ip address`',
     },
     E_HOST_FACTS: {

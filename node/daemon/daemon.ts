@@ -153,7 +153,7 @@ class Daemon {
     const { exits, reloader, host, warnings, eventLog, log } = this.#context
     await this.#lock()
     await this.#openSource()
-    const joined = await joinCluster(this.#context, this.#owners)
+    const joined = await joinCluster(this.#context, this.#owners, this.#supervised)
     const { bringUp, parts, metrics, clients } = await this.#assemble(joined)
     exits.asked.throwIfAborted()
     this.#follower = await bringUp.run()

@@ -7,10 +7,11 @@ import type { ClusterKeys } from '../features/members/cluster-keys.ts'
 import { awaitsMembersMs } from '../features/members/members-file.ts'
 import type { Forwarding, DatapathChoice, HostDatapath } from '../host/forwarding.ts'
 import { type HostAttachment, datapathLink } from '../host/links/host-facts.ts'
+import { vpnWithoutBpf } from '../host/links/interface-support.ts'
 
 const HASH_KEY_BYTES = 16
 
-/** See `Forwarding.choose`. */
+/** See `Forwarding.choose`. @throws NodeError E_INTERFACE_UNKNOWN */
 export function chooseDatapath(
   forwarding: Forwarding,
   config: Config,
@@ -18,7 +19,10 @@ export function chooseDatapath(
   log: Logger,
 ): DatapathChoice {
   const interfaces = attachments.map(({ ifindex }) => ifindex)
-  return forwarding.choose({ config, interfaces, awaitsMembersMs: awaitsMembersMs(config), log })
+  const choice = forwarding.choose({ config, interfaces, awaitsMembersMs: awaitsMembersMs(config), log })
+  if (choice.delivery !== undefined || attachments.length !== 1 || !attachments[0]!.vpn) return choice
+  choice.close()
+  throw vpnWithoutBpf(attachments[0]!.interface)
 }
 
 /** Creates the datapath from the static configuration, without opening it. */

@@ -24,6 +24,7 @@ import { ownRecord, STARTING } from '../state/own-record.ts'
 import type { DaemonContext } from './context.ts'
 import type { OwnersWatch } from './owners-watch.ts'
 import { PublicIpWatch } from './public-ip-watch.ts'
+import { interfacesAtStart } from './interface-start.ts'
 
 /** Startup state after the node has joined the cluster. */
 export interface Joined {
@@ -39,7 +40,7 @@ export interface Joined {
 }
 
 /** Joins without serving traffic yet. Needs the lock, and does not change the host's network configuration. */
-export async function joinCluster(context: DaemonContext, owners: OwnersWatch): Promise<Joined> {
+export async function joinCluster(context: DaemonContext, owners: OwnersWatch, supervised: boolean): Promise<Joined> {
   const { host, reloader, undo, eventLog, warnings, log } = context
   const { files, bootId } = host
   const { asked } = context.exits
@@ -52,7 +53,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch): 
   const table = host.interfaces.table(config)
   table.open()
   undo.add('link table', () => table.close())
-  const interfaces = table.read()
+  const interfaces = await interfacesAtStart(context, table, supervised)
   const attachments = attachmentsAtStart(config, interfaces)
   const left = leftoverAddresses(config, withIpv6(interfaces, host.interfaces.addresses()))
   const { endpoints: seeds } = await resolveSeeds(config.gossip.seeds, host.gossip.lookup)

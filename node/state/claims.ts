@@ -14,6 +14,7 @@ import { someOf } from '../base/format.ts'
 import { aheadOfSelf, inCandidateOrder, isCandidate } from './candidates.ts'
 import { claimsOf, floatingIpOf } from './floating-ips.ts'
 import { missingSegmentFinder, segmentOf } from './vip-segments.ts'
+import { NO_MAC } from '../../system/ip/bytes.ts'
 
 /**
  * Maximum number of service addresses per cluster, limited by the host setup and the member record. `fairShare` chooses
@@ -507,7 +508,7 @@ export function commonSegment(
 ): { ours: Attachment; theirs: Attachment } | undefined {
   for (const mine of ours) {
     const other = theirs.find(({ segment }) => segment === mine.segment)
-    if (other !== undefined) return { ours: mine, theirs: other }
+    if (other !== undefined && mine.mac !== NO_MAC && other.mac !== NO_MAC) return { ours: mine, theirs: other }
   }
   return undefined
 }

@@ -313,7 +313,7 @@ function basisOf(
   const probe = isPeer ? probeOf(record, ways, probeTargets) : undefined
   const given = { index, generation }
   const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, given, undefined) : undefined
-  const isNarrow = path !== undefined && !carriesIpv6(path)
+  const isNarrow = path !== undefined && !carriesIpv6(path, record)
   return {
     id: record.id,
     status,

@@ -15,6 +15,7 @@ import { encryptionBetween } from './path-choice.ts'
 import { arrivingNodeIps } from './own-record.ts'
 import { arrivingMtu } from './segment-mtus.ts'
 import type { MembershipState } from './cluster-state.ts'
+import { frameMac } from '../host/links/vpn.ts'
 
 const IPV4_TCP_HEADERS_BYTES = 40
 const IPV6_TCP_HEADERS_BYTES = 60
@@ -99,11 +100,12 @@ export function hostPlan(
   return {
     device: datapath.device,
     interfaces: [
-      ...attachments.map(({ interface: name, ifindex, mac, address }) => ({
+      ...attachments.map(({ interface: name, ifindex, mac, address, vpn }) => ({
         name,
         ifindex,
-        mac,
+        mac: frameMac({ ifindex, mac }),
         address,
+        ...(vpn && { isVpn: true as const }),
         ...foreignIpip,
       })),
       ...(wgIngress === undefined
@@ -168,13 +170,15 @@ function clamps(
       return { address, size: isAlias ? aliasSize(arriving) : arriving - addedBytes, isBothWays: isAlias }
     }),
   ]
+  // A VPN may have only the minimum IPv6 MTU, which leaves less for a tunnel inside it.
+  const ipv6MssMin = attachments.some(({ vpn }) => vpn) ? IPV4_MSS_MIN : IPV6_MSS_MIN
   return sizes
     .filter(({ size }) => size < largest)
     .map(({ address, size, isBothWays }) => ({
       address,
       ...(isBothWays && { isBothWays }),
       mss: isIpv6Text(address)
-        ? Math.max(IPV6_MSS_MIN, size - IPV6_TCP_HEADERS_BYTES)
+        ? Math.max(ipv6MssMin, size - IPV6_TCP_HEADERS_BYTES)
         : Math.max(IPV4_MSS_MIN, size - IPV4_TCP_HEADERS_BYTES),
     }))
 }

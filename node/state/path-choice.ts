@@ -18,6 +18,7 @@ import type { Attachment, MemberRecord, MemberStatus } from '../../gossip/types.
 import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
 import type { Addressing, Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
+import { NO_MAC } from '../../system/ip/bytes.ts'
 
 /** First gossip protocol version in which nodes answer path probes. */
 const PROBED_SINCE_PROTOCOL = 2
@@ -204,8 +205,12 @@ export function choosePath(
   return { mode: up ?? kept, open: up !== undefined, probed }
 }
 
-/** Whether the path supports the minimum IPv6 MTU. Assumed true until probes have measured the tunnel MTU. */
-export function carriesIpv6({ mode, probed }: PathChoice): boolean {
+/**
+ * Whether the path supports the minimum IPv6 MTU. Assumed true until probes have measured the tunnel MTU. A peer whose
+ * node IP is on a VPN clamps the MSS below that minimum, and the datapaths fragment other packets.
+ */
+export function carriesIpv6({ mode, probed }: PathChoice, { own = [], attachments }: MemberRecord): boolean {
+  if (own.length > 0 && attachments[0]?.mac === NO_MAC) return true
   const outerMtu = probed?.tunnelMtu ?? 0
   return mode !== 'ipip' || outerMtu === 0 || outerMtu >= IPV6_MTU_MIN + OUTER_HEADER_BYTES
 }

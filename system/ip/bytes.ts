@@ -47,3 +47,6 @@ export function parseMac(text: string): Uint8Array {
   if (!/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i.test(text)) throw new RangeError(`"${text}" is not a MAC address`)
   return Uint8Array.from(text.split(':'), (part) => parseInt(part, 16))
 }
+
+/** The MAC of `lo` and of interfaces without an Ethernet header. */
+export const NO_MAC = '00:00:00:00:00:00'

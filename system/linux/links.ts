@@ -17,7 +17,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { HostError } from '../errors.ts'
-import { formatIpv4, formatMac } from '../ip/bytes.ts'
+import { formatIpv4, formatMac, NO_MAC } from '../ip/bytes.ts'
 import { formatIpv6 } from '../ip/ip-text.ts'
 import * as libc from './libc.ts'
 import {
@@ -51,6 +51,8 @@ const ADDRESS_BYTES = 8
 const IFLA_ADDRESS = 1
 const IFLA_IFNAME = 3
 const IFLA_MTU = 4
+const IFLA_LINKINFO = 18
+const IFLA_INFO_KIND = 1
 const IFLA_EXT_MASK = 29
 const RTEXT_FILTER_SKIP_STATS = 8
 const IFA_ADDRESS = 1
@@ -58,9 +60,9 @@ const IFA_LOCAL = 2
 const IFA_F_TEMPORARY = 0x01
 const IFA_F_DEPRECATED = 0x20
 const ARPHRD_ETHER = 1
+const ARPHRD_NONE = 0xfffe
 const IFF_UP = 0x1
 const IFF_RUNNING = 0x40
-const NO_MAC = '00:00:00:00:00:00'
 /**
  * Multicast groups (RTNLGRP_* as a bit mask) for changes to links, qdiscs and filters, IPv4 addresses, and settings
  * such as rp_filter.
@@ -85,6 +87,9 @@ const FILTER: readonly Instruction[] = [
 ]
 /** Size of struct sockaddr_nl: family, padding, port id, groups. */
 const SOCKADDR_BYTES = 12
+
+/** Other tunnel devices, such as GRE and xfrm, may show tc the remains of an outer header. */
+const VPN_KINDS: ReadonlySet<string> = new Set(['wireguard', 'tun'])
 
 /** Maximum number of notifications drained per call. */
 const NOTIFICATIONS_MAX = 256
@@ -126,6 +131,8 @@ export interface KernelLink extends InterfaceIdentity {
   ipv6Addresses?: KernelIpv6Address[]
   /** Whether the interface has the `ingress` qdisc in place of `clsact`; see `hasEgressHook`. */
   hasIngressQdisc?: true
+  /** Whether it is a WireGuard or TUN interface, whose packets start with the IP header. */
+  isVpn?: true
 }
 
 const sockaddr = new libc.NativeMemory(SOCKADDR_BYTES)
@@ -247,7 +254,7 @@ function readQdisc(datagram: DataView, body: number, end: number, links: Map<num
 }
 
 function readLink(datagram: DataView, body: number, end: number, links: Map<number, KernelLink>): void {
-  const isEthernet = datagram.getUint16(body + 2, true) === ARPHRD_ETHER
+  const hardware = datagram.getUint16(body + 2, true)
   const ifindex = datagram.getInt32(body + 4, true)
   const flags = datagram.getUint32(body + 8, true)
   const up = (flags & IFF_UP) !== 0 && (flags & IFF_RUNNING) !== 0
@@ -255,8 +262,12 @@ function readLink(datagram: DataView, body: number, end: number, links: Map<numb
   eachAttribute(datagram, body + LINK_BYTES, end, (type, from, bytes) => {
     if (type === IFLA_IFNAME) link.name = text(datagram, from, bytes)
     else if (type === IFLA_MTU && bytes >= 4) link.mtu = datagram.getUint32(from, true)
-    else if (type === IFLA_ADDRESS && bytes === 6 && isEthernet) {
+    else if (type === IFLA_ADDRESS && bytes === 6 && hardware === ARPHRD_ETHER) {
       link.mac = formatMac(new Uint8Array(datagram.buffer, datagram.byteOffset + from, bytes))
+    } else if (type === IFLA_LINKINFO && hardware === ARPHRD_NONE) {
+      eachAttribute(datagram, from, from + bytes, (inner, at, length) => {
+        if (inner === IFLA_INFO_KIND && VPN_KINDS.has(text(datagram, at, length))) link.isVpn = true
+      })
     }
   })
   if (link.name !== '') links.set(ifindex, link)

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { errnoOf, NodeError } from '../../base/errors.ts'
 import type { Files } from '../../host/files.ts'
 
-const IDENTITY_FILE = 'identity.key'
+export const IDENTITY_FILE = 'identity.key'
 const IDENTITY_BYTES_MAX = 4_096
 /** Disk-full errors, which may be temporary. */
 const FULL: readonly (string | undefined)[] = ['ENOSPC', 'EDQUOT']

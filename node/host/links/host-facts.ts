@@ -14,9 +14,10 @@ import { NodeError } from '../../base/errors.ts'
 import type { InterfaceAddresses } from '../interfaces.ts'
 import { cidrOf, hasDetectedInterfaces, poolAddresses, withPoolInterfaces, type PoolConfig } from './pool-subnets.ts'
 import { sourceAddresses, type SourceConfig } from './source-addresses.ts'
+import { frameMac, type VpnFacts } from './vpn.ts'
 
 /** This host's interface on one L2 segment. `address` is the interface's own IP address, never a VIP. */
-export interface HostAttachment extends KernelAddress {
+export interface HostAttachment extends KernelAddress, VpnFacts {
   interface: string
   ifindex: number
   segment: string
@@ -162,7 +163,7 @@ export function ownAddress(
 }
 
 export function attachment(
-  found: KernelLink,
+  found: KernelLink & VpnFacts,
   chosen: KernelAddress,
   segment: string | undefined,
   config: PoolConfig & Partial<Pick<Config, 'nodeAddress'>> = {},
@@ -180,13 +181,14 @@ export function attachment(
     mac: found.mac,
     mtu: found.mtu,
     up: found.up,
+    ...(found.vpn && { vpn: found.vpn }),
     ...(found.hasIngressQdisc === true && { hasIngressQdisc: true }),
     ...(hasPools && { subnets: inPools.map(({ address, prefixLength }) => `${address}/${prefixLength}`) }),
   }
 }
 
 export function datapathLink({ interface: name, ifindex, mac, address }: HostAttachment): DatapathLink {
-  return { name, ifindex, mac: parseMac(mac), address: parseIpv4(address) }
+  return { name, ifindex, mac: parseMac(frameMac({ ifindex, mac })), address: parseIpv4(address) }
 }
 
 /** Service addresses that the previous daemon left configured on this host. */

@@ -12,6 +12,8 @@ import { WORKERS_MAX } from '../../base/config/values.ts'
 import { NodeError } from '../../base/errors.ts'
 import { type PoolConfig, poolAddresses } from './pool-subnets.ts'
 import type { SourceConfig } from './source-addresses.ts'
+import { gatewaysOf } from '../../../system/linux/routes.ts'
+import { withVpnFacts } from './vpn.ts'
 
 /**
  * Poll interval for IPv6 addresses. They are polled because netlink would send a notification for every router
@@ -45,7 +47,8 @@ export class HostTable extends LinkTable {
   }
 
   override read(): KernelLink[] {
-    const links = addPlaceholder(super.read(), this.#config)
+    const hasRouter = (name: string): boolean => gatewaysOf(name).length > 0
+    const links = withVpnFacts(addPlaceholder(super.read(), this.#config), this.#config, hasRouter)
     if (!this.#tracksIpv6) return links
     this.#ipv6 = readIpv6Addresses()
     return addIpv6Addresses(links, this.#ipv6).map((link) => withPoolPlaceholder(link, this.#config))

@@ -5,6 +5,7 @@ import { formatIpv4 } from '../../../system/ip/bytes.ts'
 import type { Attachment } from '../../../gossip/types.ts'
 import type { HostRoutes } from '../interfaces.ts'
 import type { HostAttachment } from './host-facts.ts'
+import { withUnderlay } from './vpn.ts'
 
 /** MTU assumed while the host has no interface. */
 const MTU_USUAL = 1_500
@@ -30,7 +31,7 @@ export function smallestMtu(attachments: readonly Pick<HostAttachment, 'mtu'>[])
 }
 
 export function ownLinks(routes: HostRoutes, attachments: readonly HostAttachment[]): OwnLinks {
-  const claimLinks = attachments.map(({ segment, up, interface: name, ifindex, mac, address }) => ({
+  const claimLinks = withUnderlay(attachments).map(({ segment, up, interface: name, ifindex, mac, address }) => ({
     segment,
     up,
     interface: name,

@@ -64,6 +64,7 @@ import {
 } from './check.ts'
 import { evaluateVipInterfaces } from './vip-interfaces.ts'
 import { checkConditions } from './conditions.ts'
+import { evaluateVpn } from './vpn.ts'
 
 const DEVICE_USUAL = 'dpr0'
 
@@ -120,6 +121,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
     isTransparent,
     engine: datapathHere(config, loadError),
   }
+  await check('VPN', () => evaluateVpn(subject))
   await examineKernel(subject, loadError, check)
   if (attachments.length > 0) await examineNetwork(subject, check)
   if (config !== undefined && kubernetes === undefined)

@@ -16,6 +16,7 @@ import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.t
 import { lastPathReplyMs, relaysReplies, type PathConfig } from '../../../state/path-choice.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { witnessesOn, type HostEvidence, type Prober } from '../../health/evidence/prober.ts'
+import { withUnderlay } from '../../../host/links/vpn.ts'
 
 export interface DeadHostsOptions {
   prober: Pick<Prober, 'host'>
@@ -79,7 +80,7 @@ export class DeadHosts {
     const seen = { ...waiting, interestIn, failoverMs, unsure: stale, nowMs, members, flowsAt, pathReplyMs }
     for (const id of this.#watch.update(seen)) {
       const member = members.find(({ record }) => record.id === id)!
-      void this.#ask(member, seen, attachments, config, services.table.ports('tcp')[0]?.first)
+      void this.#ask(member, seen, withUnderlay(attachments), config, services.table.ports('tcp')[0]?.first)
     }
     for (const event of this.#events.update(members, { existing: this.existing, flowsAt }, version !== this.version))
       this.#emit(event)

@@ -18,6 +18,7 @@ import type { EntryReports } from './entry-reports.ts'
 import { BATCH_MAX, type ServerFinding, type ServerRequest } from './messages.ts'
 import { batchOf, entryNodeOf, isRunning, mustAnswer, probersOf, targetsAt, type ProbeTarget } from './probe-plan.ts'
 import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
+import { lacksEthernet } from '../../../host/links/vpn.ts'
 
 /** Interval between rounds. It and the repetitions, one per second, find an outage within 12 s. */
 const ROUND_MS = 4_900
@@ -257,6 +258,7 @@ export class AddressProbes {
   /** @returns the next hop's MAC, `silent` or `failed` */
   async #resolve(address: string, route: ClientRoute): Promise<string> {
     const { prober, nowMs } = this.#options
+    if (lacksEthernet(route.link)) return route.link.mac
     const known = this.#nextHops.get(address)
     if (known?.route === route && nowMs() - known.atMs < NEXT_HOP_MS) return known.mac
     const found = await prober.neighbour('client-path', route.link, route.nextHop, HOST_ARP_TIMEOUT_MS)

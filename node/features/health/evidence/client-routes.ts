@@ -2,7 +2,7 @@
  * Finds the interface and next hop through which a client on this host's network would reach a service address. The
  * kernel cannot be asked, because the address is on `lo`.
  */
-import { formatIpv4 } from '../../../../system/ip/bytes.ts'
+import { formatIpv4, NO_MAC } from '../../../../system/ip/bytes.ts'
 import { formatIpv6, isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { ipBlockOf, isIn, parseIp, parseIpPrefix } from '../../../base/config/ip.ts'
 import { Memo } from '../../../base/memo.ts'
@@ -11,6 +11,7 @@ import { stableIpv6Of } from '../../../host/links/node-ipv6.ts'
 import { shownAddress, type Vip } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ClientRoute } from './prober.ts'
+import { isPlaceholder } from '../../../base/config/placeholder.ts'
 
 /** Changes of the interfaces that DPR does not use are noticed only this often. */
 export const REREAD_MS = 60_000
@@ -51,7 +52,7 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
   const links = interfaces
     .table(config)
     .read()
-    .filter(({ mac }) => mac !== '00:00:00:00:00:00')
+    .filter(({ mac }) => mac !== NO_MAC)
     .map(({ name, ifindex, mac }) => {
       const own = (addresses[name] ?? []).filter(({ address }) => !vips.has(address))
       const subnets = own.flatMap(({ address, cidr }) => {
@@ -61,11 +62,19 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
       return { name, ifindex, mac, subnets, isAttached: wanted.some((one) => one.ifindex === ifindex) }
     })
   const uplink = routes.defaultInterface() ?? wanted[0]?.ifindex
+  const vpn = wanted.find((own) => own.vpn)
   const found = new Map<string, ClientLink | undefined>()
 
   function find(vip: Vip): ClientLink | undefined {
     const address = shownAddress(vip)
     const isIpv6 = isIpv6Text(address)
+    // While the VPN interface is missing, its addresses must not be probed through the default route.
+    if (vip.own !== undefined && wanted[0]?.address !== config.nodeAddress) return undefined
+    if (vpn !== undefined && vip.own !== undefined) {
+      const link = { name: vpn.interface, ifindex: vpn.ifindex, mac: vpn.mac, address: vpn.address }
+      const source = isIpv6 ? config.nodeAddressIpv6 : isPlaceholder(vpn.address) ? undefined : vpn.address
+      return { link, source, nextHop: address, router: undefined, isAttached: true }
+    }
     const subnetOn = ({ subnets }: (typeof links)[0]) => subnets.find(({ block }) => isIn(block, parseIp(address)!))
     const lengthOn = (one: (typeof links)[0]): number => subnetOn(one)!.block.prefixLength
     const [onLink] = links

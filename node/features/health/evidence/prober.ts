@@ -10,6 +10,7 @@ import type { Attachment, Member } from '../../../../gossip/types.ts'
 import { formatMac, parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
 import { parseIpv6 } from '../../../../system/ip/ip-text.ts'
 import type { HostProbes, NeighbourProber } from '../../../host/probes.ts'
+import { lacksEthernet } from '../../../host/links/vpn.ts'
 
 /** Probes per second, which is also the burst size. Each limit exceeds the demand that its comment names. */
 export const PROBES_PER_SECOND = {
@@ -219,6 +220,7 @@ export class Prober {
   }
 
   async #ask(link: ProbeLink, target: string, timeoutMs: number, test: NeighbourTest): Promise<NeighbourEvidence> {
+    if (lacksEthernet(link)) return FAILED
     try {
       const mac = await this.#neighbours.ask(queryOf(link, target, test), timeoutMs)
       return mac === undefined ? { is: 'silent' } : { is: 'answers', mac: formatMac(mac) }
