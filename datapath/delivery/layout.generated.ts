@@ -17,6 +17,7 @@ export const NAT_FROM_VIP = 512
 export const NAT_ROUTED = 1024
 export const NAT_SHIFTED = 2048
 export const NAT_SESSION = 4096
+export const NAT_ANCHOR = 32768
 export const NAT_CLOSED = 192
 export const NAT_STATE = 224
 export const TRANSLATION = {
@@ -67,6 +68,8 @@ export const ENUM_ENTRANCE = {
 export const SEEN_REACHED = 1
 export const SEEN_ANSWERED = 2
 export const SEEN_REFUSED = 4
+export const SAMPLE_TO_NODE_IP = 2
+export const SAMPLE_TO_ANCHOR = 3
 export const ROUTE = {
   sample: 0,
   client: 8,
@@ -160,4 +163,21 @@ export const REVERSE_PATH = {
   destination: 8,
   client: 12,
   bytes: 16,
+} as const
+export const ANCHOR_LIST = {
+  floatingIps: 0,
+  anchors: 64,
+  bytes: 128,
+} as const
+export const OVERRIDE_KEEP = 1
+export const OVERRIDE_ANCHOR = 2
+export const OVERRIDE_BLOCKED = 4
+export const OVERRIDES_MAX = 16384
+export const OVERRIDE_KEY = {
+  bits: 0,
+  ifindex: 4,
+  destination: 8,
+  slot: 12,
+  client: 16,
+  bytes: 32,
 } as const

@@ -6,7 +6,16 @@
  */
 import type { MapMemory } from '../kernel/loader/bpf-maps.ts'
 import type { NodePort } from '../linux/node-ports.ts'
-import { DELIVERY, ENUM_ENTRANCE, ROUTE, SEEN_ANSWERED, SEEN_REACHED, SEEN_REFUSED } from './layout.generated.ts'
+import {
+  DELIVERY,
+  ENUM_ENTRANCE,
+  ROUTE,
+  SAMPLE_TO_ANCHOR,
+  SAMPLE_TO_NODE_IP,
+  SEEN_ANSWERED,
+  SEEN_REACHED,
+  SEEN_REFUSED,
+} from './layout.generated.ts'
 
 export const SLOT_ROUTES = 4
 const ENTRANCES = Object.keys(ENUM_ENTRANCE) as (keyof typeof ENUM_ENTRANCE)[]
@@ -57,6 +66,8 @@ export interface Sample extends Outcome {
    * ingress interface, whatever the route's `variant` is.
    */
   isFixed: boolean
+  /** Set if a VIP was translated for a server that is bound to this address. Such a flow uses no fallback. */
+  boundTo?: 'node-ip' | 'anchor'
 }
 
 export class Route {
@@ -104,6 +115,8 @@ export class Route {
       port: view.getUint16(at + ROUTE.sample + SAMPLE_PORT),
       arrival: view.getUint32(at + ROUTE.arrival, true),
       isFixed: bytes[at + ROUTE.isFixed] === 1,
+      ...(bytes[at + ROUTE.isFixed] === SAMPLE_TO_NODE_IP && { boundTo: 'node-ip' }),
+      ...(bytes[at + ROUTE.isFixed] === SAMPLE_TO_ANCHOR && { boundTo: 'anchor' }),
     }
   }
 

@@ -5,18 +5,22 @@
  */
 import { networkInterfaces } from 'node:os'
 import type { ProbedConnection } from '../flows/flow.ts'
+import { FLOATING_IPS } from '../kernel/filters-layout.generated.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { boottimeMs, close, interfaceIndex } from '../../system/linux/libc.ts'
 import { swap32 } from '../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import { type SocketTranslations, TCP_ESTABLISHED, type WireTuple } from '../../system/sockets/local-sockets.ts'
 import { secondsOf } from './clock.ts'
 import { targetPortsOf } from './gates.ts'
 import { attachedMaps } from './filters.ts'
 import {
+  ANCHOR_LIST,
   DELIVERY,
   FAMILY,
   NAT_ALIAS,
+  NAT_ANCHOR,
   NAT_BUCKET,
   NAT_CLOSED,
   NAT_KEPT,
@@ -30,11 +34,14 @@ import {
 import { layoutOf } from './migration.ts'
 
 const KEY_BYTES = 8
+const ANCHOR_OFFSETS = Array.from({ length: FLOATING_IPS }, (_, i) => 4 * i)
 
 export class TranslationTable implements SocketTranslations {
   /** The `delivery` eBPF map. */
   readonly state: Mapping
   readonly #buckets: Mapping
+  /** Undefined for the programs of an older version. */
+  readonly #anchors: Mapping | undefined
   readonly #found = { destination: 0, clientPort: 0, servicePort: 0 }
   #isClosed = false
 
@@ -43,9 +50,16 @@ export class TranslationTable implements SocketTranslations {
    * the `delivery` map that all layouts have.
    * @throws HostError E_NO_BPF
    */
-  constructor(stateFd: number, translationsFd: number, buckets: number, stateBytes: number = DELIVERY.bytes) {
+  constructor(
+    stateFd: number,
+    translationsFd: number,
+    buckets: number,
+    anchorsFd?: number,
+    stateBytes: number = DELIVERY.bytes,
+  ) {
     this.state = new Mapping(stateFd, stateBytes)
     this.#buckets = new Mapping(translationsFd, buckets * NAT_BUCKET.bytes)
+    this.#anchors = anchorsFd === undefined ? undefined : new Mapping(anchorsFd, ANCHOR_LIST.bytes)
   }
 
   /** Opens the table of the programs attached in this network namespace. Works whether or not a daemon is running. */
@@ -53,9 +67,15 @@ export class TranslationTable implements SocketTranslations {
     const maps = attachedMaps(Object.keys(networkInterfaces()).map((name) => interfaceIndex(name)))
     if (maps === undefined) return undefined
     try {
-      const { delivery, translations } = maps
+      const { delivery, translations, anchors } = maps
       if (layoutOf(delivery) === undefined) return undefined
-      return new TranslationTable(delivery.fd, translations.fd, translations.entriesMax, delivery.valueBytes)
+      return new TranslationTable(
+        delivery.fd,
+        translations.fd,
+        translations.entriesMax,
+        anchors?.fd,
+        delivery.valueBytes,
+      )
     } finally {
       for (const { fd } of Object.values(maps)) close(fd)
     }
@@ -64,7 +84,32 @@ export class TranslationTable implements SocketTranslations {
   get addresses(): number[] {
     if (this.#isClosed) return []
     this.setClock(boottimeMs())
-    return [this.#ownNumber(false), this.#ownNumber(true)].filter((number) => number !== 0)
+    const anchors = ANCHOR_OFFSETS.map((at) => this.#anchors?.view.getUint32(ANCHOR_LIST.anchors + at) ?? 0)
+    return [this.#ownNumber(false), this.#ownNumber(true), ...anchors].filter((number) => number !== 0)
+  }
+
+  /** Lets the programs deliver a floating IP's flows to its anchor. @param anchors by floating IP */
+  setAnchors(anchors: Readonly<Record<string, string>>): void {
+    const pairs = Object.entries(anchors)
+    if (pairs.length > 0) this.state.view.setUint16(DELIVERY.hasGates, 1, true)
+    for (const [i, at] of ANCHOR_OFFSETS.entries()) {
+      const [floatingIp = 0, anchor = 0] = pairs[i]?.map(ipNumber) ?? []
+      this.#anchors?.view.setUint32(ANCHOR_LIST.anchors + at, anchor)
+      this.#anchors?.view.setUint32(ANCHOR_LIST.floatingIps + at, floatingIp)
+    }
+  }
+
+  /** Returns the anchor of a floating IP, or 0. */
+  anchorOf(floatingIp: number): number {
+    const view = this.#isClosed ? undefined : this.#anchors?.view
+    const at = ANCHOR_OFFSETS.find((one) => view?.getUint32(ANCHOR_LIST.floatingIps + one) === floatingIp)
+    return at === undefined ? 0 : view!.getUint32(ANCHOR_LIST.anchors + at)
+  }
+
+  /** Returns the anchor to which a TCP flow is translated, or 0. @param localPorts the result of `localPortsOf` */
+  anchorOfFlow(client: number, destination: number, localPorts: number): number {
+    const main = this.#isClosed ? -1 : this.#find(client, localPorts, 0, destination)
+    return main >= 0 && (this.#flags(main) & NAT_ANCHOR) !== 0 ? this.anchorOf(destination) : 0
   }
 
   get targetPorts(): number[] {
@@ -76,12 +121,16 @@ export class TranslationTable implements SocketTranslations {
   }
 
   /** Returns a socket's original destination and ports. Also refreshes the entry to protect it from eviction. */
-  onWire(client: number, ports: number, state: number): WireTuple | undefined {
+  onWire(client: number, ports: number, state: number, address: number): WireTuple | undefined {
     const main = this.#isClosed ? -1 : this.#find(client, ports, 0)
     if (main < 0) return undefined
     const { view } = this.#buckets
     const found = this.#found
     found.destination = view.getUint32(main + TRANSLATION.destination)
+    // The key lacks the local address, so the entry may be that of another socket.
+    const isAtAnchor = (this.#flags(main) & NAT_ANCHOR) !== 0
+    if (address !== (isAtAnchor ? this.anchorOf(found.destination) : this.#ownNumber(isIpv6Number(address))))
+      return undefined
     found.clientPort = view.getUint16(main + TRANSLATION.otherPort)
     found.servicePort = view.getUint16(main + TRANSLATION.otherService) || ports & 0xffff
     this.#refresh(main, state)
@@ -156,6 +205,7 @@ export class TranslationTable implements SocketTranslations {
     this.#isClosed = true
     this.state.close()
     this.#buckets.close()
+    this.#anchors?.close()
   }
 
   get #now(): number {
@@ -213,7 +263,7 @@ export class TranslationTable implements SocketTranslations {
  */
 export function atSocket(
   connection: ProbedConnection,
-  table: Pick<TranslationTable, 'localPortsOf' | 'ownAddress'> | undefined,
+  table: Pick<TranslationTable, 'localPortsOf' | 'ownAddress' | 'anchorOfFlow'> | undefined,
   nodeIps: readonly { address: string; inner: string }[],
 ): ProbedConnection {
   const { client, published, ports, ipv6 } = connection
@@ -222,11 +272,12 @@ export function atSocket(
   const localPorts = connection.isRedirected
     ? undefined
     : table?.localPortsOf(client, direct?.number ?? published, ports)
+  const anchor = localPorts === undefined ? 0 : table!.anchorOfFlow(client, published, localPorts)
   const own = direct ?? (localPorts === undefined ? undefined : table?.ownAddress(ipv6 !== undefined))
   if (own === undefined) return connection
   return {
     ...connection,
-    published: own.number,
+    published: anchor || own.number,
     ports: localPorts ?? ports,
     ...(ipv6 && { ipv6: { client: ipv6.client, published: own.bytes! } }),
   }

@@ -47,7 +47,7 @@ export interface WireTuple {
  * IP as its local address instead of the alias address.
  */
 export interface SocketTranslations {
-  /** Node IPs whose sockets may be translated. Read once per list. */
+  /** Node IPs and anchors whose sockets may be translated. Read once per list. */
   readonly addresses: readonly number[]
   /** The servers' ports to which service ports are translated. Read once per list. */
   readonly targetPorts?: readonly number[]
@@ -56,7 +56,7 @@ export interface SocketTranslations {
    * @param ports packed as in the flow table
    * @returns undefined if the connection is not translated
    */
-  onWire(client: number, ports: number, state: number): WireTuple | undefined
+  onWire(client: number, ports: number, state: number, address: number): WireTuple | undefined
 }
 
 /**
@@ -101,7 +101,9 @@ export class SocketScope {
     this.#shown = new Set([...this.#onWire, ...this.translated])
     this.#targetPorts = translations?.targetPorts ?? []
     const hasTargets = this.#targetPorts.length > 0
-    this.shownPorts = hasTargets ? Uint16Array.from([...this.servicePorts, ...this.#targetPorts]) : this.servicePorts
+    this.shownPorts = hasTargets
+      ? Uint16Array.from(new Set([...this.servicePorts, ...this.#targetPorts]))
+      : this.servicePorts
     this.shown = Uint32Array.from(this.#shown)
     for (const port of this.servicePorts) this.#ports[port >> 3]! |= 1 << (port & 7)
   }
@@ -183,7 +185,7 @@ export class SocketList {
     const shown = state === TCP_NEW_SYN_RECV ? TCP_SYN_RECV : state
     if (shown > 31 || ((LISTED_STATES >>> shown) & 1) === 0 || !this.scope.has(address, publishedPort)) return
     const wire = this.scope.translated.includes(address)
-      ? this.scope.translations!.onWire(client, (clientPort << 16) | publishedPort, shown)
+      ? this.scope.translations!.onWire(client, (clientPort << 16) | publishedPort, shown, address)
       : undefined
     const published = this.scope.publishedAt(wire?.destination ?? address)
     const port = wire?.servicePort ?? publishedPort

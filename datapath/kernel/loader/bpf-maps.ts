@@ -10,6 +10,7 @@ import { HostError } from '../../../system/errors.ts'
 const MAP_LOOKUP_ELEM = 1
 const MAP_UPDATE_ELEM = 2
 const MAP_DELETE_ELEM = 3
+const MAP_GET_NEXT_KEY = 4
 const MAP_LOOKUP_BATCH = 24
 const MAP_UPDATE_BATCH = 26
 const MAP_DELETE_BATCH = 27
@@ -115,6 +116,11 @@ export class HashMap {
   /** Looks up the key at `index` and stores its value at the same index. Returns false if the key is missing. */
   find(entries: Entries, index: number): boolean {
     return this.#runOne(MAP_LOOKUP_ELEM, entries, index, ELEMENT_ATTRIBUTES_BYTES)
+  }
+
+  /** Stores the key that follows the first key of `entries` as its value; after a missing key, the map's first key. */
+  findNextKey(entries: Entries): boolean {
+    return this.#runOne(MAP_GET_NEXT_KEY, entries, 0, ELEMENT_ATTRIBUTES_BYTES)
   }
 
   /**

@@ -16,7 +16,7 @@ const ATTRIBUTES_BYTES = 16
 /** Size of the `bpf_attr` variant for BPF_PROG_QUERY, and the offset of its program count. */
 const QUERY_BYTES = 64
 const QUERY_COUNT = 24
-const MAPS_MAX = 16
+const MAPS_MAX = 32
 /** Size of `struct bpf_prog_info` through its name field, and field offsets. */
 const PROGRAM_INFO_BYTES = 80
 const PROGRAM_ID = 4

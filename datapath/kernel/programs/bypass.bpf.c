@@ -5,6 +5,7 @@
  * A frame is delivered directly if all of these hold. Any other frame continues to the next filter unchanged.
  *   frame    untagged IPv4, addressed to this interface
  *   packet   TCP without SYN, FIN or RST; no IP options; not a fragment
+ *   port     no flow of this port was translated to an anchor, which only the delivery programs do
  *   flow     the 4-tuple is in `flows`, where the worker lists its local flows (bypass.ts)
  *   punted   a packet of this flow was punted within the last nine minutes. The worker must see the handshake's
  *            final ACK, and one packet before each idle timeout (flow-table.ts).
@@ -15,6 +16,7 @@
  *
  * Nothing else is validated, because the network stack does that.
  */
+#include "include/anchors.h"
 #include "include/own-services.h"
 #include "include/requests.h"
 
@@ -50,6 +52,7 @@ SEC("tc")
 int dpr_bypass(struct __sk_buff *skb)
 {
 	struct packet *packet = this_packet();
+	const struct delivery *d = delivery_state();
 	struct bypassed *flow;
 	__u32 sequence, now;
 	__u8 flags;
@@ -61,7 +64,7 @@ int dpr_bypass(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	/* A flow key starts with the fields of `struct connection`. */
 	flow = bpf_map_lookup_elem(&flows, &packet->key);
-	if (!flow || flow->ended)
+	if (!flow || flow->ended || !d || is_target_port(d, packet->key.published_port))
 		return TC_ACT_UNSPEC;
 	sequence = packet->sequence;
 	if (flags & (FIN | RST)) {

@@ -9,6 +9,7 @@ const NODE_IPS = [
 ]
 const TRANSLATING = {
   localPortsOf: () => (2 << 16) | 80,
+  anchorOfFlow: () => 0,
   ownAddress: () => ({ number: ipNumber('10.1.0.1'), bytes: new Uint8Array(16) }),
 }
 

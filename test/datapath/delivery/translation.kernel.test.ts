@@ -3,9 +3,13 @@
  * for byte.
  */
 import { execFileSync } from 'node:child_process'
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { createSocket } from 'node:dgram'
+import { once } from 'node:events'
+import { createServer } from 'node:net'
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { removeDeliveryFilters } from '../../../datapath/delivery/filters.ts'
+import { type OverrideAction, writeOverrides } from '../../../datapath/delivery/overrides.ts'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { put16 } from '../../../system/ip/bytes.ts'
 import { formatIpv6, ipNumber } from '../../../system/ip/ip-text.ts'
@@ -16,6 +20,7 @@ import { icmpError, ipPacket, ipv6Of, pattern, tcpPacket, udpPacket, useFamily }
 import type { TcpFields } from '../../../lab/harness/packets.ts'
 
 const [CLIENT, OWN, ALIAS, OTHER_ALIAS] = ['10.9.0.9', '10.1.0.2', '250.1.0.1', '250.1.0.3']
+const [VIP, ANCHOR] = ['203.0.113.10', '10.19.0.5']
 const TC_ACT_SHOT = 2
 /** The kernel runs test frames on the loopback device. */
 const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: OWN }
@@ -26,6 +31,7 @@ const mssOption = (mss: number, ...before: number[]) =>
 beforeAll(() => {
   enterOwnNetworkNamespace()
   execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
+  for (const address of [VIP, ANCHOR, OWN, '127.0.0.1']) execFileSync('ip', ['address', 'add', address, 'dev', 'lo'])
 })
 afterAll(() => useFamily(4))
 
@@ -87,6 +93,100 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(redirected(request(ALIAS, data))).toEqual(request(OWN, data))
     expect(departs(reply(OWN, data))).toEqual(reply(ALIAS, data))
   })
+
+  function override(action: OverrideAction, client = CLIENT): void {
+    const slot = delivery.slots.slotOf({ protocol: 'tcp', port: 80 })
+    const clients = `${text(client)}/${family === 4 ? 32 : 128}`
+    expect(writeOverrides(delivery.maps.overrides, [{ ifindex: 1, address: text(VIP), slot, clients, action }])).toBe(
+      true,
+    )
+  }
+
+  function setTargets(tcp: number, udp: number): void {
+    delivery.setOwnAddresses([text(OWN)], false)
+    delivery.slots.assign([
+      { protocol: 'tcp', port: 80, gate: { failsClosed: false, targetPort: tcp } },
+      { protocol: 'udp', port: 53, gate: { failsClosed: false, targetPort: udp } },
+    ])
+  }
+
+  it('keeps a flow to a target port apart from a direct one, if that port is the service port', () => {
+    setTargets(80, 53)
+    for (const [ask, respond] of [
+      [request, reply],
+      [datagram, answer],
+    ] as const) {
+      expect(direct(ask(OWN))).toEqual(ask(OWN))
+      const translated = direct(ask(VIP))
+      const port = clientPortOf(translated)
+      expect(translated).toEqual(ask(OWN, { sourcePort: port }))
+      expect(departs(respond(OWN, { destinationPort: port }))).toEqual(respond(VIP))
+      expect(departs(respond(OWN))).toEqual(respond(OWN))
+    }
+  })
+
+  it('moves a UDP session to a changed target port', () => {
+    for (const port of [53, 5_353]) {
+      setTargets(80, port)
+      expect(direct(datagram(VIP))).toEqual(datagram(OWN, { destinationPort: port }))
+      expect(departs(answer(OWN, { sourcePort: port }))).toEqual(answer(VIP))
+    }
+  })
+
+  it('leaves a blocked client at the VIP, across a restart and until its override is removed', () => {
+    setTargets(80, 53)
+    override('keep-blocked')
+    delivery.close()
+    delivery = open()
+    setTargets(80, 53)
+    expect(direct(request(VIP))).toEqual(request(VIP))
+    override('keep-blocked', '10.9.0.10')
+    expect(direct(request(VIP))).toEqual(request(OWN))
+  })
+
+  if (family === 4) {
+    const listen = async (address: string): Promise<void> => {
+      delivery.table.setAnchors({ [VIP]: ANCHOR })
+      const servers = [createServer().listen(80, address), createSocket('udp4').bind(53, address)]
+      onTestFinished(() => servers.forEach((server) => server.close()))
+      await Promise.all(servers.map((server) => once(server, 'listening')))
+    }
+
+    it.each([
+      [ANCHOR, ANCHOR],
+      ['0.0.0.0', VIP],
+      [VIP, VIP],
+      [OWN, VIP],
+      ['127.0.0.1', VIP],
+    ])("with a server on %s, delivers a floating IP's flows to %s", async (bound, local) => {
+      await listen(bound)
+      expect(redirected(request(VIP))).toEqual(request(local))
+      expect(run('dpr_unjudged', request(VIP, { flags: 'A' }))).toEqual(request(local, { flags: 'A' }))
+      expect(departs(reply(local))).toEqual(reply(VIP))
+      expect(departs(reply(OWN))).toEqual(reply(OWN))
+      expect(direct(datagram(VIP))).toEqual(datagram(local))
+      expect(departs(answer(local))).toEqual(answer(VIP))
+      const list = new SocketList(new SocketScope([number(VIP)], [80], undefined, delivery.table), 0)
+      for (const address of [local, OWN]) list.add(number(CLIENT), 40_000, number(address), 80, TCP_ESTABLISHED)
+      expect([...list.finish().published]).toEqual([number(VIP)])
+    })
+
+    it.each([
+      ['0.0.0.0', 'anchor', ANCHOR],
+      [VIP, 'anchor', VIP],
+      [VIP, 'anchor-blocked', ANCHOR],
+      [ANCHOR, 'keep', VIP],
+    ] as const)('with a server on %s and the override %s, delivers to %s', async (bound, action, local) => {
+      await listen(bound)
+      override(action)
+      expect(direct(request(VIP))).toEqual(request(local))
+    })
+
+    it("keeps a peer's connection away from the anchor while no daemon runs", async () => {
+      await listen(ANCHOR)
+      expect(run('dpr_unjudged', request(VIP, { flags: 'A' }))).toEqual(request(VIP, { flags: 'A' }))
+    })
+  }
 
   it('does not translate direct connections, other ports or connections that predate the table', () => {
     expect(direct(request(OWN))).toEqual(request(OWN))

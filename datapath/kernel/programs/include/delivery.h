@@ -6,14 +6,8 @@
 #ifndef DPR_DELIVERY_H
 #define DPR_DELIVERY_H
 
+#include "destination.h"
 #include "gates.h"
-
-/* Flags for how a packet arrived. */
-#define CAME_TUNNELLED 1
-#define CAME_BY_WORKER 2
-#define CAME_WITHOUT_DAEMON 4 /* no daemon runs, so no datapath has seen the packet; keep its interface and mark */
-/* For packets from the worker, the bits above the flags hold the ingress interface's index in `links`. */
-#define CAME_LINK_SHIFT 8
 
 #define DATAGRAM_SECONDS 30
 /* Result of `deliver` for an unchanged packet that the gate refuses. */
@@ -114,14 +108,6 @@ inline_always int hand_over(struct __sk_buff *skb, const struct link *link, __u3
 	return bpf_redirect(link->ifindex, BPF_F_INGRESS);
 }
 
-/* Returns the interface on which a direct client's packet would have arrived, or NULL for the current interface. */
-inline_always const struct link *clients_link(const struct delivery *d, const struct packet *packet, __u32 came)
-{
-	if (came & CAME_TUNNELLED)
-		return is_alias(packet, SERVER) ? &family_of(d, packet)->link : &d->uplink;
-	return came & CAME_BY_WORKER ? &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)] : NULL;
-}
-
 /* Returns a fallback interface, or NULL for the current interface. */
 inline_always const struct link *fallback_link(const struct delivery *d, const struct packet *packet, __u32 came, __u8 entrance)
 {
@@ -153,7 +139,7 @@ inline_always int is_asymmetric(const struct __sk_buff *skb, const struct delive
 	asm volatile("" ::: "memory");
 	if (link && link->ifindex != 0)
 		path->ifindex = link->ifindex;
-	path->destination = packet->alias ? d->families[0].own_number : packet->server;
+	path->destination = !packet->alias ? packet->server : packet->anchor ? packet->anchor : d->families[0].own_number;
 	path->client = packet->key.client;
 	if (!(is_dropped = bpf_map_lookup_elem(&asymmetric, path))) {
 		path->destination = 0;
@@ -171,6 +157,12 @@ inline_always struct route *route_at(struct delivery *d, __u32 slot, __u32 is_ip
 inline_always __u16 *sampled_slot(struct delivery *d, __u64 key)
 {
 	return &d->sampled[nat_hash(d, key) >> (32 - SAMPLED_BITS)];
+}
+
+/* True if only a VIP was translated. No earlier release did that, so no host expects such a packet on a fallback interface. */
+inline_always int is_for_bound_server(const struct packet *packet)
+{
+	return packet->alias != 0 && !is_alias(packet, SERVER) && !has_target(packet);
 }
 
 verified_once int take_sample(struct __sk_buff *skb, __u32 came, __u32 is_fixed)
@@ -199,7 +191,7 @@ verified_once int take_sample(struct __sk_buff *skb, __u32 came, __u32 is_fixed)
 	}
 	route->arrival = came & CAME_BY_WORKER ? arrival->ifindex : ifindex;
 	route->seen = 0;
-	route->is_fixed = is_fixed;
+	route->is_fixed = !is_for_bound_server(packet) ? is_fixed : packet->anchor ? SAMPLE_TO_ANCHOR : SAMPLE_TO_NODE_IP;
 	key = client_key(packet, packet->stack_port);
 	*sampled_slot(d, key) = packet->service.slot;
 	asm volatile("" ::: "memory");
@@ -239,6 +231,32 @@ inline_always int needs_translation(const struct delivery *d, const struct packe
 }
 
 /*
+ * Translates a TCP or UDP packet of a service for the local server.
+ * @param gate the result of `gate_of`
+ * @returns nonzero if the packet must be dropped
+ */
+inline_always int translate_service(struct __sk_buff *skb, enum access access, struct delivery *d, struct packet *packet,
+				    const struct gate *gate, __u32 came)
+{
+	int is_needed;
+	__u32 target = 0;
+
+	if (__builtin_expect(gate != NULL, 0)) {
+		/* A connection that is older than DPR has no flow entry, so its first packet here comes through the worker. */
+		if ((may_open_flow(packet) || (came & (CAME_BY_WORKER | CAME_WITHOUT_DAEMON))) && (gate->target || anchor_list()))
+			target = choose_destination(skb, gate->target, came);
+		packet->is_blocked = (target & TARGET_BLOCKED) != 0;
+		target &= ~TARGET_BLOCKED;
+		next_stage(packet);
+	}
+	is_needed = needs_translation(d, packet, came);
+	if (!is_needed && !(gate && (target || may_translate(gate) || is_target_port(d, packet->key.published_port))))
+		return 0;
+	return translate(skb, access, d, packet,
+			 !is_needed || route_at(d, packet->service.slot, packet->is_ipv6, came & CAME_TUNNELLED)->keeps_alias, target);
+}
+
+/*
  * The delivery stage: translates a packet of a service and selects its interface.
  * @param link set to the argument for `hand_over`
  * @returns nonzero if the packet must be dropped
@@ -246,26 +264,29 @@ inline_always int needs_translation(const struct delivery *d, const struct packe
 inline_always int deliver(struct __sk_buff *skb, enum access access, struct delivery *d, struct packet *packet, __u32 came,
 			  const struct link **link)
 {
-	const struct route *route = route_at(d, packet->service.slot, packet->is_ipv6, came & CAME_TUNNELLED);
 	const struct gate *gate = gate_of(d, packet);
+	const struct route *route;
 	int is_fixed;
 
 	if (is_shut(d, gate, packet))
 		return REFUSED;
 	if (packet->content == WHOLE_HEADER) {
-		int is_needed = needs_translation(d, packet, came);
-
-		if ((is_needed || may_translate(gate)) &&
-		    translate(skb, access, d, packet, route->keeps_alias || !is_needed, gate ? gate->target : 0) != 0)
+		if (translate_service(skb, access, d, packet, gate, came) != 0)
 			return -1;
+		if (gate && packet->is_blocked) {
+			*link = clients_link(d, packet, came);
+			return 0;
+		}
 	}
+	next_stage(packet);
+	route = route_at(d, packet->service.slot, packet->is_ipv6, came & CAME_TUNNELLED);
 	/*
 	 * A direct flow that did not pass through the worker stays on its ingress interface. Hosts with strict rp_filter
 	 * are exempt, because their firewalls may expect all clients on the TUN device.
 	 */
 	is_fixed = is_own(d, packet) && !(came & CAME_BY_WORKER) && (!d->has_strict || (came & CAME_WITHOUT_DAEMON));
-	*link = route->entrance == ENTRANCE_CLIENTS || is_fixed ? clients_link(d, packet, came) :
-								   fallback_link(d, packet, came, route->entrance);
+	*link = route->entrance == ENTRANCE_CLIENTS || is_fixed || is_for_bound_server(packet) ?
+			clients_link(d, packet, came) : fallback_link(d, packet, came, route->entrance);
 	if (is_asymmetric(skb, d, packet, *link))
 		*link = fallback_link(d, packet, came, ENTRANCE_DEVICE);
 	else if (route->sample == 0 && packet->content == WHOLE_HEADER && may_open_flow(packet) && !has_target(packet))

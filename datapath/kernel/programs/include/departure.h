@@ -27,8 +27,8 @@ inline_always int depart_error(struct __sk_buff *skb, struct delivery *d, struct
 	if (!quoted->has_service)
 		return 0;
 	observe_sample(d, quoted->service.slot, quoted->is_ipv6, key, seen);
-	entry = is_own(d, quoted) ? find_main(d, key, protocol_bit(quoted)) : NULL;
-	if (!entry)
+	entry = find_main(d, key, protocol_bit(quoted));
+	if (!entry || !is_entry_at(d, quoted, entry))
 		return 0;
 	error->alias = entry->flags & NAT_ALIAS ? entry->destination : 0;
 	return set_client_port(skb, error, quoted, entry->other_port) != 0 ||
@@ -47,7 +47,7 @@ verified_once int depart_without_ports(struct __sk_buff *skb)
 		return 0;
 	if (packet->content == ICMP_ERROR)
 		return depart_error(skb, d, packet);
-	first = is_own(d, packet) ? find_datagram(d, packet) : NULL;
+	first = is_own(d, packet) || is_anchor(packet->server) ? find_datagram(d, packet) : NULL;
 	if (!first || first->alias == 0)
 		return 0;
 	packet->alias = first->alias;
@@ -55,16 +55,20 @@ verified_once int depart_without_ports(struct __sk_buff *skb)
 }
 
 /*
- * Updates and returns the NAT entry for a packet that the local server sends from the node IP. Returns NULL if the
- * packet needs no translation.
+ * Updates and returns the NAT entry for a packet that the local server sends from the node IP or an anchor. Returns
+ * NULL if the packet needs no translation.
  */
 inline_always const struct translation *follow_server(struct delivery *d, const struct packet *packet, __u64 key)
 {
 	struct translation *entry = find_main(d, key, protocol_bit(packet));
 
+	if (entry && !is_entry_at(d, packet, entry))
+		return NULL;
 	read_clock(d);
 	if (is_udp(packet)) {
 		if (!entry || !is_live(d, entry)) {
+			if (!is_own(d, packet))
+				return NULL;
 			d->outbound_at = d->now;
 			add_translation(key, packet->server, packet->key.client_port, NAT_UDP | NAT_OUTBOUND, 0);
 			return NULL;
@@ -128,7 +132,7 @@ inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packe
 		if (packet->has_service && is_udp(packet))
 			note_answer(d, packet);
 	}
-	if (!packet->has_service || !is_own(d, packet) || is_from_raw_socket(skb))
+	if (!packet->has_service || !(is_own(d, packet) || is_target_port(d, packet->target)) || is_from_raw_socket(skb))
 		return 0;
 	entry = follow_server(d, packet, key);
 	if (entry && (entry->flags & NAT_ALIAS))
@@ -139,6 +143,26 @@ inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packe
 		      set_server_port(skb, packet, packet, packet->target, packet->key.published_port) != 0))
 		return 1;
 	return packet->alias != 0 && translate_server(skb, BY_HELPER, d, packet, packet->alias) != 0;
+}
+
+/*
+ * Handles a packet on `lo` that no service has taken: undoes the NAT in the local server's reply, or tracks a direct flow
+ * to a target port, which may have the same client port as a translated one. Returns the tc action.
+ */
+inline_always int translate_on_loopback(struct __sk_buff *skb)
+{
+	struct delivery *d = delivery_state();
+	struct packet *packet = this_packet();
+
+	if (!d || !packet || !parse_frame(skb, packet, REPLY))
+		return TC_ACT_UNSPEC;
+	find_target_service(d, packet);
+	if (packet->has_service || packet->content == ICMP_ERROR)
+		return depart(skb, d, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+	if (!is_target_port(d, packet->key.client_port) || !parse_frame(skb, packet, REQUEST) || packet->content != WHOLE_HEADER)
+		return TC_ACT_UNSPEC;
+	next_stage(packet);
+	return needs_translation(d, packet, 0) && translate(skb, BY_HELPER, d, packet, 0, 0) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
 #endif

@@ -24,23 +24,28 @@ inline_always int is_shut(struct delivery *d, const struct gate *gate, const str
 	return gate && (gate->flags & GATE_FAILS_CLOSED) && may_open_flow(packet) && read_clock(d) >= gate->until[packet->is_ipv6 & 1];
 }
 
-/* True for a TCP packet of a target port at the node IP. Its flow may be direct or translated. */
+/* True for a packet of a target port at the node IP. Its flow may be direct or translated. */
 inline_always int is_at_target(const struct delivery *d, const struct packet *packet)
 {
-	__u16 port = packet->key.published_port;
-
-	return d->has_gates && has_ports(packet) && !is_udp(packet) && is_own(d, packet) && (d->targets[port >> 3] >> (port & 7) & 1);
+	return is_target_port(d, packet->key.published_port) && has_ports(packet) && is_own(d, packet);
 }
 
-/* If a packet of the local server has a NAT entry at a target port, gives it the service and port of that entry. */
+/*
+ * If a packet of the local server has a NAT entry at a target port or an anchor, gives it the service and port of that
+ * entry.
+ */
 inline_always void find_target_service(const struct delivery *d, struct packet *packet)
 {
-	const struct translation *entry = is_at_target(d, packet) ? find_main(d, stack_key(packet, packet->key.client_port), 0) : NULL;
+	const struct translation *entry;
 
-	if (!entry)
+	if (!is_target_port(d, packet->key.published_port) || !has_ports(packet))
 		return;
+	entry = find_main(d, stack_key(packet, packet->key.client_port), protocol_bit(packet));
+	if (!entry || !is_entry_at(d, packet, entry))
+		return;
+	if (entry->slot || !packet->has_service)
+		packet->service.slot = entry->slot;
 	packet->has_service = 1;
-	packet->service.slot = entry->slot;
 	if (entry->other_service)
 		packet->key.published_port = entry->other_service;
 }

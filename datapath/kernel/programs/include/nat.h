@@ -1,12 +1,16 @@
-/* DNAT of packets to the node IP or an alias address, by the table in translations.h. */
+/* DNAT of packets to the node IP or an anchor, by the table in translations.h. */
 #ifndef DPR_NAT_H
 #define DPR_NAT_H
 
+#include "anchors.h"
 #include "translations.h"
 
 /* Results of the functions that return the client port that the stack sees. */
 #define UNTRANSLATED (-1) /* the flow keeps its destination and its client port */
 #define NO_TUPLE (-2)
+
+/* In place of a target port: a new flow goes to `packet->anchor`. */
+#define TARGET_ANCHOR 0x10000
 
 inline_always const struct family *family_of(const struct delivery *d, const struct packet *packet)
 {
@@ -19,9 +23,22 @@ inline_always int is_own(const struct delivery *d, const struct packet *packet)
 	return packet->server == family_of(d, packet)->own_number && packet->server != 0;
 }
 
+/* True if a main entry belongs to the server's address, as the stack sees it. The key lacks that address. */
+inline_always int is_entry_at(const struct delivery *d, const struct packet *packet, const struct translation *entry)
+{
+	return __builtin_expect(entry->flags & NAT_ANCHOR, 0) ? anchor_of(entry->destination) == packet->server : is_own(d, packet);
+}
+
+/* Returns an IPv4 address in the form that `find_socket` takes. */
+inline_always const struct in6_addr *widened(struct packet *packet, __be32 address)
+{
+	packet->addresses[SERVER].in6_u.u6_addr32[0] = address;
+	return &packet->addresses[SERVER];
+}
+
 /*
  * Rewrites the server's address in the parsed frame, or in the packet that its ICMP error quotes.
- * @param alias the number of the alias address to write, or 0 to write the node IP
+ * @param alias the number of the address to write, or 0 to write the node IP
  */
 verified_once int rewrite_server(struct __sk_buff *skb, __u32 is_quoted, __be32 alias)
 {
@@ -47,7 +64,7 @@ inline_always int translate_server(struct __sk_buff *skb, enum access access, co
 }
 
 /*
- * Updates a flow's NAT entry for a client packet, and sets `target`. Returns NO_TUPLE if the entry is stale.
+ * Updates a flow's NAT entry for a client packet, and sets `target` and `anchor`. Returns NO_TUPLE if the entry is stale.
  * @param entry the result of `find_on_wire`
  */
 inline_always int follow_client(struct delivery *d, struct packet *packet, struct translation *entry, __u8 tcp_flags)
@@ -78,6 +95,7 @@ inline_always int follow_client(struct delivery *d, struct packet *packet, struc
 		entry->seen = main->seen;
 		entry->flags = main->flags | NAT_POINTER;
 	}
+	packet->anchor = __builtin_expect(entry->flags & NAT_ANCHOR, 0) ? anchor_of(packet->server) : 0;
 	return entry->flags & NAT_KEPT ? UNTRANSLATED : port;
 }
 
@@ -106,7 +124,7 @@ verified_once enum occupancy occupancy_of(struct __sk_buff *skb, __u32 port)
 	 */
 	if (!entry && port == packet->key.client_port && is_own(d, packet) && !has_target(packet))
 		return TUPLE_FREE;
-	socket = find_socket(skb, packet, &family_of(d, packet)->own, port);
+	socket = find_socket(skb, packet, packet->anchor ? widened(packet, packet->anchor) : &family_of(d, packet)->own, port);
 	return socket == SOCKET_CONNECTED ? TUPLE_TAKEN : socket == SOCKET_TIME_WAIT ? TUPLE_TIME_WAIT : TUPLE_FREE;
 }
 
@@ -147,8 +165,12 @@ inline_always int choose_port(struct __sk_buff *skb, const struct delivery *d, c
 	return chosen;
 }
 
-/* Creates the NAT entry for a new flow. The flow keeps its client port unless another flow already uses that tuple. */
-verified_once int open_translation(struct __sk_buff *skb)
+/*
+ * Creates the NAT entry for a new flow, or for an older connection to an anchor. The flow keeps its client port unless
+ * another flow already uses that tuple.
+ * @param target as for `translate`
+ */
+verified_once int open_translation(struct __sk_buff *skb, __u32 target)
 {
 	struct delivery *d = delivery_state();
 	struct packet *packet = this_packet();
@@ -159,8 +181,17 @@ verified_once int open_translation(struct __sk_buff *skb)
 	if (!d || !packet)
 		return NO_TUPLE;
 	flags = protocol_bit(packet) | (is_own(d, packet) ? 0 : NAT_ALIAS);
-	if (has_target(packet))
-		is_vacant = 0;
+	if (target & TARGET_ANCHOR) {
+		__u16 bit = packet->target;
+
+		flags |= NAT_ANCHOR;
+		if (!is_target_port(d, bit))
+			d->targets[bit >> 3] |= 1 << (bit & 7);
+	} else {
+		packet->anchor = 0;
+	}
+	if (target)
+		is_vacant = !may_open_flow(packet);
 	else if ((flags & NAT_ALIAS) && is_served_at_alias(skb, d, packet, &is_vacant))
 		return UNTRANSLATED;
 	if ((flags & NAT_ALIAS) && packet->is_ipv6 && !bpf_map_lookup_elem(&aliases, &packet->server) &&
@@ -170,27 +201,36 @@ verified_once int open_translation(struct __sk_buff *skb)
 	port = is_vacant && !find_main(d, key, protocol_bit(packet)) ? packet->key.client_port : choose_port(skb, d, packet, key);
 	if (port == NO_TUPLE)
 		return NO_TUPLE;
+	slot = packet->has_service ? (__u32)packet->service.slot << 16 : 0;
 	if (port == packet->key.client_port && !has_target(packet))
-		return add_translation(key, packet->server, port, flags, 0) == 0 || !(flags & NAT_ALIAS) ? port : NO_TUPLE;
+		return add_translation(key, packet->server, port, flags, slot) == 0 || !(flags & NAT_ALIAS) ? port : NO_TUPLE;
 	if (!(flags & NAT_ALIAS) && !has_target(packet))
 		d->displaced_at = d->now;
-	slot = (__u32)packet->service.slot << 16;
 	if (add_translation(stack_key(packet, port), packet->server, packet->key.client_port, flags,
-			    has_target(packet) ? slot | packet->key.published_port : 0) != 0 ||
+			    has_target(packet) ? slot | packet->key.published_port : slot) != 0 ||
 	    add_translation(key, packet->server, port, flags | NAT_POINTER, has_target(packet) ? packet->target : 0) != 0)
 		return NO_TUPLE;
 	return port;
 }
 
+/* True if an entry from `find_on_wire` leads to another port or address than `target`. */
+inline_always int leads_elsewhere(const struct translation *entry, const struct packet *packet, __u32 target)
+{
+	__be16 port = target;
+
+	return entry->other_service != (port == packet->key.published_port ? 0 : port) ||
+	       !(entry->flags & NAT_ANCHOR) != !(target & TARGET_ANCHOR);
+}
+
 /*
  * Applies NAT to a TCP or UDP packet that is addressed to the node IP, to an alias address or to a service with a
- * target port, and sets `stack_port`, `target` and `alias`. A mid-stream packet without a NAT entry is left unchanged,
- * because its connection was opened before the NAT table existed.
- * @param target the target port for a new flow, or 0
+ * target port or an anchor, and sets `stack_port`, `target`, `alias` and `anchor`. A mid-stream packet without a NAT
+ * entry is left unchanged, because its connection was opened before the NAT table existed.
+ * @param target the target port for a new flow, TARGET_ANCHOR, or 0
  * @returns nonzero if the packet must be dropped
  */
 inline_always int translate(struct __sk_buff *skb, enum access access, struct delivery *d, struct packet *packet, int keeps_alias,
-			    __be16 target)
+			    __u32 target)
 {
 	__u64 key = client_key(packet, packet->key.client_port);
 	struct translation *entry = find_on_wire(d, key, protocol_bit(packet), packet->server);
@@ -204,15 +244,15 @@ inline_always int translate(struct __sk_buff *skb, enum access access, struct de
 			free_translation(d, key, entry);
 		return 0;
 	}
-	/* The service's target port has changed since an earlier connection from this client port. */
-	if (entry && is_syn(packet) && entry->other_service != target && !is_live(d, entry)) {
+	/* The service's destination has changed since an earlier connection or datagram from this client port. */
+	if (entry && may_open_flow(packet) && leads_elsewhere(entry, packet, target) && (is_udp(packet) || !is_live(d, entry))) {
 		free_translation(d, key, entry);
 		entry = NULL;
 	}
 	port = entry ? follow_client(d, packet, entry, packet->tcp_flags) : NO_TUPLE;
 	if (port == NO_TUPLE) {
-		packet->target = target ? target : packet->key.published_port;
-		port = may_open_flow(packet) ? open_translation(skb) : UNTRANSLATED;
+		packet->target = (__be16)target ? target : packet->key.published_port;
+		port = may_open_flow(packet) || (target & TARGET_ANCHOR) ? open_translation(skb, target) : UNTRANSLATED;
 	}
 	if (port < 0)
 		return port == NO_TUPLE;
@@ -223,7 +263,7 @@ inline_always int translate(struct __sk_buff *skb, enum access access, struct de
 	if (is_own(d, packet))
 		return 0;
 	packet->alias = packet->server;
-	return translate_server(skb, access, d, packet, 0);
+	return translate_server(skb, access, d, packet, packet->anchor);
 }
 
 #endif

@@ -106,9 +106,11 @@ struct packet {
 	__u16 destination;
 	__u16 client_member; /* node-IP mode: the client's node index if it is a cluster node, otherwise HERE */
 	__u8 opening; /* `enum opening`, for a flow that is being placed */
+	__u8 is_blocked; /* only with a gate: the firewall is expected to drop the delivered packet */
 	__be16 stack_port; /* the client port as the local stack sees it */
 	__be16 target; /* the service port as the local stack sees it */
 	__be32 alias; /* the number of the alias address that delivery has translated from or to; 0 if none */
+	__be32 anchor; /* only for a request with `alias`: its new destination, or 0 for the node IP */
 
 	struct in6_addr addresses[2] __attribute__((aligned(8))); /* only for IPv6; indexed by `enum side` */
 	__u64 scratch[6];
