@@ -64,7 +64,17 @@ const SK_LOOKUP = 36
 const LINK_ATTRIBUTES_BYTES = 16
 
 /** Each daemon creates its own `meter` and `asymmetric` maps, and inherits the others. */
-const MAPS = ['delivery', 'translations', 'aliases', 'datagrams', 'cells', 'meter', 'asymmetric'] as const
+const MAPS = [
+  'delivery',
+  'translations',
+  'aliases',
+  'datagrams',
+  'cells',
+  'anchors',
+  'overrides',
+  'meter',
+  'asymmetric',
+] as const
 type MapName = (typeof MAPS)[number]
 
 export interface DeliveryLink extends InterfaceIdentity {
@@ -133,7 +143,7 @@ export class Delivery {
       for (const { fd } of Object.values(found ?? {})) libc.close(fd)
     }
     const { maps, programs } = this.#object
-    this.table = new TranslationTable(maps.delivery, maps.translations, buckets)
+    this.table = new TranslationTable(maps.delivery, maps.translations, buckets, maps.anchors)
     this.#meterMemory = new Mapping(maps.meter, METER.bytes)
     this.meter = new RequestMeter(this.#meterMemory.words, randomBytes(4).readInt32LE())
     this.isContinued = kept !== undefined

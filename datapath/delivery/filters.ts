@@ -34,6 +34,8 @@ const HOOKS = Object.keys(PLACES) as Hook[]
 const VPN_HOOKS: readonly Hook[] = ['vpnIn', 'vpnOut', 'vpnEnd']
 
 export const DELIVERY_MAPS = ['delivery', 'translations', 'aliases', 'datagrams'] as const
+/** The programs of older versions lack these maps. */
+const LATER_MAPS = ['cells', 'anchors', 'overrides'] as const
 export type DeliveryMap = (typeof DELIVERY_MAPS)[number]
 
 function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPosition, ipv6: FilterPosition] {
@@ -121,12 +123,12 @@ export function removeDeliveryFilters(
  */
 export function attachedMaps(
   interfaces: readonly number[],
-): (Record<DeliveryMap, AttachedMap> & { cells?: AttachedMap }) | undefined {
+): (Record<DeliveryMap, AttachedMap> & Partial<Record<(typeof LATER_MAPS)[number], AttachedMap>>) | undefined {
   for (const ifindex of interfaces) {
     const [place] = placesOf(ifindex, 'last')
     const program = filterName(place) === NAME ? filterProgram(place) : undefined
     const found = program === undefined ? [] : mapsOf(program)
-    const named = found.filter(({ name }) => [...DELIVERY_MAPS, 'cells'].includes(name))
+    const named = found.filter(({ name }) => [...DELIVERY_MAPS, ...LATER_MAPS].some((one) => one === name))
     const isWhole = DELIVERY_MAPS.every((name) => named.some((map) => map.name === name))
     for (const map of found) if (!isWhole || !named.includes(map)) close(map.fd)
     if (isWhole) return Object.fromEntries(named.map((map) => [map.name, map])) as Record<DeliveryMap, AttachedMap>

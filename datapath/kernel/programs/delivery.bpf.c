@@ -25,7 +25,7 @@ inline_always int deliver_fragment(struct __sk_buff *skb, struct delivery *d, co
 
 	if (!datagram)
 		return hand_over(skb, is_own(d, packet) ? clients_link(d, packet, came) : NULL, came);
-	if (datagram->alias != 0 && rewrite_server(skb, 0, 0) != 0)
+	if (datagram->alias != 0 && rewrite_server(skb, 0, datagram->alias == packet->server ? 0 : datagram->alias) != 0)
 		return TC_ACT_SHOT;
 	return hand_over(skb, &datagram->link, came);
 }
@@ -49,9 +49,10 @@ verified_once int translate_error(struct __sk_buff *skb)
 	if (!entry || (port = follow_client(d, quoted, entry, 0)) < 0)
 		return 0;
 	error->alias = is_own(d, error) ? 0 : error->server;
+	error->anchor = quoted->anchor;
 	return set_client_port(skb, error, quoted, port) != 0 ||
 	       set_server_port(skb, error, quoted, quoted->key.published_port, quoted->target) != 0 ||
-	       (error->alias != 0 && (rewrite_server(skb, 1, 0) != 0 || rewrite_server(skb, 0, 0) != 0));
+	       (error->alias != 0 && (rewrite_server(skb, 1, error->anchor) != 0 || rewrite_server(skb, 0, error->anchor) != 0));
 }
 
 /* Delivers any frame to the local network stack, and returns the tc action. */
@@ -67,7 +68,7 @@ verified_once int deliver_frame(struct __sk_buff *skb, __u32 came)
 	 * A switch floods the frames of a host that has gone down. As a sample, such a packet would make the firewall
 	 * seem to block the service.
 	 */
-	if ((came & CAME_WITHOUT_DAEMON) && !is_own(d, packet))
+	if ((came & CAME_WITHOUT_DAEMON) && !is_own(d, packet) && (skb->pkt_type != 0 /* PACKET_HOST */ || !anchor_of(packet->server)))
 		return TC_ACT_UNSPEC;
 	if (packet->fragment == LATER_FRAGMENT)
 		return deliver_fragment(skb, d, packet, came);
@@ -85,7 +86,7 @@ verified_once int deliver_frame(struct __sk_buff *skb, __u32 came)
 		return TC_ACT_SHOT;
 	meter_request(skb, packet);
 	if (packet->fragment == FIRST_FRAGMENT) {
-		struct datagram datagram = { .alias = packet->alias };
+		struct datagram datagram = { .alias = packet->alias && packet->anchor ? packet->anchor : packet->alias };
 
 		if (link)
 			datagram.link = *link;
@@ -119,7 +120,7 @@ int dpr_unjudged(struct __sk_buff *skb)
 	/* A marked packet comes from the fallback decapsulator, so it arrived through a tunnel. */
 	if (skb->mark & JUDGED_MARK)
 		return deliver_frame(skb, CAME_TUNNELLED);
-	if (!d || d->families[skb->protocol != bpf_htons(ETH_P_IP)].own_number == 0)
+	if (!d || (d->families[skb->protocol != bpf_htons(ETH_P_IP)].own_number == 0 && !anchor_list()))
 		return TC_ACT_UNSPEC;
 	return deliver_frame(skb, CAME_WITHOUT_DAEMON);
 }
