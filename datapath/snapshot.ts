@@ -39,9 +39,11 @@ export interface SnapshotMember {
   address: number
   /**
    * Additional source addresses of the node, such as secondary and temporary addresses, as unsigned numbers or
-   * `ipv6Number`. A connection from one of these addresses to a node IP is never redirected.
+   * `ipv6Number`. A connection from one of these addresses to a node IP stays on that node if it runs the service.
    */
   sourceAddresses?: readonly number[]
+  /** True if the node accepts tunneled packets of its own local clients: their requests, and floating IP replies. */
+  hasLoopbackHook?: true
   /**
    * True if the peer connected to this node from an address other than its advertised `address`. In that case `address`
    * is unverified and may really belong to a client.
@@ -211,8 +213,6 @@ export interface SnapshotTable {
    * lease has expired. If no backend node is available, the flow is refused.
    */
   isRemote?: true
-  /** True if peers also forward the connections of their own programs, which have the peer's IP as their source. */
-  hasLocalClients?: true
   /** True if local clients leave this node: it must not serve them, or it is not eligible and a peer is. */
   sendsLocalClients?: true
   /** True if the ring is used in turn even while other tables select backend nodes by live request counts. */
@@ -279,6 +279,10 @@ export interface Snapshot {
   isPassive?: true
   /** True until this node has checked its servers and met its peers, so that its tables may be wrong. */
   isStarting?: true
+  /** True while a starting node may not know the healthy nodes yet. A SYN that no node can serve then gets no RST. */
+  isLearning?: true
+  /** True with the key `localClients`: `sendsLocalClients` then also applies to the clients behind a peer. */
+  placesAllLocalClients?: true
   rivals?: SnapshotRivals
 }
 

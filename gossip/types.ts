@@ -225,6 +225,8 @@ export interface MemberRecord {
    * flows are redirected to the member only if this is true.
    */
   routesIpv6?: boolean
+  /** Whether the member accepts tunneled packets of its own local clients. Absent in older versions, which do not. */
+  localClients?: boolean
   /**
    * Whether the member supports the `nat` forwarding mode: it restores the VIP in packets addressed to its node IP.
    * Absent in older versions, which do not support it.

@@ -130,6 +130,9 @@ enum mode {
 #define MEMBER_ELIGIBLE 1
 #define MEMBER_FORWARD 2
 #define MEMBER_DOWN 4 /* the host is confirmed to be down */
+#define MEMBER_LOCAL_CLIENTS 8 /* see `SnapshotMember.hasLoopbackHook` */
+#define MEMBER_LEARNING 16 /* only for this node: see `Snapshot.isLearning` */
+#define MEMBER_PLACES_ALL 32 /* only for this node: see `Snapshot.placesAllLocalClients` */
 #define MEMBER_STARTING 128 /* only for this node: see `Snapshot.isStarting` */
 
 struct member {

@@ -57,6 +57,9 @@ enum transport {
 	WHOLE_HEADER,
 };
 
+/* A flag in `is_tunnelled`: the client is on this host (redirect-back.h). */
+#define CAME_BACK 0x40
+
 struct packet {
 	/* Set by the parser. The fields describe the packet as it arrived, even after an address or port was rewritten. */
 	struct flow_key key; /* for a node IP, the service stage puts the alias address into `published` */
@@ -98,6 +101,7 @@ struct packet {
 	__u16 successor;
 	__u8 image; /* the snapshot that applies to this packet */
 	__u8 from_member;
+	__u8 is_behind_peer; /* see `note_origin`; only valid if the packet may open a flow */
 	__u8 is_early; /* in XDP: `dpr_tc` sees the packet next unless it is forwarded */
 
 	/* Set by the later stages. */
