@@ -8,6 +8,7 @@
  *   node IP, alias, floating IP ▶ node-ip-mode.ts
  *   NAT mode, to the node IP ──▶ restore the VIP, then as from a peer
  *   from a peer ───────────────▶ deliver locally, never redirect again
+ *   a client behind a peer ────▶ like any client, but a new flow stays here if this node is eligible
  *   non-first fragment ────────▶ follow the first fragment (fragments.ts)
  *   forwarding loop ───────────▶ drop (loop-guard.ts)
  *   TCP, UDP, ICMP ────────────▶ tcp-flows.ts, udp-flows.ts, icmp-errors.ts
@@ -62,7 +63,7 @@ import {
   REASON,
 } from './packet.ts'
 import type { LocalBypass, KernelFlowTable, KernelFlowEvent } from './kernel-flow-table.ts'
-import { LoopGuard } from './loop-guard.ts'
+import { isBehindPeer, LoopGuard } from './loop-guard.ts'
 import { NewFlowQueue } from './handoff-flows.ts'
 import { DestinationChoice } from './destination-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
@@ -434,12 +435,15 @@ export class ForwardingCore {
       // Neighbor advertisements that answer solicitations sent from a VIP must reach the local stack (RFC 4861).
       if (packet.protocol === PROTOCOL_ICMPV6) return packet.local(REASON['no-flow'])
       return packet.drop(DROP['ip-source'], REASON['no-client'])
+    } else if (fromMember && isBehindPeer(packet)) {
+      packet.isBehindPeer = true
+      sentByMember = false
     }
     if (this.routing.hasRelays) {
       const verdict = this.#own.decide(bytes, fromMember, nowMs)
       if (verdict !== UNDECIDED) return verdict
-      // If the client is itself a cluster node, serve it locally if this node runs the service. Its flow must never be
-      // redirected to the client itself, which would receive packets with its own source address.
+      // If the client is itself a cluster node, serve it locally if this node runs the service. Replication and ACME
+      // proxies must reach the node that they name.
       sentByMember ||=
         packet.own !== undefined &&
         (this.#decapsulation.isFromHost(nowMs) ||

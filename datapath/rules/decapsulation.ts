@@ -66,8 +66,7 @@ export class Decapsulation {
     const outerTos = packet.tos
     const innerOffset = packet.offset + outerBytes
     packet.sender = packet.source
-    const reason =
-      packet.parse(bytes, innerOffset, packet.totalBytes - outerBytes) || this.#innerDropReason(bytes, nowMs)
+    const reason = packet.parse(bytes, innerOffset, packet.totalBytes - outerBytes) || this.#innerDropReason(bytes)
     if (reason !== 0) return reason
     // Path probes are IPv4 packets, even when they test whether the network passes protocol 41.
     const isProbe = packet.protocol === PROTOCOL_PROBE && !packet.isIpv6
@@ -78,18 +77,17 @@ export class Decapsulation {
   }
 
   /** Validates the inner packet. Returns 0 if a peer could legitimately send it, otherwise a drop reason. */
-  #innerDropReason(bytes: Uint8Array, nowMs: number): number {
+  #innerDropReason(bytes: Uint8Array): number {
     const packet = this.#packet
     const routing = this.#routing
     // A reply to be relayed to the client. node-ip-mode.ts validates it further.
     if (routing.isRelayed(packet.source)) return 0
     // Path probes travel between two datapaths, so the client and VIP checks do not apply.
-    if (packet.protocol === PROTOCOL_PROBE && packet.fragmentOffset === 0) return 0
+    if (packet.protocol === PROTOCOL_PROBE) return packet.fragmentOffset === 0 ? 0 : DROP['ipip-inner-protocol']
     if (routing.flowMissPolicyOf(packet.destination) === undefined) return DROP['ipip-inner-destination']
-    // A peer can be the client of another peer's node IP, which redirects the flow if it does not run the service.
-    const mayBePeer = routing.aliasOwnerOf(packet.destination) !== undefined || this.#isFromLocalClient()
-    if (!packet.isOfClient || (mayBePeer ? this.#isFromHere() : this.isFromHost(nowMs)))
-      return DROP['ipip-inner-source']
+    // The client may be a peer. It may even be this host, if it has connected to a peer's node IP.
+    const isBack = this.#own.has(packet.source) && routing.takesBackFrom(packet.destination)
+    if (!packet.isOfClient || (this.#isFromHere() && !isBack)) return DROP['ipip-inner-source']
     const carried =
       packet.fragmentOffset > 0 ||
       routing.tableOf(packet.protocol, packet.destinationPort, packet.destination) !== NO_TABLE ||
@@ -98,19 +96,9 @@ export class Decapsulation {
     return carried ? 0 : DROP['ipip-inner-protocol']
   }
 
-  /**
-   * True if the source address is a VIP or node IP. Such a flow cannot be redirected, because other nodes do not accept
-   * these addresses as client addresses.
-   */
+  /** True if the source address is a VIP or node IP. */
   isFromHost(nowMs: number): boolean {
     return this.#isFromHere() || this.#routing.isNoClient(this.#packet.source, nowMs)
-  }
-
-  /** True if a program on the sending peer has connected to a service that places such connections. */
-  #isFromLocalClient(): boolean {
-    const { source, sender, protocol, destinationPort, destination, fragmentOffset } = this.#packet
-    if (source !== sender || fragmentOffset > 0) return false
-    return this.#routing.tables[this.#routing.tableOf(protocol, destinationPort, destination)]?.hasLocalClients === true
   }
 
   /** True if the source address is a service address or this node's IP. */

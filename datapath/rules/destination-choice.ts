@@ -39,6 +39,8 @@ const ALTERNATIVE_SLOTS_MAX = 64
 /** Client affinity still applies for this long after the lease has expired, so that a daemon restart moves no client. */
 const AFFINITY_GRACE_MS = 60_000
 const BEST_RANK = 4
+/** The client's own node comes after all other nodes with a working server. */
+const CLIENT_RANK = 2
 const NO_MEMBER = -1
 
 export class DestinationChoice {
@@ -89,6 +91,18 @@ export class DestinationChoice {
   accept({ isRemote }: SnapshotTable): number {
     const packet = this.#packet
     return isRemote ? packet.drop(DROP['not-backend'], REASON['not-backend']) : packet.local(REASON['from-member'])
+  }
+
+  /**
+   * True if the packet of a client behind a peer is served like a redirected one. Balancing could select the peer itself,
+   * or an older node, which accepts no tunneled packet from a node IP.
+   * @param entry the flow's entry, or −1
+   */
+  keepsClientOfPeer(table: SnapshotTable, entry: number, mayOpenFlow: boolean): boolean {
+    if (!this.#packet.isBehindPeer || (entry >= 0 && this.#flows.destination[entry] !== LOCAL)) return false
+    if (!mayOpenFlow) return entry >= 0
+    if (table.isRemote || this.isRefusing(table, LOCAL)) return false
+    return !(table.sendsLocalClients && this.#routing.placesAllLocalClients)
   }
 
   /** True while a flood evicts half-open entries. */
@@ -201,7 +215,8 @@ export class DestinationChoice {
   refuse(): number {
     const packet = this.#packet
     packet.drop(DROP['no-backend'], REASON['no-backend'])
-    return packet.isSyn && this.leaseFresh ? VERDICT_RESET : VERDICT_DROP
+    const mayReset = this.leaseFresh && (!this.#routing.isLearning || packet.isAddressProbe)
+    return packet.isSyn && mayReset ? VERDICT_RESET : VERDICT_DROP
   }
 
   /** Returns the verdict that gives the packet's flow to its node in the Maglev table. */
@@ -217,12 +232,19 @@ export class DestinationChoice {
     return isUp && destination !== this.#packet.clientMember
   }
 
+  /** True if the node is the packet's client, and can serve its own connection. */
+  #mayRedirectBack(table: SnapshotTable, member: number): boolean {
+    const { hasLoopbackHook, existing } = this.#routing
+    if (member !== this.#packet.clientMember || hasLoopbackHook[member] !== 1) return false
+    return existing[member] === EXISTING_FORWARD && !this.isRefusing(table, member)
+  }
+
   /**
    * Ranks a node as a backend: 0 if it is unusable, at most `BEST_RANK`. Affinity ignores eligibility, which may differ
    * between entry nodes.
    */
   #rank(table: SnapshotTable, member: number): number {
-    if (!this.#isReachable(table, member)) return 0
+    if (!this.#isReachable(table, member)) return this.#mayRedirectBack(table, member) ? CLIENT_RANK : 0
     return 1 + (this.isRefusing(table, member) ? 0 : 2) + (table.affinity ? 1 : this.#routing.eligible[member]!)
   }
 
@@ -266,7 +288,7 @@ export class DestinationChoice {
     const { self, eligible, existing } = this.#routing
     if (table.affinity || table.isRemote) {
       const other = table.affinity ? this.maglevSlot(table) : this.#otherBackend(table, failed)
-      if (other === NO_MEMBER || !this.#isReachable(table, other)) return failed
+      if (other === NO_MEMBER || this.#rank(table, other) === 0) return failed
       return other === self ? LOCAL : other
     }
     if (!this.leaseFresh || (eligible[self] === 1 && !this.isRefusing(table, self))) return LOCAL

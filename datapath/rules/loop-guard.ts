@@ -12,8 +12,9 @@
  * - The TTL, which gives a hard guarantee. Forwarding decrements it (RFC 1812, 5.3.1) and caps it at `FORWARDS_MAX`,
  *   since the backend node is one hop away. A packet is therefore MAC-forwarded at most `FORWARDS_MAX` times.
  */
-import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { PROTOCOL_PROBE, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { u16 } from '../../system/ip/bytes.ts'
+import { isAddressProbe } from '../packet/address-probe.ts'
 import { setTtl } from '../packet/checksum.ts'
 import type { IpView } from '../packet/ip-view.ts'
 
@@ -67,6 +68,14 @@ export class LoopGuard {
     slots[slot + FORWARDED_MS] = forwardedMs
     return false
   }
+}
+
+/**
+ * True if a frame with a peer's MAC is a client's, which runs on the peer's host or has that host as its gateway. The
+ * datapaths of all versions send only probes, and packets with a capped TTL.
+ */
+export function isBehindPeer(view: IpView): boolean {
+  return view.ttl > FORWARDS_MAX && view.protocol !== PROTOCOL_PROBE && !isAddressProbe(view)
 }
 
 /** Decrements the TTL and caps it at `FORWARDS_MAX` before MAC forwarding. The TTL must be greater than 1. */

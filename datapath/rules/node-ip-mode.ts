@@ -72,13 +72,15 @@ export class NodeIpRules {
     const own = routing.localAliasByNodeIp(packet.destination)
     if (routing.isTunnelledOnly(packet.source)) {
       // A genuine packet from such an address is an outgoing reply of the local server. If the packet comes from a
-      // peer's MAC or is addressed to this node's IP or a VIP, it is spoofed.
-      const isLeaving = !fromMember && own === undefined && routing.flowMissPolicyOf(packet.destination) === undefined
+      // peer's MAC or is addressed to this node's IP or a VIP, it is spoofed. A node that takes its own connections
+      // back replies to its own IP, and its eBPF programs have dropped the spoofed packets.
+      const isToClient = own === undefined || routing.takesBackFrom(packet.source)
+      const isLeaving = !fromMember && isToClient && routing.flowMissPolicyOf(packet.destination) === undefined
       if (!isLeaving) return packet.drop(DROP['inner-outside'])
       const floatingIp = routing.floatingIp(packet.source)
       return floatingIp === undefined
         ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source), nowMs)
-        : this.#tunnelToReceiver(floatingIp.home)
+        : this.#tunnelToReceiver(routing.tunnelledClientAt(packet.destination) ?? floatingIp.home)
     }
     if (routing.isAlias(packet.destination)) return packet.drop(DROP['inner-outside'])
     if (own !== undefined && mayBeOfFlow(packet)) {

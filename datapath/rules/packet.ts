@@ -103,6 +103,8 @@ export class Packet extends IpView {
   own: LocalAliasAddress | undefined
   /** Node-IP mode: the index of the peer that is the client, or −1. */
   clientMember = -1
+  /** True if a peer's host has sent or routed the packet, but has not redirected it (loop-guard.ts). */
+  isBehindPeer = false
   /** True if backend selection has used a slot of the table's fixed shares. */
   hasFixedSlot = false
   /** NAT mode, verdict `local`: true if the destination must be rewritten from the node IP to `routing.restores`. */
@@ -189,6 +191,7 @@ export class Packet extends IpView {
     this.stripped = 0
     this.own = undefined
     this.clientMember = -1
+    this.isBehindPeer = false
     this.hasFixedSlot = false
     this.isRestored = false
     this.isCutToProbe = false

@@ -85,6 +85,8 @@ export class Routing {
   readonly tunnelMtu = new Int32Array(MEMBERS_MAX)
   /** 1 if tunnels to the node use WireGuard. */
   readonly encrypted = new Uint8Array(MEMBERS_MAX)
+  /** See `SnapshotMember.hasLoopbackHook`. */
+  readonly hasLoopbackHook = new Uint8Array(MEMBERS_MAX)
   /** MAC addresses, 6 bytes per node. */
   readonly mac = new Uint8Array(MEMBERS_MAX * 6)
   tables: readonly SnapshotTable[] = []
@@ -121,6 +123,9 @@ export class Routing {
   haveClientsMoved = false
   /** See `Snapshot.isPassive`. */
   isPassive = false
+  /** See `Snapshot.isLearning`. */
+  isLearning = false
+  placesAllLocalClients = false
   rivals: Snapshot['rivals']
   #announced = new Set<number>()
   /** This node's IPs, keyed by alias address and by node IP. */
@@ -134,7 +139,7 @@ export class Routing {
   #ownOfOthers = new NodeIpSet([])
   /** `SnapshotMember.sourceAddresses` of all nodes. */
   sourceAddresses: ReadonlySet<number> = new Set()
-  /** Node-IP mode: maps the node IPs and source addresses of peers to their indices. */
+  /** With relayed replies: maps the node IPs and source addresses of peers to their indices. */
   peerByAddress: ReadonlyMap<number, number> = new Map()
   /** True if any alias address or floating IP exists. Otherwise their methods can be skipped. */
   hasRelays = false
@@ -223,6 +228,7 @@ export class Routing {
     this.present.fill(0)
     this.stopped.fill(0)
     this.eligible.fill(0)
+    this.hasLoopbackHook.fill(0)
     this.mode.fill(MODE_NONE)
     this.hasRoutedMember = false
     const addresses = former(this.#memberAddresses, nowMs)
@@ -243,6 +249,7 @@ export class Routing {
       this.tunnelMtu[index] = Math.max(MTU_MIN, tunnelMtuTo(member, snapshot))
       this.mac.set(member.mac, index * 6)
       this.encrypted[index] = member.encrypted === true ? 1 : 0
+      this.hasLoopbackHook[index] = member.hasLoopbackHook === true ? 1 : 0
       if (index === snapshot.self) continue
       if (member.ifindex === 0) this.hasRoutedMember = true
       addresses.set(member.address, Infinity)
@@ -280,6 +287,8 @@ export class Routing {
     )
     this.#anycast = new Set(snapshot.addresses.flatMap(({ address, isAnycast }) => (isAnycast ? [address] : [])))
     this.isPassive = snapshot.isPassive === true
+    this.isLearning = snapshot.isLearning === true
+    this.placesAllLocalClients = snapshot.placesAllLocalClients === true
     this.rivals = snapshot.rivals
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
     this.localUdpUntilMs = snapshot.localUdpUntilMs ?? -Infinity
@@ -298,11 +307,10 @@ export class Routing {
     this.#floatingIps = new Map(
       snapshot.addresses.flatMap((one) => (one.isFloatingIp ? [[one.address, { ...one, own: one }]] : [])),
     )
-    this.sourceAddresses = new Set(
-      own.length === 0 ? [] : snapshot.members.flatMap((one) => one?.sourceAddresses ?? []),
-    )
+    const hasClientNodes = own.length + this.#floatingIps.size > 0
+    this.sourceAddresses = new Set(hasClientNodes ? snapshot.members.flatMap((one) => one?.sourceAddresses ?? []) : [])
     this.peerByAddress = new Map(
-      (own.length === 0 ? [] : snapshot.members).flatMap((one, index) =>
+      (hasClientNodes ? snapshot.members : []).flatMap((one, index) =>
         one === undefined || index === snapshot.self
           ? []
           : [one.address, ...(one.sourceAddresses ?? [])].map((address) => [address, index] as const),
@@ -438,6 +446,19 @@ export class Routing {
   /** Returns the index of the peer that owns an alias address. Undefined for this node's own aliases. */
   aliasOwnerOf(alias: number): number | undefined {
     return this.#aliasOwners.get(alias)
+  }
+
+  /** True if the address is a peer's alias address, and that peer may redirect this host's own connections back. */
+  takesBackFrom(alias: number): boolean {
+    return this.hasLoopbackHook[this.self] === 1 && this.#aliasOwners.has(alias)
+  }
+
+  /** Returns the peer that has this address, if it gets the replies from floating IPs through a tunnel. */
+  tunnelledClientAt(address: number): number | undefined {
+    const peer = this.peerByAddress.get(address)
+    return peer !== undefined && this.hasLoopbackHook[peer] === 1 && this.existing[peer] !== EXISTING_RESET
+      ? peer
+      : undefined
   }
 
   /** True if the address is a peer's client-facing node IP. */

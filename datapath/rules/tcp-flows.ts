@@ -143,8 +143,9 @@ export class TcpFlows {
     if (packet.isAddressProbe) return this.#answerProbe(this.#routing.tables[tableIndex]!, hash)
     const known = this.#active.find(hash, source, destination, ports, PROTOCOL_TCP, nowMs)
     // A peer that connects to the node IP is a client like any other if its flow must be redirected, or has an entry.
-    const isClient = isToNodeIp && (this.#routing.tables[tableIndex]!.isRemote || (known >= 0 && !packet.isSyn))
-    const sentByMember = isFromPeer && !isClient
+    const table = this.#routing.tables[tableIndex]!
+    const isClient = isToNodeIp && (table.isRemote || (known >= 0 && !packet.isSyn))
+    const sentByMember = (isFromPeer || this.#choice.keepsClientOfPeer(table, known, packet.isSyn)) && !isClient
     this.#synMember = -1
     const entry = !packet.isSyn && this.#isStray(known, sentByMember) ? NO_ENTRY : known
     if (entry !== known) this.#flows.remove(known)

@@ -81,11 +81,14 @@ export class UdpFlows {
     const isToNodeIp = packet.own !== undefined
     if ((!isFromPeer || isToNodeIp) && this.#choice.isDenied(service)) return VERDICT_DROP
     const tableIndex = tableIndexOf(service, packet.destination)
-    // A peer that sends to the node IP is a client like any other if its flow must be redirected.
-    const sentByMember = isFromPeer && !(isToNodeIp && this.#routing.tables[tableIndex]!.isRemote)
     const { source, destination, ports } = packet
     const hash = flows.hashOf(source, destination, ports, PROTOCOL_UDP)
     const entry = this.#active.find(hash, source, destination, ports, PROTOCOL_UDP, nowMs)
+    const table = this.#routing.tables[tableIndex]!
+    // A peer that sends to the node IP is a client like any other if its flow must be redirected.
+    const sentByMember = isFromPeer
+      ? !(isToNodeIp && table.isRemote)
+      : this.#choice.keepsClientOfPeer(table, entry, true)
     if (entry >= 0 && this.#stays(tableIndex, entry, sentByMember, nowMs)) {
       const right = sentByMember ? NO_ENTRY : flows.ids.findBetter(entry, bytes, this.#payloadAt, this.#payloadEnd)
       if (right >= 0 && this.#stays(tableIndex, right, false, nowMs)) {

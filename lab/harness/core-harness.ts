@@ -19,6 +19,8 @@ import type { LivePlacement } from '../../datapath/requests/live-placement.ts'
 import type { HandshakeMemory } from '../../datapath/rules/handshakes.ts'
 import type { KernelFlowTable, LocalBypass } from '../../datapath/rules/kernel-flow-table.ts'
 import * as core from '../../datapath/rules/core.ts'
+import { isIpv6Packet, setTtl } from '../../datapath/packet/checksum.ts'
+import { FORWARDS_MAX } from '../../datapath/rules/loop-guard.ts'
 import { familyInUse, ipv6Of } from './packets.ts'
 
 export const SELF = 0
@@ -83,6 +85,21 @@ export interface HarnessOptions {
   isLate?: boolean
   /** Time at which the harness begins. */
   nowMs?: number
+}
+
+export interface SendOptions {
+  /** Whether b has redirected the packet by MAC rewriting. */
+  fromMember?: boolean
+  /** Whether b's host has sent or routed the packet. */
+  isBehindPeer?: boolean
+  checksumKnown?: boolean
+}
+
+/** Returns the packet with the TTL that MAC rewriting leaves. */
+export function asRedirected(packet: Uint8Array): Uint8Array {
+  const copy = Uint8Array.from(packet)
+  if (copy[isIpv6Packet(copy, 0) ? 7 : 8]! > FORWARDS_MAX) setTtl(copy, 0, FORWARDS_MAX)
+  return copy
 }
 
 export class Harness {
@@ -178,11 +195,11 @@ export class Harness {
    * The verdict on a packet in words: "local", "local, restored", "mac b", "ipip c", "nat c", "hold", "reply",
    * "reset SEQUENCE", "drop REASON".
    */
-  send(packet: Uint8Array, options: { fromMember?: boolean; checksumKnown?: boolean } = {}): string {
+  send(packet: Uint8Array, options: SendOptions = {}): string {
     // The packet lies in a larger buffer, behind other bytes, as in the engine.
     const buffer = new Uint8Array(packet.length + 64)
-    buffer.set(packet, 34)
-    const { fromMember = false, checksumKnown = false } = options
+    buffer.set(options.fromMember ? asRedirected(packet) : packet, 34)
+    const { isBehindPeer = false, fromMember = isBehindPeer, checksumKnown = false } = options
     const verdict = this.core.decide(buffer, 34, packet.length, fromMember, checksumKnown, this.nowMs)
     if (verdict === core.VERDICT_DROP) {
       return `drop ${DROP_REASONS.find((reason) => DROP[reason] === this.core.packet.dropReason) ?? 'unknown'}`

@@ -16,7 +16,7 @@ import { clockMs, monotonicMs } from '../../system/linux/libc.ts'
 import { sipKey } from '../../system/siphash.ts'
 import type { Snapshot, SnapshotTable } from '../../datapath/snapshot.ts'
 import { runBpfProgram } from './bpf-calls.ts'
-import { Harness, type HarnessOptions } from './core-harness.ts'
+import { Harness, type HarnessOptions, asRedirected, type SendOptions } from './core-harness.ts'
 import { type LoadedPrograms, loadPrograms } from './program-pool.ts'
 import { KernelMemory, KernelChannel } from '../../datapath/kernel/state/kernel-channel.ts'
 import { HostLoad, UnansweredSyns } from '../../datapath/rules/active-flows.ts'
@@ -144,13 +144,13 @@ export class KernelHarness extends Harness {
     this.link.publish(this.snapshot, this.nowMs)
   }
 
-  override send(packet: Uint8Array, options: { fromMember?: boolean; checksumKnown?: boolean } = {}): string {
+  override send(packet: Uint8Array, options: SendOptions = {}): string {
     // No driver hands over fewer bytes, and no test run takes more.
     const bytesMin = packet.length > 0 && isIpv6Packet(packet, 0) ? IPV6_HEADER_BYTES : IPV4_HEADER_BYTES
     if (packet.length < bytesMin || packet.length > TEST_RUN_BYTES_MAX) return super.send(packet, options)
     this.keepUp()
     const before = DROP_REASONS.map((reason) => this.shared.values[DROP[reason]]!)
-    const decided = this.sendUnread(packet, options.fromMember)
+    const decided = this.sendUnread(packet, options.fromMember, options.isBehindPeer)
     this.keepUp()
     if (decided === 'drop') {
       return `drop ${DROP_REASONS.find((reason, i) => this.shared.values[DROP[reason]]! > before[i]!)}`
@@ -159,9 +159,9 @@ export class KernelHarness extends Harness {
   }
 
   /** Decision of the program alone on a packet, while there is no worker. */
-  sendUnread(packet: Uint8Array, fromMember = false): string {
+  sendUnread(packet: Uint8Array, fromMember = false, isBehindPeer = false): string {
     const program = this.programs.fd('dpr_tc')!
-    const input = frameOf(packet, fromMember)
+    const input = frameOf(fromMember ? asRedirected(packet) : packet, fromMember || isBehindPeer)
     // The program's clock runs in real time, so reset it to the test's virtual time as late as possible.
     while (!this.link.setClock());
     awaitCoarseClock()

@@ -65,6 +65,8 @@ const EXCHANGE_AGE_MS_MAX = 5 * LOAD_SAMPLE_MS
 const ANSWER_MS = 5
 /** How long unknown UDP flows stay local after a crash. An active session sends a datagram in this time. */
 const LOCAL_UDP_MS = 10_000
+/** Time after a start in which peers redial, accept this node's VIPs and answer its first path probes. */
+const LEARNING_MS = 3_000
 /** The part of the flow handoff that decides how flow misses are handled. */
 type FlowMissHandler = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting' | 'uncheckedReboots'>
 
@@ -104,6 +106,7 @@ export interface ControlPlaneOptions {
   /** Whether the operator had drained this node before the daemon restarted. */
   drained?: boolean
   verdicts?: RecordPublisherOptions['verdicts']
+  programs?: RecordPublisherOptions['programs']
   floatingIps?: RecordPublisherOptions['floatingIps']
   /**
    * File that stores the node indices. Flow entries refer to nodes by index and stay in the datapath during a daemon
@@ -152,6 +155,7 @@ export class ControlPlane {
    */
   #guessesUntilMs = Infinity
   #localUdpUntilMs: number | undefined
+  #learnsUntilMs = Infinity
   #mayLookDead = false
   #staleUntilMs = -Infinity
   /** Cluster state of the latest control loop round; undefined before the first round. */
@@ -297,6 +301,7 @@ export class ControlPlane {
       this.#datapath.activity().pathsVersion === last.engine.paths?.version &&
       this.#membership.version() === last.version &&
       last.isCalm &&
+      (last.nowMs >= this.#learnsUntilMs || nowMs < this.#learnsUntilMs) &&
       !last.unsure &&
       !this.#isStale(nowMs) &&
       this.#membership.lastExchangeAgeMs() < EXCHANGE_AGE_MS_MAX &&
@@ -423,6 +428,7 @@ export class ControlPlane {
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
       uncheckedReboots: this.#handoff?.uncheckedReboots,
       localUdpUntilMs: this.#localUdpUntilMs,
+      isLearning: nowMs < this.#learnsUntilMs,
       slots: this.#slots.update(clusterState.stored, clusterState.config),
     })
     if (this.published.routing.isBehind) this.#continueSoon()
@@ -465,6 +471,7 @@ export class ControlPlane {
     this.record.serve(addresses, attachments, routes)
     this.record.followRoutes()
     if (this.#localUdpUntilMs === Infinity) this.#localUdpUntilMs = this.#nowMs() + LOCAL_UDP_MS
+    if (this.#learnsUntilMs === Infinity) this.#learnsUntilMs = this.#nowMs() + LEARNING_MS
     if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = this.#nowMs() + GUESSES_MS
   }
 

@@ -53,6 +53,7 @@ export function buildCluster(
       flowMisses: flowMissesOf(published.address),
     })),
     ...(claims.isPassive && { isPassive: true as const }),
+    ...(clusterState.plan.placesAllLocalClients && { placesAllLocalClients: true as const }),
     ...(claims.rivals && {
       rivals: { ...claims.rivals, addresses: claims.rivals.addresses.map((one) => ipNumber(one)) },
     }),
@@ -173,6 +174,7 @@ function snapshotMember(
     macs: record.attachments.filter(isOwn).map(({ mac }) => parseMac(mac)),
     address: parseIpv4(record.gossipAddress),
     ...(record.sourceAddresses !== undefined && { sourceAddresses: record.sourceAddresses.map(ipNumber) }),
+    ...(record.localClients === true && { hasLoopbackHook: true as const }),
     ...(hasAddressMismatch(member) && { isElsewhere: true as const }),
     mtu: link === undefined ? links.mtu : Math.min(link.ours.mtu, link.theirs.mtu),
     ...(wireguard !== undefined && record.encryption !== undefined

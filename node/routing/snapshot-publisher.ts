@@ -31,6 +31,8 @@ export interface Concluded {
   uncheckedReboots?: readonly string[] | undefined
   /** See `Snapshot.localUdpUntilMs`. */
   localUdpUntilMs?: number | undefined
+  /** See `Snapshot.isLearning`. */
+  isLearning?: boolean
   slots: Slots | undefined
 }
 
@@ -158,6 +160,7 @@ export class SnapshotPublisher {
       isAwaiting,
       wireguard,
       own.isLeaving,
+      concluded.isLearning,
       ...versions,
     ]
     return this.#cluster.get(madeOf, () => {
@@ -165,6 +168,7 @@ export class SnapshotPublisher {
       const built = {
         ...buildCluster(clusterState, flowMissesOf, uncheckedReboots),
         ...(localUdpUntilMs !== undefined && { localUdpUntilMs }),
+        ...(concluded.isLearning === true && { isLearning: true as const }),
       }
       return before !== undefined && isAwaiting ? withBefore(built, before) : built
     })

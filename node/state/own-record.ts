@@ -42,6 +42,8 @@ export interface OwnState {
   withheld?: ReadonlySet<string>
   /** Whether this host has a route to IPv6 clients. */
   routesIpv6?: boolean
+  /** Whether the eBPF datapath's programs are attached, by this daemon or the previous one. */
+  hasPrograms?: boolean
   /** Public key of this node's WireGuard device, if it has one. */
   wireguardKey?: string | undefined
   dns?: AdvertisedDns
@@ -89,6 +91,11 @@ export interface AdvertisedState {
   readonly withheld: ReadonlySet<string>
 }
 
+/** Whether DPR places some connections of this host's own clients. */
+export function hasLocalClients(config: Pick<Config, 'localClients' | 'kubernetes'>, services: ServiceTable): boolean {
+  return services.hasGates || (config.localClients === true && config.kubernetes === undefined)
+}
+
 /** Builds this node's member record. Never throws; the gossip layer validates the record. */
 export function ownRecord(
   config: Config,
@@ -102,8 +109,11 @@ export function ownRecord(
   const [paused, withdrawn] = [drains.flatMap((one) => one.paused), drains.flatMap((one) => one.withdrawn)]
   const shares = new Map([...(own.shares ?? []), ...paused.map((name) => [name, 0] as const)])
   const isServing = stage === 'serving' || stage === 'restarting'
+  // Peers find a node IP by its alias address, except for the replies from a floating IP.
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
-    (address) => !publishedNodeIps(config).some((advertised) => advertised.address === address),
+    (address) =>
+      config.floatingIps !== undefined ||
+      !publishedNodeIps(config).some((advertised) => advertised.address === address),
   )
   return {
     name: config.name,
@@ -131,6 +141,7 @@ export function ownRecord(
     accepts: [...accepts],
     ...(config.labels !== undefined && { labels: config.labels }),
     ...advertise(services.all, config, own, shares, withdrawn),
+    ...(own.hasPrograms === true && hasLocalClients(config, services) && { localClients: true }),
     ...(routesIpv6 === true && { routesIpv6 }),
     ...(config.addressing === 'nat' && { restores: true }),
     ...(config.encryption !== 'none' &&

@@ -7,7 +7,7 @@
  * header if all of these hold, and leaves any other frame unchanged:
  *   frame    IPv4, addressed to this interface
  *   outer    protocol 4 or 41, from an allowed peer to a node IP, valid checksum, no options, not a fragment
- *   inner    fits in the outer packet, to a VIP, from a valid client address that is not a node IP or VIP
+ *   inner    fits in the outer packet, to a VIP, from a valid client address that is not this node's IP or a VIP
  *
  * ECN follows RFC 6040: an outer CE mark is copied to the inner packet, or drops it if it is not ECN-capable. An outer
  * ECT(1) does not override an inner ECT(0), because only experimental uses distinguish the two.
@@ -94,7 +94,7 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 		const struct iphdr *ip = &inner.ipv4;
 
 		if (copy_inner(skb, &inner.ipv4, sizeof(inner.ipv4)) != 0 || ip->version != 4 || is_no_client(ip->saddr) ||
-		    is_in(&own, &ip->saddr) || is_in(&members, &ip->saddr))
+		    is_in(&own, &ip->saddr))
 			return TC_ACT_UNSPEC;
 		source = ip->saddr;
 		destination = ip->daddr;

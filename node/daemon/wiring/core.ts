@@ -40,6 +40,7 @@ export function wireCore(wiring: Wiring) {
     () => pins.close(),
     () => pins.leave(),
   )
+  const isRestart = saved.indexFile.read().length > 0
   const control = new ControlPlane({
     config,
     services: reloader.services,
@@ -47,7 +48,8 @@ export function wireCore(wiring: Wiring) {
     bootId,
     left,
     before: early?.left.snapshot,
-    hasLostFlows: choice.programs === undefined && early === undefined && saved.indexFile.read().length > 0,
+    hasLostFlows: choice.programs === undefined && early === undefined && isRestart,
+    programs: choice.programs && delivery && (isRestart ? 'inherited' : 'new'),
     membership,
     datapath,
     load,

@@ -33,6 +33,8 @@ export interface RecordPublisherOptions {
   /** What the previous daemon advertised for the services that have a gate. */
   verdicts?: Pick<OwnState, 'health' | 'ipv6Health' | 'terms'> | undefined
   floatingIps?: FloatingIpsRecord | undefined
+  /** With the eBPF datapath: whether the previous daemon has left its programs on the host. */
+  programs?: 'inherited' | 'new' | undefined
   /** Public key of the WireGuard device, if there is one. */
   wireguardKey?: string | undefined
   /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
@@ -65,7 +67,8 @@ export class RecordPublisher {
     this.#services = services
     this.#config = config
     this.#attachments = attachments
-    this.#own = { ...STARTING, ...options.verdicts, drained, wireguardKey, floatingIps }
+    const hasPrograms = options.programs === 'inherited'
+    this.#own = { ...STARTING, ...options.verdicts, drained, wireguardKey, floatingIps, hasPrograms }
   }
 
   get config(): Config {
@@ -118,7 +121,8 @@ export class RecordPublisher {
     const isSame = sameTexts(addresses, accepts) && sameTexts(routes, routesBefore)
     if (stage === 'serving' && isAttached && isSame) return
 
-    this.#publishChange({ stage: 'serving', accepts: [...addresses], routes: [...routes] })
+    const hasPrograms = this.#options.programs !== undefined
+    this.#publishChange({ stage: 'serving', accepts: [...addresses], routes: [...routes], hasPrograms })
     this.#scope = this.scopeOf(addresses)
   }
 

@@ -1,7 +1,6 @@
 /**
- * Lists the source addresses that programs on this host may use to connect to another node's IP. In node-IP mode, that
- * node must not redirect such a connection back to this host, because the client address is local to this host and the
- * reply would never leave it. Pure.
+ * Lists the source addresses that programs on this host may use to connect to another node's IP or a floating IP. Peers
+ * recognize this host's clients by them (docs/design/node-ip.md#connections-between-nodes). Pure.
  */
 import type { KernelLink } from '../../../system/linux/links.ts'
 import { SOURCE_ADDRESSES_MAX } from '../../../gossip/types.ts'
@@ -23,9 +22,9 @@ const NO_SOURCES = [
 export type SourceConfig = Partial<Pick<Config, 'publishNodeAddress' | 'publishedRanges' | 'floatingIps'>>
 
 /**
- * Lists the host's global addresses except VIPs; empty outside node-IP mode. If there are too many, keeps the ones that
- * the kernel is most likely to use as a source: temporary addresses, then other addresses on DPR's interfaces, then
- * addresses on other interfaces.
+ * Lists the host's global addresses except VIPs; empty without node-IP mode or floating IPs. If there are too many, keeps
+ * the ones that the kernel is most likely to use as a source: temporary addresses, then other addresses on DPR's
+ * interfaces, then addresses on other interfaces.
  * @param attached indices of the interfaces that DPR uses
  */
 export function sourceAddresses(
@@ -33,7 +32,7 @@ export function sourceAddresses(
   interfaces: readonly KernelLink[],
   attached: readonly number[],
 ): string[] {
-  if (publishNodeAddress !== true) return []
+  if (publishNodeAddress !== true && floatingIps === undefined) return []
   const excluded = [...NO_SOURCES, ...publishedRanges].map((text) => parseIpBlock(text)!)
   const ranked = interfaces.flatMap(({ ifindex, addresses, ipv6Addresses = [] }) => {
     const rank = attached.includes(ifindex) ? 1 : 3

@@ -46,8 +46,7 @@ export const DROP_REASON_MEANINGS: Readonly<Record<DropReason, string>> = {
     "peer's daemon has been stalled since before encryption was enabled",
   'ipip-fragment': 'fragmented outer packet. Peers fragment only the inner packet',
   'ipip-inner-destination': 'tunneled packet whose inner destination is not a service address',
-  'ipip-inner-source':
-    'tunneled packet whose inner source is loopback, multicast, a service address, this node or a peer',
+  'ipip-inner-source': 'tunneled packet whose inner source is loopback, multicast, a service address or this node',
   'ipip-inner-protocol':
     'tunneled packet that is not TCP or UDP to a service, a related ICMP error, or a non-first fragment',
   'ipip-ecn': 'the outer header has an ECN congestion mark, but the inner packet is not ECN-capable (RFC 6040)',

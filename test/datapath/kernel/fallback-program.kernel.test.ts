@@ -61,6 +61,7 @@ describe('decapsulated and delivered', () => {
     ['to another VIP', { innerDestination: '203.0.113.7' }],
     ['from 240.0.0.0/4, which Linux treats as unicast', { innerSource: '240.0.0.1' }],
     ['from 255.255.255.254', { innerSource: '255.255.255.254' }],
+    ['from a client on a peer', { innerSource: '10.1.0.3' }],
     ['outer DF clear', { outerFragment: 0 }],
     ['inner header with options', { innerVersionIhl: 0x46 }],
     ['no payload after the inner header', { payloadBytes: 0 }],
@@ -134,7 +135,6 @@ describe('left unchanged', () => {
     ['a wrong outer checksum', { outerChecksumError: 1 }],
     ['a tunnel from an unknown sender', { outerSource: '10.1.0.9' }],
     ['an unencrypted tunnel packet from a peer that uses WireGuard', { outerSource: SILENT }],
-    ['from such a peer', { innerSource: SILENT }],
     ['a tunnel packet to another host', { outerDestination: '10.1.0.3' }],
     ['a tunnel packet to a VIP', { outerDestination: '10.1.0.101' }],
     ['inner version 6', { innerVersionIhl: 0x65 }],
@@ -144,7 +144,6 @@ describe('left unchanged', () => {
     ['from loopback', { innerSource: '127.0.0.1' }],
     ['from multicast', { innerSource: '224.0.0.1' }],
     ['from broadcast', { innerSource: '255.255.255.255' }],
-    ['from a peer', { innerSource: '10.1.0.3' }],
     ["from the tunnel's source address", { innerSource: '10.1.0.1' }],
     ['from this host', { innerSource: '10.1.0.2' }],
     ['from another address of this host', { innerSource: '200.0.0.2' }],
@@ -218,7 +217,7 @@ describe('random frames against a reference model', () => {
     if (!PUBLISHED.includes(f.innerDestination)) return untouched
     const first = Number(f.innerSource.split('.')[0])
     if (first === 0 || first === 127 || (first >= 224 && first < 240)) return untouched
-    if ([...OWN, ...MEMBERS, ...PUBLISHED].includes(f.innerSource)) return untouched
+    if ([...OWN, ...PUBLISHED].includes(f.innerSource)) return untouched
     if ((f.outerTos & 3) !== 3) return { verdict: DELIVERED, frame: stripped(f) }
     if ((f.innerTos & 3) === 0) return { verdict: DROPPED, frame: frame(f) }
     return { verdict: DELIVERED, frame: stripped(f, f.innerTos | 3) }

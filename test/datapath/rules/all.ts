@@ -9,6 +9,7 @@ import { fragmentRules } from './fragments.ts'
 import { handshakeRules } from './handshakes.ts'
 import { limitRules } from './limits.ts'
 import { ownAddressRules } from './node-ip-mode.ts'
+import { peerClientRules } from './peer-clients.ts'
 import { quicRules } from './quic.ts'
 import { retransmittedSynRules } from './retransmitted-syn.ts'
 import { reusedPortRules } from './reused-port.ts'
@@ -35,4 +36,5 @@ export const RULES = {
   services: serviceRules,
   'client-filters': clientFilterRules,
   'address-probes': addressProbeRules,
+  'peer-clients': peerClientRules,
 } as const

@@ -486,7 +486,7 @@ export function coreRules(Kind: typeof Harness): void {
       ['inner source broadcast', ipipPacket({}, tcpPacket({ source: '255.255.255.255' })), 'drop ipip-inner-source'],
       ['inner source in 240/4', ipipPacket({}, tcpPacket({ source: '250.1.2.3' })), 'local'],
       ['inner source is this node', ipipPacket({}, tcpPacket({ source: '10.1.0.1' })), 'drop ipip-inner-source'],
-      ['inner source is a peer', ipipPacket({}, tcpPacket({ source: '10.2.0.1' })), 'drop ipip-inner-source'],
+      ['inner source is a peer', ipipPacket({}, tcpPacket({ source: '10.2.0.1' })), 'local'],
       [
         'IPIP in IPIP',
         ipipPacket({}, ipipPacket({ source: '10.9.0.9', destination: P1 }, inner)),

@@ -42,6 +42,16 @@ export function floatingIpRules(Kind: typeof Harness): void {
       expect(h.send(reply())).toBe('ipip c')
     })
 
+    it("tunnels the replies for a peer's own client to that peer, while it has its hook on lo", () => {
+      const h = cluster({ home: C })
+      h.changeMember(B, { sourceAddresses: [vip(CLIENT).address] })
+      expect(h.send(reply())).toBe('ipip c')
+      h.changeMember(B, { hasLoopbackHook: true })
+      expect(h.send(reply())).toBe('ipip b')
+      h.changeMember(B, { existing: 'reset' })
+      expect(h.send(reply())).toBe('ipip c')
+    })
+
     it('does not reset its server when the receiver is confirmed down', () => {
       const h = cluster({ home: C })
       h.changeMember(C, { existing: 'reset' })

@@ -3,6 +3,7 @@
  * sends them through a core with changing snapshots in virtual time. `step` checks the invariants after each packet and
  * throws an error with the seed, the packet number and the bytes. Runs are deterministic for a given seed.
  */
+import { FORWARDS_MAX } from '../../../datapath/rules/loop-guard.ts'
 import * as core from '../../../datapath/rules/core.ts'
 import { COUNTER, DROP_REASONS, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { parseIpv4, put16 } from '../../../system/ip/bytes.ts'
@@ -348,7 +349,8 @@ export class PacketFuzzer {
     }
     if (verdict !== core.VERDICT_MAC && verdict !== core.VERDICT_IPIP && verdict !== core.VERDICT_NAT) return
     // A peer tunnels what it redirects in node-IP mode, so a plain packet from it to the node IP is a client's.
-    must((!fromMember || view.own !== undefined) && stripped === 0, 'what a member sent was redirected')
+    const isOfClient = !fromMember || view.own !== undefined || view.ttl > FORWARDS_MAX
+    must(isOfClient && stripped === 0, 'a redirected packet was redirected again')
     const destination = this.#snapshot.members[this.#core.packet.member]
     must(destination !== undefined && this.#core.packet.member !== 0, 'a destination that is none')
     const isInner = INNER.map(parseIpv4).some((inner) => inner === view.destination || inner === view.source)

@@ -273,18 +273,6 @@ export function serviceRules(Kind: typeof Harness): void {
     expect(h.send(ipipPacket({}, tcpPacket({ source: P1, destination: ALIAS_OF_B })))).toBe('drop ipip-inner-source')
   })
 
-  it("a backend node accepts the tunnel's sender as a client only if the service places local clients", () => {
-    if (familyInUse() === 6) return
-    const send = (table: Partial<SnapshotTable>, source: string) =>
-      new Kind(table).send(ipipPacket({}, tcpPacket({ source })))
-    const verdicts = [
-      send({ hasLocalClients: true }, '10.1.0.2'),
-      send({ hasLocalClients: true }, '10.2.0.1'),
-      send({}, '10.1.0.2'),
-    ]
-    expect(verdicts).toEqual(['local', 'drop ipip-inner-source', 'drop ipip-inner-source'])
-  })
-
   describe('fixed shares', () => {
     it('are exact, come before the local limit, and leave the ring in turn', () => {
       const fixed = slots(C, NOT_FIXED, NOT_FIXED)

@@ -225,7 +225,7 @@ export function tunnelRules(Kind: typeof Harness): void {
       ['tunneled from an unknown sender', ipipPacket({ source: '192.0.2.1' }, probe()), false, 'drop ipip-stranger'],
       ['to an address that is not a VIP', probe({ destination: '10.1.0.50' }), true, 'local'],
       ['truncated in the tunnel', ipipPacket({}, probe().subarray(0, 25)), false, 'drop ip-total-length'],
-      ['a later fragment in a tunnel', ipipPacket({}, probe({ fragmentOffset: 8 })), false, 'drop ipip-inner-source'],
+      ['a later fragment in a tunnel', ipipPacket({}, probe({ fragmentOffset: 8 })), false, 'drop ipip-inner-protocol'],
     ]
     it.each(rows)('%s', (_name, packet, fromMember, verdict) => {
       const h = new Kind()

@@ -98,6 +98,12 @@ inline_always int is_fallback(const struct config *config, const struct table *t
 	       ((config->members[index_of(config, HERE)].flags & MEMBER_ELIGIBLE) && !is_refusing(config, table, HERE));
 }
 
+/* True while this node has just started, and must drop a SYN instead of refusing it. */
+inline_always int is_learning(const struct config *config)
+{
+	return member_at(config, config->self)->flags & MEMBER_LEARNING;
+}
+
 /* True if a node can be given a new flow at all. `client` is the client's node index, or HERE. */
 inline_always int is_reachable(const struct config *config, const struct table *table, __u32 destination, __u32 client)
 {
@@ -110,12 +116,18 @@ inline_always int is_reachable(const struct config *config, const struct table *
 /* See ALTERNATIVE_SLOTS_MAX in destination-choice.ts. */
 #define ALTERNATIVE_SLOTS_MAX 64
 #define BEST_RANK 4
+#define CLIENT_RANK 2
+
+inline_always int may_redirect_back(const struct config *config, const struct table *table, __u32 client)
+{
+	return !(~member_at(config, client)->flags & (MEMBER_LOCAL_CLIENTS | MEMBER_FORWARD)) && !is_refusing(config, table, client);
+}
 
 /* Ranks a node as a backend: 0 if it is unusable, at most BEST_RANK. See `#rank` in destination-choice.ts. */
 inline_always __u32 rank_of(const struct config *config, const struct table *table, __u32 member, __u32 client)
 {
 	if (!is_reachable(config, table, member, client))
-		return 0;
+		return member == client && client != HERE && may_redirect_back(config, table, client) ? CLIENT_RANK : 0;
 	return 1 + 2 * !is_refusing(config, table, member) +
 	       ((table->options & OPTION_AFFINITY) || (member_at(config, member)->flags & MEMBER_ELIGIBLE));
 }

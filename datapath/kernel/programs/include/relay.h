@@ -9,6 +9,20 @@
 #include "rules.h"
 
 /*
+ * Returns the node that gets a reply from a floating IP. A peer places its own clients' flows, so the receiver does not
+ * know them.
+ */
+inline_always __u32 floating_entry_node(const struct config *config, const struct packet *packet, __u32 receiver)
+{
+	const struct address *client = find_address(config, packet->key.client);
+
+	if (__builtin_expect(!client, 1) || (client->flags & ADDRESS_PUBLISHED) || client->successor == HERE)
+		return receiver;
+	return (member_at(config, client->successor)->flags & (MEMBER_LOCAL_CLIENTS | MEMBER_DOWN)) == MEMBER_LOCAL_CLIENTS ?
+		       client->successor : receiver;
+}
+
+/*
  * On the backend node: tunnels a packet whose source is a peer's alias address, or a floating IP that a peer receives,
  * to that peer. If the packet is punted, a later tc filter steers it to the worker.
  * @param source the entry of the source address, or NULL
@@ -19,11 +33,14 @@ inline_always int tunnel_reply(struct __sk_buff *skb, const struct config *confi
 	const struct member *entry_node;
 	struct per_cpu *per_cpu;
 	const void *ip;
+	__u32 node;
 
-	if (!source || !(source->flags & (ADDRESS_ALIAS | ADDRESS_FLOATING_IP)) || source->successor == HERE ||
-	    ((source->flags & ADDRESS_FLOATING_IP) && !is_server_reply(skb, packet)) || !(per_cpu = this_cpu()))
+	if (!source || !(source->flags & (ADDRESS_ALIAS | ADDRESS_FLOATING_IP)))
 		return TC_ACT_UNSPEC;
-	entry_node = member_at(config, source->successor);
+	node = source->flags & ADDRESS_ALIAS ? source->successor : floating_entry_node(config, packet, source->successor);
+	if (node == HERE || ((source->flags & ADDRESS_FLOATING_IP) && !is_server_reply(skb, packet)) || !(per_cpu = this_cpu()))
+		return TC_ACT_UNSPEC;
+	entry_node = member_at(config, node);
 	if (entry_node->mode != MODE_IPIP)
 		return to_worker(per_cpu, PASS_DESTINATION);
 	if (packet->oddity == HAS_OPTIONS || !(ip = header_at(skb, TC, packet, ETH_HLEN, sizeof(struct iphdr))))

@@ -2,7 +2,7 @@
 #ifndef DPR_RULES_H
 #define DPR_RULES_H
 
-#include "services.h"
+#include "forwarding.h"
 #include "tcp-flows.h"
 #include "udp-flows.h"
 
@@ -31,6 +31,33 @@ inline_always int client_node(const struct config *config, const struct packet *
 	if (!found)
 		return NO_NODE;
 	return packet->is_ipv6 ? UNPLACED : found->flags & ADDRESS_PUBLISHED ? HERE : found->successor;
+}
+
+/*
+ * Forwarding caps the TTL. A frame with a peer's MAC and a higher TTL is thus not redirected: its client runs on the
+ * peer's host, or has that host as its gateway.
+ */
+inline_always void note_origin(void *context, enum hook hook, struct packet *packet)
+{
+	const void *ip;
+
+	packet->is_behind_peer = 0;
+	if (!packet->from_member || packet->is_tunnelled || !(ip = header_at(context, hook, packet, ETH_HLEN, sizeof(struct iphdr))) ||
+	    hops_left(packet, ip) <= FORWARDS_MAX || is_address_probe(packet))
+		return;
+	packet->from_member = 0;
+	packet->is_behind_peer = 1;
+}
+
+/* Such a client is served like a redirected flow, unless this node is not eligible or another node has its flow. */
+inline_always void keep_if_eligible(const struct config *config, struct packet *packet, const struct flow *flow)
+{
+	const struct table *table = table_of(config, packet);
+
+	if (!packet->is_behind_peer || (flow->what && flow->destination != HERE) || is_remote(table) || is_refusing(config, table, HERE))
+		return;
+	if (!(table->options & OPTION_SENDS_LOCAL_CLIENTS) || !(member_at(config, config->self)->flags & MEMBER_PLACES_ALL))
+		packet->from_member = 1;
 }
 
 /* Applies the client filters and checks the placement table. Packets of known TCP flows need neither. */
@@ -130,8 +157,10 @@ verified_once enum verdict begin_tcp(void)
 	if (is_address_probe(packet))
 		return answer_probe(config, per_cpu, packet);
 	next_stage(packet);
-	if (is_syn(packet))
+	if (is_syn(packet)) {
 		find_flow(packet, bucket, 1, &flow);
+		keep_if_eligible(config, packet, &flow);
+	}
 	next_stage(packet);
 	if (!flow.what && is_placed_by_hash(table_of(config, packet), packet) && (verdict = place_stateless()) != UNDECIDED)
 		return verdict;
@@ -149,18 +178,24 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 	if (!bucket)
 		return TO_WORKER;
 	if (!is_udp(packet)) {
-		if (is_syn(packet) || is_address_probe(packet))
+		if (is_syn(packet) || is_address_probe(packet)) {
+			note_origin(context, hook, packet);
 			return begin_tcp();
+		}
 		packet->from_member = !is_from_client(packet);
 		find_flow(packet, bucket, 0, &flow);
 		next_stage(packet);
+		if (__builtin_expect((!flow.what || flow.destination != HERE) && packet->from_member, 0))
+			note_origin(context, hook, packet);
 		return flow.what ? follow_tcp(config, per_cpu, packet, &flow, bucket) : begin_tcp();
 	}
+	note_origin(context, hook, packet);
 	packet->quic = quic_form(context, hook, packet);
 	if ((verdict = admit(config, per_cpu, packet)) != UNDECIDED)
 		return verdict;
 	next_stage(packet);
 	find_flow(packet, bucket, 1, &flow);
+	keep_if_eligible(config, packet, &flow);
 	next_stage(packet);
 	if (flow.what)
 		return follow_udp(config, per_cpu, packet, &flow, bucket);

@@ -57,24 +57,27 @@ inline_always int has_simple_ecn(struct __sk_buff *skb, struct packet *packet)
 }
 
 /*
- * True if a tunneled packet may have this source. Besides clients, that is a peer that has connected to another
- * peer's node IP, for a service that the latter does not run.
+ * True if a tunneled packet may have this source: a client's or a peer's address. This host's own address is valid only
+ * if a peer redirects a connection to its node IP back here (redirect-back.h).
  * @param source the inner source's entry, or NULL
  */
-inline_always int is_tunnel_source(const struct address *source, const struct address *published, const struct packet *packet)
+inline_always int is_tunnel_source(const struct config *config, const struct address *source, const struct address *published,
+				   struct packet *packet)
 {
 	if (packet->is_ipv6 ? is_no_client_ipv6(&packet->addresses[CLIENT]) : is_no_client(packet->key.client))
 		return 0;
+	if (!source)
+		return 1;
 	/* The number of an IPv6 client can also equal that of a VIP by chance. The worker compares the full addresses. */
-	return !source || ((published->flags & ADDRESS_ALIAS) && published->successor != HERE &&
-			   !(source->flags & (ADDRESS_PUBLISHED | ADDRESS_OWN | ADDRESS_HAS_ALIAS)));
-}
-
-/* True if a program on the sending peer has connected to a service that places such connections (local-clients.h). */
-inline_always int is_from_local_client(const struct config *config, const struct address *address, struct packet *packet)
-{
-	return !packet->is_ipv6 && packet->key.client == packet->sender && !(address->flags & ADDRESS_HAS_ALIAS) &&
-	       find_service_at(config, address, packet) && (table_of(config, packet)->options & OPTION_HAS_LOCAL_CLIENTS);
+	if (source->flags & ADDRESS_PUBLISHED)
+		return 0;
+	if (!(source->flags & (ADDRESS_OWN | ADDRESS_HAS_ALIAS)) && (source->flags || source->successor != HERE))
+		return 1;
+	if (!(published->flags & ADDRESS_ALIAS) || published->successor == HERE ||
+	    !(member_at(config, config->self)->flags & MEMBER_LOCAL_CLIENTS))
+		return 0;
+	packet->is_tunnelled |= CAME_BACK;
+	return 1;
 }
 
 /* Finds the service of a tunneled request, or of a reply that this node relays. Anything unusual is punted. */
@@ -95,7 +98,7 @@ inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struc
 		address = find_address(config, packet->server);
 		if (!address)
 			return punt(per_cpu, PASS_TUNNEL);
-		if (!is_tunnel_source(source, address, packet) && !is_from_local_client(config, address, packet))
+		if (!is_tunnel_source(config, source, address, packet))
 			return punt(per_cpu, PASS_TUNNEL);
 	}
 	if (!(address->flags & ADDRESS_PUBLISHED))
