@@ -20,6 +20,7 @@ import {
   leftoverAddresses,
   withIpv6,
 } from '../host/links/host-facts.ts'
+import { MemberIndexFile } from '../state/member-index.ts'
 import { ownRecord, STARTING } from '../state/own-record.ts'
 import type { DaemonContext } from './context.ts'
 import type { OwnersWatch } from './owners-watch.ts'
@@ -67,9 +68,12 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   // was already in the cluster must keep advertising its node IP, because peers are still serving connections to that
   // address.
   const isReachAsked = identity.created && isAnybodyThere && isReachOpen(config) && !reloader.isReachLearned
+  // Only a TUN datapath starts early.
+  const hasPrograms = !context.early && new MemberIndexFile(files, config.runtimeDirectory, bootId).read().length > 0
   const recordBy = (by: Config) =>
     ownRecord(by, reloader.services.current.table, attachments, bootId, {
       ...STARTING,
+      hasPrograms,
       ...advertisedOf(readVerdicts(files, config.runtimeDirectory, bootId)),
       wireguardKey: mesh?.publicKeyBefore,
       floatingIps: initialState(files, config, bootId)?.record,

@@ -88,7 +88,6 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const table: SnapshotTable = {
     ...options,
     ...(view.isRemote && { isRemote: true }),
-    ...(group.selection && { hasLocalClients: true }),
     ...(sendsLocalClients(view, fallback, refusing) && { sendsLocalClients: true }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
     ring: slotsOf(ring, known?.ring),

@@ -12,7 +12,7 @@ import { nodePortsOf, openPortsOf } from './services/node-ports.ts'
 import type { ServiceTable } from './services/table.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
 import { encryptionBetween } from './path-choice.ts'
-import { arrivingNodeIps } from './own-record.ts'
+import { hasLocalClients, arrivingNodeIps } from './own-record.ts'
 import { arrivingMtu } from './segment-mtus.ts'
 import type { MembershipState } from './cluster-state.ts'
 import { frameMac } from '../host/links/vpn.ts'
@@ -122,7 +122,7 @@ export function hostPlan(
     ...((isNat || own.length > 0) && {
       nodePorts: nodePortsOf(services),
     }),
-    ...((services.hasGates || placesAll) && { hasLocalClients: true as const }),
+    ...(hasLocalClients(config, services) && { hasLocalClients: true as const }),
     ...(placesAll && { placesAllLocalClients: true as const }),
     ...(config.kubernetes !== undefined && { openPorts: openPortsOf(services, vips) }),
     ...(config.portGuard !== undefined && { portGuard: config.portGuard }),

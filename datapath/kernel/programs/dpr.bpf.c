@@ -124,7 +124,8 @@ inline_always int refuse(struct __sk_buff *skb, struct per_cpu *per_cpu, struct 
 	count_packet(per_cpu, packet, COUNT_NO_BACKEND);
 	/* Keep the packet from the meter. */
 	packet->has_service = 0;
-	return packet->is_tunnelled || (packet->from_member && !is_address_probe(packet)) ? TC_ACT_SHOT : refuse_client(skb);
+	return packet->is_tunnelled || ((packet->from_member || is_learning(config_of(packet))) && !is_address_probe(packet)) ?
+		       TC_ACT_SHOT : refuse_client(skb);
 }
 
 inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)

@@ -148,7 +148,11 @@ export class ConfigWriter {
       view.setUint32(slot + at.MEMBER.generation, member.generation, true)
       view.setUint32(slot + at.MEMBER.address, member.address)
       const down = routing.existing[index] === EXISTING_RESET ? at.MEMBER_DOWN : 0
-      view.setUint8(slot + at.MEMBER.flags, forward | down | (member.eligible ? at.MEMBER_ELIGIBLE : 0))
+      const hook = member.hasLoopbackHook ? at.MEMBER_LOCAL_CLIENTS : 0
+      const learning = isSelf && routing.isLearning ? at.MEMBER_LEARNING : 0
+      const placesAll = isSelf && routing.placesAllLocalClients ? at.MEMBER_PLACES_ALL : 0
+      const eligible = member.eligible ? at.MEMBER_ELIGIBLE : 0
+      view.setUint8(slot + at.MEMBER.flags, forward | down | hook | learning | placesAll | eligible)
       if (isSelf) {
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue

@@ -240,7 +240,7 @@ enum table_option {
 	OPTION_AFFINITY = 2,
 	OPTION_IS_REMOTE = 4,
 	OPTION_IGNORES_LOAD = 8,
-	OPTION_HAS_LOCAL_CLIENTS = 16,
+	/* Older versions set 16. */
 	OPTION_SENDS_LOCAL_CLIENTS = 32,
 };
 
