@@ -6,6 +6,7 @@ import { daemonCommand } from '../../../lab/programs.ts'
 import { CLUSTER_CHECKS, programChecks, type Check, type Kernel } from './checks.ts'
 import { bondChecks, driverChecks, DRIVERS, vlanChecks } from './drivers.ts'
 import type { Wiring } from './nics.ts'
+import { VPN_CHECKS } from './vpn.ts'
 
 /** Debian's name for a build of the kernel. */
 export type Flavor = 'amd64' | 'arm64' | 'arm64-16k'
@@ -21,6 +22,11 @@ const VIRTIO: Wiring = { segments: 2, drivers: ['virtio_net', 'virtio_net', 'vir
 export const LISTS = {
   programs: { flavor: 'amd64', wiring: VIRTIO, checks: programChecks },
   cluster: { flavor: 'amd64', wiring: VIRTIO, checks: () => CLUSTER_CHECKS },
+  vpn: {
+    flavor: 'amd64',
+    wiring: { segments: 1, drivers: ['virtio_net', 'virtio_net'], link: 'nic' },
+    checks: vpnChecks,
+  },
   'arm64-4k': { flavor: 'arm64', wiring: VIRTIO, checks: () => arm64Checks(4) },
   'arm64-16k': { flavor: 'arm64-16k', wiring: VIRTIO, checks: () => arm64Checks(16) },
   drivers: { flavor: 'amd64', wiring: { segments: 1, drivers: DRIVERS, link: 'nic' }, checks: driverChecks },
@@ -32,6 +38,13 @@ export type CheckList = keyof typeof LISTS
 
 export function checksOn(kernel: Kernel, list: CheckList): Check[] {
   return LISTS[list].checks().filter(({ on }) => on === undefined || on.includes(kernel))
+}
+
+function vpnChecks(): Check[] {
+  return VPN_CHECKS.map(({ name, run }, i) => ({
+    name,
+    run: async (machine) => run(i === 0 ? await machine.build() : machine.stage),
+  }))
 }
 
 function arm64Checks(pageKib: number): Check[] {

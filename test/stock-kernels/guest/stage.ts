@@ -52,6 +52,11 @@ export class Stage {
     } as const
     const lab = await labUp({ name: 'vm', ...options, daemons: false, servers: false, progress: console.error })
     await connectByNics(lab, wiring)
+    return Stage.of(lab)
+  }
+
+  /** Starts the servers of a lab that has neither servers nor daemons, and moves this thread to the client's namespace. */
+  static async of(lab: Lab): Promise<Stage> {
     serve(lab)
     const pictures = new Map<string, object>()
     for (const { name } of lab.hosts) pictures.set(name, await hostState(lab, name))

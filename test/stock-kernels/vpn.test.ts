@@ -1,0 +1,4 @@
+/** Node-IP mode on the WireGuard of the stock kernels. */
+import { testKernels } from './suite.ts'
+
+testKernels('vpn', ['bullseye', 'bookworm', 'trixie'])
