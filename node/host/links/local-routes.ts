@@ -1,0 +1,51 @@
+/** Finds how this host would reach each service address if the VIPs were not on `lo`. Pure. */
+import type { HostPlan } from '../../../datapath/host/plan.ts'
+import type { LocalRoute } from '../../../datapath/kernel/local-routes.ts'
+import { isAliasAddress } from '../../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { addIpv6Addresses, type KernelLink } from '../../../system/linux/links.ts'
+import type { Config } from '../../base/config/keys.ts'
+import { stableIpv6Of } from './node-ipv6.ts'
+import { cidrOf, longestMatch } from './pool-subnets.ts'
+
+export interface RouteFacts {
+  links: readonly KernelLink[]
+  /** The text of /proc/net/if_inet6. */
+  ipv6Listing: string
+  /** The index of the interface with the default route. */
+  uplink: number | undefined
+  ipv6GatewayOf: (interfaceName: string) => string | undefined
+}
+
+export function localRoutesOf(
+  { interfaces, vips, ownAddresses = [] }: Pick<HostPlan, 'interfaces' | 'vips' | 'ownAddresses'>,
+  { nodeAddress, nodeAddressIpv6 }: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>,
+  { links, ipv6Listing, uplink, ipv6GatewayOf }: RouteFacts,
+): LocalRoute[] {
+  const all = addIpv6Addresses(links, ipv6Listing)
+  const addressesOf = ({ addresses, ipv6Addresses = [] }: KernelLink) => [...addresses, ...ipv6Addresses]
+  // keepalived may hold a VIP on a device of its own.
+  const outer = all.filter(({ name, up }) => up && name !== 'lo')
+  const held = new Set([...ownAddresses, ...outer.flatMap(addressesOf).map(({ address }) => address)])
+  const nics = interfaces.flatMap(({ name, ifindex, address, isWgIngress }) => {
+    const link = all.find((one) => one.ifindex === ifindex)
+    if (link === undefined || isWgIngress === true) return []
+    const ipv6 = stableIpv6Of(ipv6Listing, [name], vips)
+    const gateway = vips.some(isIpv6Text) ? ipv6GatewayOf(name) : undefined
+    return { ifindex, address, ipv6, gateway, mtu: link.mtu, segment: name, subnets: addressesOf(link).map(cidrOf) }
+  })
+  const routed = nics.find(({ ifindex }) => ifindex === uplink) ?? nics[0]
+  if (routed === undefined) return []
+  const nodeIpv6 = nodeAddressIpv6 ?? nics.find(({ ipv6 }) => ipv6 !== undefined)?.ipv6
+  const mtu = Math.min(...nics.map((nic) => nic.mtu))
+  return [...vips.filter((vip) => !isAliasAddress(vip)), ...ownAddresses].map((address) => {
+    const near = longestMatch(address, nics)?.attachment
+    if (!isIpv6Text(address)) {
+      const { ifindex, address: linkIp } = near ?? routed
+      return { address, nodeIp: nodeAddress, linkIp, mtu, ...(!held.has(address) && { toOwner: { ifindex } }) }
+    }
+    const nic = near ?? [routed, ...nics].find(({ gateway }) => gateway !== undefined) ?? routed
+    const toOwner = { ifindex: nic.ifindex, ipv6NextHop: near ? address : (nic.gateway ?? address) }
+    return { address, nodeIp: nodeIpv6, linkIp: nic.ipv6 ?? nodeIpv6, mtu, ...(!held.has(address) && { toOwner }) }
+  })
+}
