@@ -7,8 +7,9 @@
  *               sysctls, RST suppression,                                      guard, then
  *               then VIPs                                                      the filters
  *
- * VIPs that are configured later are added to `lo` after their filters. Anycast routes are added last and removed
- * first, so that the host is ready for the traffic they attract.
+ * VIPs that are configured later, and all VIPs of a node that places local clients, are added to `lo` after their
+ * filters. Anycast routes are added last and removed first,
+ * so that the host is ready for the traffic they attract.
  *
  *     open    removes only the steering filters (fail open): on restart, or after a datapath failure
  *     undo    restores the host: filters, guard, nft tables, addresses, sysctls, clsact, journal
@@ -40,7 +41,7 @@ import { addFilters, releaseFilters } from './steering.ts'
 import { installArpSuppression, removeYieldTables, type Announced } from './arp-suppression.ts'
 import { createGuard, endForeignGuard } from './guard.ts'
 import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './host-context.ts'
-import { removeLoopbackHook, setLoopbackHook } from './loopback-hook.ts'
+import { removeLoopbackHook, setLoopbackHook, type LoopbackProgram } from './loopback-hook.ts'
 import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, setTables } from './nft.ts'
 import { TableWriter } from './table-writer.ts'
 import { checkPlan, isMacText, type HostPlan, type RoutePlan } from './plan.ts'
@@ -81,8 +82,8 @@ export interface HostSetupOptions {
    * datapath.
    */
   delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached' | 'maps' | 'table'> | undefined
-  /** File descriptor of the eBPF datapath's program for `lo`. Absent with the TUN datapath. */
-  loopbackProgram?: number | undefined
+  /** Absent with the TUN datapath. */
+  loopbackProgram?: LoopbackProgram | undefined
   /** Search path for external commands, in PATH format. Defaults to the process's PATH plus the system directories. */
   path?: string
 }
@@ -333,15 +334,18 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     // The delivery filters must be back before a previous daemon's eBPF datapath, which does their work, is removed.
     if (steering && classifier?.name !== PROGRAMS_NAME && plan.interfaces.every(isAttached)) attachDelivery(plan)
     if (steering) reversePaths?.follow(plan)
+    await options.loopbackProgram?.setRoutes(context, plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
     if (steering) attachDelivery(plan)
-    if (steering) await setLoopbackHook(context, plan.hasLocalClients === true, options.loopbackProgram)
+    if (steering) await setLoopbackHook(context, plan.hasLocalClients === true, options.loopbackProgram?.fd)
+    // Without the hook, a VIP on `lo` would take the local clients from its owner.
+    const awaitsHook = !steering && plan.hasLocalClients === true && options.loopbackProgram !== undefined
     // Anycast VIPs are added last, together with their routes.
     await addLoopbackAddresses(
       commands,
-      addresses.filter((address) => plan.routes?.addresses.includes(address) !== true),
+      addresses.filter((address) => !awaitsHook && plan.routes?.addresses.includes(address) !== true),
     )
-    await acceptAnycast(context, plan, links)
+    if (!awaitsHook) await acceptAnycast(context, plan, links)
     const mtu = deviceMtu(links)
     if (steering && mtu > (links.get(device)?.mtu ?? mtu))
       await commands.run('ip', ['link', 'set', 'dev', device, 'mtu', `${mtu}`])

@@ -5,11 +5,14 @@
 import { HostError } from '../../system/errors.ts'
 import { LOOPBACK_IFINDEX } from '../../system/linux/links.ts'
 import { readSysctl, restore, writeSysctl } from '../../system/linux/sysctl.ts'
+import { LOCAL_IS_FIRST_START, LOCAL_PLACES_ALL } from '../delivery/layout.generated.ts'
+import type { LocalRoute, LocalRouteMap } from '../kernel/local-routes.ts'
 import { programId } from '../kernel/loader/program-info.ts'
 import { filterName, filterProgram, putFilter, removeFilter, type FilterPosition } from '../kernel/loader/tc-filter.ts'
 import { programPosition } from '../kernel/loader/classifier.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 import type { HostContext } from './host-context.ts'
+import type { HostPlan } from './plan.ts'
 import { readQdiscs, removeQdisc } from './steering.ts'
 
 /** A peer's reply enters `lo` with the VIP, a local address, as its source. */
@@ -17,6 +20,29 @@ const ACCEPT_LOCAL = 'net/ipv4/conf/lo/accept_local'
 const POSITIONS: readonly FilterPosition[] = [false, true].map((isIpv6) =>
   programPosition(LOOPBACK_IFINDEX, isIpv6, false),
 )
+
+/** The eBPF datapath's program for `lo`, and its routes. */
+export class LoopbackProgram {
+  readonly fd: number
+  readonly #map: LocalRouteMap
+  readonly #routesOf: (plan: HostPlan) => LocalRoute[]
+  #isFirstStart: boolean | undefined
+
+  constructor(fd: number, map: LocalRouteMap, routesOf: (plan: HostPlan) => LocalRoute[]) {
+    this.fd = fd
+    this.#map = map
+    this.#routesOf = routesOf
+  }
+
+  /** Call it before the NICs get this daemon's programs, which need the routes for replies. @throws HostError */
+  async setRoutes(context: HostContext, plan: HostPlan): Promise<void> {
+    const { loopback, fallbacks } = (await context.journal()).entries
+    this.#isFirstStart ??= fallbacks.length === 0
+    if (plan.hasLocalClients !== true && loopback === undefined) return
+    const flags = (plan.placesAllLocalClients ? LOCAL_PLACES_ALL : 0) | (this.#isFirstStart ? LOCAL_IS_FIRST_START : 0)
+    this.#map.replace(this.#routesOf(plan), flags)
+  }
+}
 
 /**
  * Attaches the program if it is wanted, or replaces that of the previous daemon.

@@ -39,8 +39,8 @@ export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
 const ALWAYS = ['dpr_tc', 'dpr_egress', 'dpr_loopback'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss', 'cells'] as const
 type MapName = (typeof MAPS)[number]
-/** All loaded maps. Each daemon creates its own `handshakes` map (the counters), and can inherit the others. */
-type LoadedMap = MapName | 'handshakes'
+/** All loaded maps. Each daemon creates its own `handshakes` (the counters) and `local_routes`, and can inherit the others. */
+type LoadedMap = MapName | 'handshakes' | 'local_routes'
 /** Map names as the kernel reports them. libbpf prefixes `.bss` with the object name. */
 const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
   flows: 'flows',
@@ -135,7 +135,7 @@ export class Programs extends Classifier {
         loadObject({
           path: OBJECT,
           programs,
-          maps: [...MAPS, 'handshakes'],
+          maps: [...MAPS, 'handshakes', 'local_routes'],
           since: sinceAtomics(),
           ...(kept === undefined && { entries: sized }),
           reused: { ...kept, ...this.#options.deliveryMaps },
@@ -144,7 +144,7 @@ export class Programs extends Classifier {
       this.#object = object
       if (object.programs.dpr_xdp !== undefined) this.drivers.add(programId(object.programs.dpr_xdp))
       this.use(object.programs.dpr_tc)
-      const { '.bss': shared, ...mapped } = object.maps
+      const { '.bss': shared, local_routes: _routes, ...mapped } = object.maps
       const maps = { ...mapped, shared, processors, buckets, knownBuckets, cellCount: cells, awaitsMembersMs }
       return { kernel: { ...maps, ...(predecessor && { predecessor }) } }
     } catch (error) {
@@ -221,6 +221,11 @@ export class Programs extends Classifier {
   /** Returns the file descriptor of a loaded program. */
   fd(name: ProgramName): number | undefined {
     return this.#object?.programs[name]
+  }
+
+  /** File descriptor of the map that local-routes.ts writes. */
+  get localRoutes(): number | undefined {
+    return this.#object?.maps.local_routes
   }
 
   /** Closes the programs and maps. Attached programs keep running, so detach them first. Idempotent. */

@@ -1,6 +1,8 @@
 /** Computes the routing table of one service group, in the datapath's format. Pure. */
 import { isDeepStrictEqual } from 'node:util'
 import type { SnapshotTable } from '../../datapath/snapshot.ts'
+import { eligibilityOf } from '../../policy/eligibility.ts'
+import { readView } from '../../policy/readings.ts'
 import { selectedNodes, withSelection } from '../../policy/selection.ts'
 import { loadThreshold, servicePolicy } from '../../policy/service-policy.ts'
 import type { PolicyMember, PolicySettings, PolicyView, RoutingTable } from '../../policy/types.ts'
@@ -88,7 +90,7 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const table: SnapshotTable = {
     ...options,
     ...(view.isRemote && { isRemote: true }),
-    ...(sendsLocalClients(view, fallback, refusing) && { sendsLocalClients: true }),
+    ...(sendsLocalClients(view, settings, refusing, fallback) && { sendsLocalClients: true }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
     ring: slotsOf(ring, known?.ring),
     fallback: slotsOf(fallback, known?.fallback),
@@ -106,11 +108,21 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
 const nodesOfSlots = new WeakMap<readonly number[], readonly number[]>()
 
 /** @param slots the Maglev table, which has the nodes in service, or only this node if there are none */
-function sendsLocalClients({ members, isRemote }: PolicyView, slots: readonly number[], refusing: number[]): boolean {
-  if (isRemote === true) return true
-  const { index, forwarding, health } = members.find(({ self }) => self)!
+function sendsLocalClients(
+  view: PolicyView,
+  settings: PolicySettings,
+  refusing: number[],
+  slots: readonly number[],
+): boolean {
+  if (view.isRemote === true) return true
+  const { index, forwarding, health } = view.members.find(({ self }) => self)!
   // A restarting daemon advertises that it is draining.
   if (forwarding === 'starting' && health === 'healthy') return false
+  // The table of this policy has no peers.
+  if (settings.name === 'local' && slots.length === 1) {
+    const { selfServes, eligible } = eligibilityOf(readView(view, settings))
+    return !selfServes && eligible.length > 0
+  }
   if (!nodesOfSlots.has(slots)) nodesOfSlots.set(slots, [...new Set(slots)])
   const serving = nodesOfSlots.get(slots)!.filter((node) => !refusing.includes(node))
   return serving.length > 0 && !serving.includes(index)

@@ -10,7 +10,7 @@ import { restoredAddress } from '../state/host-plan.ts'
 import { isFloatingIpHere, type AnnouncedAddress } from '../state/vip-owners.ts'
 import { hasStopped } from '../state/own-record.ts'
 import { snapshotProbe, tunnelPortOf } from '../state/path-choice.ts'
-import { mayServe, type KnownMember, type ClusterState } from '../state/cluster-state.ts'
+import { isUnmet, mayServe, type KnownMember, type ClusterState } from '../state/cluster-state.ts'
 
 const NO_MAC = new Uint8Array(6)
 /** Time that this node needs to notice a floating IP's packets. Twice this is less than a SYN's timeout of 1 s. */
@@ -52,6 +52,7 @@ export function buildCluster(
       ...aliasFieldsOf(published, clusterState, indices),
       flowMisses: flowMissesOf(published.address),
     })),
+    ...(isStarting(clusterState) && { isStarting: true as const }),
     ...(claims.isPassive && { isPassive: true as const }),
     ...(clusterState.plan.placesAllLocalClients && { placesAllLocalClients: true as const }),
     ...(claims.rivals && {
@@ -61,6 +62,12 @@ export function buildCluster(
     ...(restores !== undefined && { restores: parseIpv4(restores) }),
     guessesUntilMs: clusterState.guessesUntilMs,
   }
+}
+
+function isStarting({ known, self, isAwaiting }: ClusterState): boolean {
+  if (self.policy.forwarding === 'starting') return true
+  const met = known.filter(({ member }) => !member.self && present(member))
+  return isAwaiting && (met.length === 0 || met.some(({ status, path }) => isUnmet(status, path)))
 }
 
 /**

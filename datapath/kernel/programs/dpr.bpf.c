@@ -7,7 +7,7 @@
  *
  *   dpr_tc       parse ─▶ service ─▶ flow ─▶ place (new flows only) ─▶ forward | relay | deliver ─▶ meter
  *   dpr_egress   parse ─▶ service ─▶ meter ─▶ undo the delivery's NAT ─▶ tunnel to the entry node
- *   dpr_loopback parse ─▶ service ─▶ place ─▶ forward | deliver, for this host's own connections to some services
+ *   dpr_loopback parse ─▶ service ─▶ place ─▶ forward | deliver, for local clients
  *   dpr_xdp      parse ─▶ service ─▶ flow ─▶ place (new flows only) ─▶ forward
  *
  * Half-open flows are kept in the `openings` map, where a flood evicts the oldest. When the client's ACK arrives, the
@@ -156,7 +156,18 @@ inline_always int is_for_node_ip(const struct packet *packet)
 {
 	const struct delivery *d = delivery_state();
 
-	return d && d->has_gates && !packet->is_tunnelled && packet->content == WHOLE_HEADER && !is_udp(packet) && is_own(d, packet);
+	return d && d->has_gates && !packet->is_tunnelled && packet->content == WHOLE_HEADER && is_own(d, packet);
+}
+
+/* Handles a packet to the node IP that belongs to no service. Inlined, because `translate` needs much stack. */
+inline_always int receive_at_node_ip(struct __sk_buff *skb, struct packet *packet)
+{
+	struct delivery *d = delivery_state();
+
+	/* A direct flow to a target port may have the same client address and port as a translated one. */
+	if (!d || !is_at_target(d, packet) || !needs_translation(d, packet, 0))
+		return TC_ACT_UNSPEC;
+	return translate(skb, BY_HELPER, d, packet, 0, 0) != 0 ? TC_ACT_SHOT : to_stack(skb);
 }
 
 /*
@@ -196,6 +207,8 @@ int dpr_tc(struct __sk_buff *skb)
 		next_stage(packet);
 		if (is_martian_reply(config, packet))
 			return TC_ACT_SHOT;
+		if ((action = receive_for_local_client(skb)) != TC_ACT_UNSPEC)
+			return action;
 		return is_for_node_ip(packet) ? receive_at_node_ip(skb, packet) : TC_ACT_UNSPEC;
 	}
 
@@ -204,6 +217,9 @@ int dpr_tc(struct __sk_buff *skb)
 	if (verdict == UNDECIDED) {
 		prepare_lookup(config, per_cpu, packet);
 		next_stage(packet);
+		if (packet->direction == REPLY && find_address(config, packet->key.client) &&
+		    (action = receive_for_local_client(skb)) != TC_ACT_UNSPEC)
+			return action;
 		verdict = packet->direction == REPLY ? follow_reply(skb, config, per_cpu, packet) :
 						       follow_flow(skb, TC, config, per_cpu, packet);
 	}
@@ -227,8 +243,11 @@ int dpr_tc(struct __sk_buff *skb)
 		return action;
 	case TO_CLIENT:
 		return relay(skb, config, per_cpu, packet);
-	case TO_MEMBER:
 	case TO_WORKER:
+		if ((action = receive_for_local_client(skb)) != TC_ACT_UNSPEC)
+			return action;
+		/* fall through */
+	case TO_MEMBER:
 		/* A packet from a tunnel is never forwarded again. */
 		if (packet->is_tunnelled)
 			return would_pass_gate(per_cpu, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
@@ -296,42 +315,16 @@ int dpr_egress(struct __sk_buff *skb)
 	return tunnel_reply(skb, config, packet, address);
 }
 
-/* Runs on `lo` while a service places the connections of local clients. */
+/* Runs on `lo` while this node places local clients. */
 SEC("tc")
 int dpr_loopback(struct __sk_buff *skb)
 {
-	struct delivery *d = delivery_state();
-	struct packet *packet = this_packet();
-	const struct address *address;
-	const struct config *config;
-	const struct gate *gate;
-	__u32 destination;
+	const struct delivery *d;
+	struct packet *packet;
 
-	if ((skb->mark & JUDGED_MARK) || !d || !packet || !parse_frame(skb, packet, REQUEST) || packet->content != WHOLE_HEADER ||
-	    is_udp(packet))
+	if (skips_loopback_hook(skb) || !(d = delivery_state()) || !(packet = this_packet()))
 		return TC_ACT_UNSPEC;
-	config = select_config(packet);
-	address = find_address(config, packet->server);
-	next_stage(packet);
-	if (address && (address->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) == ADDRESS_PUBLISHED &&
-	    (packet->key.client == packet->server || packet->key.client == family_of(d, packet)->own_number) &&
-	    find_service_at(config, address, packet) && (gate = gate_of(d, packet)) && gate->flags) {
-		/* A peer could not reply from a floating IP. */
-		int may_forward = (gate->flags & GATE_LOCAL_CLIENTS) && !(address->flags & ADDRESS_FLOATING_IP);
-
-		/* Without the NICs' filters no peer can reply, but the gate holds until the VIPs have left `lo`. */
-		destination = d->is_active ? place_local_client(may_forward) : HERE;
-		if (destination == UNPLACED)
-			return reset_local_client(skb);
-		return destination == HERE ? deliver_local_client(skb) : forward_local_client(skb, destination);
-	}
-
-	/* The local server's reply from a target port. */
-	next_stage(packet);
-	if (packet->key.client != family_of(d, packet)->own_number || !parse_frame(skb, packet, REPLY))
-		return TC_ACT_UNSPEC;
-	find_target_service(d, packet);
-	return has_target(packet) && depart(skb, d, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+	return serve_local_client(skb, d, packet);
 }
 
 SEC("xdp.frags")

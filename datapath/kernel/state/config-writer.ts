@@ -154,6 +154,7 @@ export class ConfigWriter {
       const eligible = member.eligible ? at.MEMBER_ELIGIBLE : 0
       view.setUint8(slot + at.MEMBER.flags, forward | down | hook | learning | placesAll | eligible)
       if (isSelf) {
+        if (snapshot.isStarting) bytes[slot + at.MEMBER.flags]! |= at.MEMBER_STARTING
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue
       }
@@ -231,7 +232,8 @@ export class ConfigWriter {
       const anycast = isAnycast ? at.ADDRESS_ANYCAST : 0
       const left = routing.sentHereUntilMs(address) === Infinity ? 0 : at.ADDRESS_LEFT
       const taken = routing.flowMissPolicyOf(address) === FLOW_MISSES_HOLD ? at.ADDRESS_TAKEN_OVER : 0
-      const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken)
+      const arrives = published.role === 'announcer' || published.isRouted ? at.ADDRESS_ARRIVES : 0
+      const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken | arrives)
       if (slot < 0) {
         omitted.push(address)
         continue

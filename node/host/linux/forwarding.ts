@@ -7,6 +7,8 @@
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { createHostSetup } from '../../../datapath/host/host-setup.ts'
 import { createKernelArpFallback } from '../../../datapath/host/interfaces.ts'
+import { LoopbackProgram } from '../../../datapath/host/loopback-hook.ts'
+import { LocalRouteMap } from '../../../datapath/kernel/local-routes.ts'
 import { createFallbackDecap } from '../../../datapath/kernel/fallback.ts'
 import { FloatingFilter } from '../../../datapath/kernel/floating-filter.ts'
 import type { KernelMaps } from '../../../datapath/kernel/state/kernel-channel.ts'
@@ -17,12 +19,16 @@ import { Programs } from '../../../datapath/kernel/programs.ts'
 import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { createCommands } from '../../../system/linux/command.ts'
 import { interfaceIndex } from '../../../system/linux/libc.ts'
+import { formatIpv6 } from '../../../system/ip/ip-text.ts'
+import { LinkTable, readIpv6Addresses } from '../../../system/linux/links.ts'
+import { defaultInterface, ipv6GatewaysOf } from '../../../system/linux/routes.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { tunRequirement } from '../../base/config/tun-requirement.ts'
 import { sentenceOf } from '../../base/errors.ts'
 import type { Logger } from '../../base/log.ts'
 import type { DatapathChoice, Forwarding, DatapathRequest } from '../forwarding.ts'
 import { workersOf } from '../links/host-table.ts'
+import { localRoutesOf } from '../links/local-routes.ts'
 
 /**
  * Size of the address translation table on a node whose clients connect only to VIPs. The table can be small, because
@@ -73,7 +79,7 @@ function choiceOf(
     },
     createSetup() {
       const { runtimeDirectory, datapath } = config
-      const loopbackProgram = delivery && programs?.fd('dpr_loopback')
+      const loopbackProgram = delivery && programs && loopbackProgramOf(programs, config)
       return createHostSetup({ runtimeDirectory, device: datapath.device, log, classifier, delivery, loopbackProgram })
     },
     close() {
@@ -81,6 +87,17 @@ function choiceOf(
       delivery?.close()
     },
   }
+}
+
+function loopbackProgramOf(programs: Programs, config: Config): LoopbackProgram {
+  return new LoopbackProgram(programs.fd('dpr_loopback')!, new LocalRouteMap(programs.localRoutes!), (plan) =>
+    localRoutesOf(plan, config, {
+      links: new LinkTable().read(),
+      ipv6Listing: readIpv6Addresses(),
+      uplink: defaultInterface(),
+      ipv6GatewayOf: (name) => ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes))[0],
+    }),
+  )
 }
 
 function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | undefined {

@@ -1,149 +1,219 @@
 /*
- * Connections from programs on this host to a VIP (docs/design/primary.md). They pass `lo`, where the kernel would give
- * them to the local server. They get no flow entry, because this node need not be the VIP's entry node.
+ * Flows from clients on this host to a service address (docs/design/local-clients.md). They pass `lo`, where the kernel
+ * would give them to the local server. They get no flow entry, because this node need not be the VIP's entry node.
  *
- *   request  lo ingress ─▶ the local server, or with the node IP as the source to a peer
- *   reply    NIC ingress ─▶ the VIP as the destination ─▶ lo ingress
+ *   request  lo ─▶ place ─▶ the node IP as the source ─▶ the local server | a peer | the VIP's owner
+ *   reply    NIC | tunnel | lo ─▶ the client's own address as the destination ─▶ lo
+ *
+ * Nothing here writes to a packet in place, or the kernel would copy the headers of every TCP segment on `lo`.
  */
 #ifndef DPR_LOCAL_CLIENTS_H
 #define DPR_LOCAL_CLIENTS_H
 
-#include "departure.h"
-#include "relay.h"
+#include "local-fragments.h"
+#include "local-placement.h"
+#include "local-replies.h"
 
-/* Returns the entry of a connection that a peer serves, or NULL. */
-inline_always struct translation *find_local_client(const struct delivery *d, __u64 key, __be32 vip)
+inline_always int reset_local_client(struct __sk_buff *skb, const struct packet *packet)
 {
-	struct translation *entry = find_on_wire(d, key, 0, vip);
-
-	return entry && (entry->flags & NAT_LOCAL_CLIENT) ? entry : NULL;
+	if ((is_syn(packet) && is_learning(config_of(packet))) || turn_into_reset(skb) != 0)
+		return TC_ACT_SHOT;
+	return is_routed(skb) && bpf_skb_change_type(skb, 0 /* PACKET_HOST */) != 0 ? TC_ACT_SHOT : TC_ACT_OK;
 }
 
-inline_always __u64 local_client_key(__be32 own, __be16 client_port, __be16 service_port)
+/* Sends a packet as the host would without the VIP on `lo`, so the owner need not be a node. Returns the tc action. */
+inline_always int send_to_owner(struct __sk_buff *skb, struct packet *packet, const struct local_route *route)
 {
-	return own | (__u64)((__u32)service_port << 16 | client_port) << 32;
+	struct bpf_redir_neigh *hop = (void *)packet->scratch;
+
+	skb->mark |= JUDGED_MARK;
+	/* An IPv4 route lookup for one interface ignores the local route. An IPv6 lookup does not. */
+	if (!packet->is_ipv6)
+		return bpf_redirect_neigh(route->ifindex, NULL, 0, 0);
+	hop->nh_family = 10 /* AF_INET6 */;
+	__builtin_memcpy(hop->ipv6_nh, &route->next_hop, sizeof(hop->ipv6_nh));
+	return bpf_redirect_neigh(route->ifindex, hop, sizeof(*hop), 0);
 }
 
-inline_always int reset_local_client(struct __sk_buff *skb)
+/* Lowers the TTL as `forward` does, which tells the peer that the packet has been placed. */
+inline_always int send_by_mac(struct __sk_buff *skb, struct packet *packet, const struct member *member)
 {
-	return turn_into_reset(skb) == 0 ? TC_ACT_OK : TC_ACT_SHOT;
+	/* The offset aligns the IP header. */
+	void *frame = (void *)packet->scratch + 2;
+
+	if (bpf_skb_load_bytes(skb, 0, frame, OUTER_END) != 0)
+		return TC_ACT_SHOT;
+	if (hops_left(packet, frame + ETH_HLEN) > 1)
+		take_hop(packet, frame + ETH_HLEN, FORWARDS_MAX);
+	write_macs(frame, member);
+	return bpf_skb_store_bytes(skb, 0, frame, OUTER_END, 0) == 0 ? send_to(skb, member) : TC_ACT_SHOT;
 }
 
-/* Selects the node for a local client's packet. Returns HERE, a peer's index, or UNPLACED to reset the connection. */
-verified_once __u32 place_local_client(int may_forward)
-{
-	struct delivery *d = delivery_state();
-	struct packet *packet = this_packet();
-	const struct member *member;
-	const struct config *config;
-	struct translation *entry;
-	__u32 destination, flags;
-	__u64 key;
-
-	if (!d || !packet)
-		return UNPLACED;
-	config = config_of(packet);
-	key = local_client_key(family_of(d, packet)->own_number, packet->key.client_port, packet->key.published_port);
-	entry = find_local_client(d, key, packet->server);
-	flags = packet->key.client == packet->server ? NAT_FROM_VIP : 0;
-	read_clock(d);
-	if (!is_syn(packet)) {
-		if (!entry || (entry->flags & NAT_FROM_VIP) != flags)
-			return HERE;
-		note_packet(d, entry, packet->tcp_flags, NAT_CLIENT_FIN);
-		member = member_at(config, entry->other_port);
-		return member->generation == entry->extra && !(member->flags & MEMBER_DOWN) ? entry->other_port : UNPLACED;
-	}
-	if (entry)
-		free_translation(d, key, entry);
-	if (!may_forward || !is_remote(table_of(config, packet)))
-		return HERE;
-	packet->client_member = HERE;
-	destination = other_backend(table_of(config, packet), packet);
-	if (destination == UNPLACED || (__be32)key == 0 ||
-	    add_translation(key, packet->server, destination, flags | NAT_LOCAL_CLIENT | NAT_POINTER, member_at(config, destination)->generation) != 0)
-		return UNPLACED;
-	return destination;
-}
-
-/* Forwards a local client's packet to a peer, with the node IP as its source. Returns the tc action. */
+/* Like `forward`, for a packet that no worker could take over. */
 verified_once int forward_local_client(struct __sk_buff *skb, __u32 destination)
 {
 	struct packet *packet = this_packet();
 	struct per_cpu *per_cpu = this_cpu();
-	const struct config *config;
-	int action;
+	const struct member *member;
+	struct in6_addr alias;
+	const void *ip;
 
-	if (!packet || !per_cpu)
+	if (!packet || !per_cpu || (member = member_at(config_of(packet), destination))->mode == MODE_NONE)
 		return TC_ACT_SHOT;
-	config = config_of(packet);
-	if (member_at(config, destination)->mode == MODE_NONE)
-		return TC_ACT_SHOT;
-	/* Source and destination are equal, so the context is also valid for the other direction. */
-	if (packet->key.client == packet->server) {
-		packet->direction = REPLY;
-		if (rewrite_server(skb, 0, 0) != 0)
-			return TC_ACT_SHOT;
-		packet->direction = REQUEST;
+	if (member->mode == MODE_MAC && !is_relayed(packet)) {
+		count(per_cpu, COUNT_MAC);
+		return send_by_mac(skb, packet, member);
 	}
-	packet->address_flags = 0;
-	packet->destination = destination;
-	next_stage(packet);
-	action = forward(skb, config, per_cpu, packet);
-	return action == TC_ACT_UNSPEC ? TC_ACT_SHOT : action;
+	if (is_to_node_ip(packet)) {
+		alias = packet->addresses[SERVER];
+		alias.in6_u.u6_addr32[0] = packet->is_ipv6 ? reserved_word(alias.in6_u.u6_addr32[0]) : packet->key.published;
+		if (set_address(skb, 0, SERVER, &alias) != 0)
+			return TC_ACT_SHOT;
+	}
+	if (!(ip = header_at(skb, TC, packet, ETH_HLEN, sizeof(struct iphdr))))
+		return TC_ACT_SHOT;
+	return encapsulate(skb, BY_HELPER, config_of(packet), per_cpu, packet, member, inherited_from(packet, ip));
+}
+
+/* Gives a packet the source that its server sees. Returns nonzero on failure. */
+verified_once int set_local_source(struct __sk_buff *skb)
+{
+	struct packet *packet = this_packet();
+	const struct local_route *route = packet ? local_route_to(packet->server) : NULL;
+
+	if (!route || (has_ports(packet) && set_client_port(skb, packet, packet, packet->stack_port) != 0))
+		return -1;
+	packet->key.client_port = packet->stack_port;
+	return is_from_vip(packet) ? set_address(skb, 0, CLIENT, source_of(route, packet)) : 0;
+}
+
+/* Sends a local client's packet to another host. Returns the tc action. */
+verified_once int send_local_client(struct __sk_buff *skb, __u32 destination)
+{
+	struct packet *packet = this_packet();
+	const struct local_route *route = packet ? local_route_to(packet->server) : NULL;
+	__u32 mtu;
+
+	if (!route)
+		return TC_ACT_SHOT;
+	mtu = local_mtu(config_of(packet), route, destination, is_peer(destination) && is_relayed(packet));
+	if (trim_fragment(skb, packet) != 0)
+		return TC_ACT_SHOT;
+	if (is_udp(packet) && skb->gso_size == 0 && packet->bytes > mtu)
+		return fragment_datagram(skb, mtu);
+	if (set_local_source(skb) != 0 || clamp_to_mtu(skb, packet, mtu) != 0)
+		return TC_ACT_SHOT;
+	return is_peer(destination) ? forward_local_client(skb, destination) : send_to_owner(skb, packet, route);
 }
 
 /* Gives a local client's packet to the local server. Returns the tc action. */
-verified_once int deliver_local_client(struct __sk_buff *skb)
+verified_once int deliver_local_client(struct __sk_buff *skb, int keeps_source)
 {
 	struct delivery *d = delivery_state();
 	struct packet *packet = this_packet();
 	const struct gate *gate;
 
-	if (!d || !packet || !(gate = gate_of(d, packet)))
-		return TC_ACT_UNSPEC;
-	if (is_shut(d, gate, packet))
-		return reset_local_client(skb);
-	return may_translate(gate) && translate(skb, BY_HELPER, d, packet, 1, gate->target) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
-}
-
-/* Hands a peer's reply to a local client. Returns the tc action, or TC_ACT_UNSPEC if the packet is no such reply. */
-verified_once int receive_for_local_client(struct __sk_buff *skb)
-{
-	struct delivery *d = delivery_state();
-	struct packet *packet = this_packet();
-	const struct member *member;
-	struct translation *entry;
-
 	if (!d || !packet)
 		return TC_ACT_UNSPEC;
-	entry = find_local_client(d, local_client_key(packet->server, packet->key.published_port, packet->key.client_port), packet->key.client);
-	if (!entry)
-		return TC_ACT_UNSPEC;
-	read_clock(d);
-	entry->flags |= NAT_OPEN;
-	note_packet(d, entry, packet->tcp_flags, NAT_SERVER_FIN);
-	member = member_at(config_of(packet), entry->other_port);
-	if ((packet->tcp_flags & SYN) && member->mode == MODE_IPIP &&
-	    clamp_mss(skb, member->size - (packet->transport - packet->network) - sizeof(struct tcphdr)) != 0)
+	gate = packet->has_service && packet->content == WHOLE_HEADER ? gate_of(d, packet) : NULL;
+	if (skb->priority != CHECK_PRIORITY && is_shut(d, gate, packet))
+		return reset_local_client(skb, packet);
+	if (!keeps_source && set_local_source(skb) != 0)
 		return TC_ACT_SHOT;
-	if ((entry->flags & NAT_FROM_VIP) && (packet->is_ipv6 ? set_server_ipv6(skb, packet, packet, 0, &packet->addresses[CLIENT]) :
-								set_server_ipv4(skb, BY_HELPER, packet, 0, packet->key.client)) != 0)
-		return TC_ACT_SHOT;
-	return hand_over(skb, &d->loopback, 0);
+	return gate && translate_service(skb, BY_HELPER, d, packet, gate, 0) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
-/* Handles a TCP packet to the node IP that belongs to no service. Inlined, because `translate` needs much stack. */
-inline_always int receive_at_node_ip(struct __sk_buff *skb, struct packet *packet)
+inline_always int is_vip(const struct address *address)
 {
-	struct delivery *d = delivery_state();
+	return address && (address->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) == ADDRESS_PUBLISHED;
+}
 
-	if (!d)
+enum loopback_traffic {
+	OTHER_TRAFFIC,
+	TO_SERVICE,
+	TO_OTHER_PORT, /* of a VIP */
+	MAYBE_REPLY,
+};
+
+/* Parses a frame on `lo` as a request, and finds its service. */
+verified_once enum loopback_traffic classify_loopback(struct __sk_buff *skb)
+{
+	struct packet *packet = this_packet(), *reverse = context_of(1);
+	const struct address *address;
+	const struct config *config;
+
+	if (!packet || !reverse || !parse_frame(skb, packet, REQUEST))
+		return OTHER_TRAFFIC;
+	packet->is_tunnelled = 0;
+	config = select_config(packet);
+	address = find_address(config, packet->server);
+	if (address && (is_vip(address) || (address->flags & ADDRESS_HAS_ALIAS)) && learn_ports()) {
+		note_address(address, packet);
+		widen_addresses(packet);
+		if (find_service_at(config, address, packet))
+			return TO_SERVICE;
+		if (is_vip(address)) {
+			/* A UDP server's reply to a client that has the VIP as its source opens no flow. */
+			reverse->key = packet->key;
+			reverse->key.published_port = packet->key.client_port;
+			return is_udp(packet) && is_from_vip(packet) && find_service_at(config, address, reverse) ? OTHER_TRAFFIC : TO_OTHER_PORT;
+		}
+	}
+	return packet->content == ICMP_ERROR || is_vip(find_address(config, packet->key.client)) ? MAYBE_REPLY : OTHER_TRAFFIC;
+}
+
+/* True for traffic between loopback addresses, and for a frame that `to_loopback` has sent. Reads no map. */
+inline_always int skips_loopback_hook(struct __sk_buff *skb)
+{
+	const struct ethhdr *ethernet = linear_at(skb, TC, 0, ETH_HLEN + sizeof(struct iphdr) + sizeof(struct udphdr));
+	const struct ipv6hdr *ipv6;
+	const struct iphdr *ip;
+
+	if (!ethernet)
+		return !is_routed(skb) && (skb->mark & JUDGED_MARK);
+	ip = (const void *)(ethernet + 1);
+	ipv6 = (const void *)ip;
+	if (ethernet->h_proto == bpf_htons(ETH_P_IP) ? *(const __u8 *)&ip->saddr == 127 && *(const __u8 *)&ip->daddr == 127 :
+						       (ipv6->saddr.in6_u.u6_addr32[0] | ipv6->daddr.in6_u.u6_addr32[0]) == 0)
+		return 1;
+	return mac_of(ethernet->h_source) != 0 && !is_routed(skb);
+}
+
+/* Undoes the delivery's NAT in a local server's reply. Returns the tc action. */
+verified_once int depart_on_loopback(struct __sk_buff *skb)
+{
+	return translate_on_loopback(skb);
+}
+
+/* Handles a frame on `lo`. Returns the tc action. */
+inline_always int serve_local_client(struct __sk_buff *skb, const struct delivery *d, struct packet *packet)
+{
+	enum loopback_traffic traffic = classify_loopback(skb);
+	__u32 destination;
+	int action;
+
+	if (traffic != TO_SERVICE && !is_routed(skb) &&
+	    (packet->content == ICMP_ERROR || is_target_port(d, packet->key.client_port) || is_target_port(d, packet->key.published_port))) {
+		__be16 port = packet->key.client_port;
+		__be32 source = packet->key.client;
+
+		if ((action = depart_on_loopback(skb)) != TC_ACT_UNSPEC)
+			return action;
+		traffic = classify_loopback(skb);
+		if (source != packet->key.client || port != packet->key.client_port) {
+			action = receive_for_local_client(skb);
+			/* Conntrack has not recognized the translated reply. A loopback address cannot be routed again. */
+			return action != TC_ACT_UNSPEC || (!packet->is_ipv6 && is_no_client(packet->server)) ? action : to_loopback(skb);
+		}
+	}
+	if (traffic == OTHER_TRAFFIC)
 		return TC_ACT_UNSPEC;
-	/* A direct flow to a target port may have the same client address and port as a translated one. */
-	if (is_at_target(d, packet) && needs_translation(d, packet, 0))
-		return translate(skb, BY_HELPER, d, packet, 0, 0) != 0 ? TC_ACT_SHOT : to_stack(skb);
-	return receive_for_local_client(skb);
+	if (traffic == MAYBE_REPLY)
+		return receive_for_local_client(skb);
+	destination = place_local_client(skb);
+	if ((__u16)destination == HERE && !is_routed(skb))
+		return deliver_local_client(skb, destination & LOCAL_UNCHANGED);
+	return destination < UNPLACED ? send_local_client(skb, destination) : reset_local_client(skb, packet);
 }
 
 #endif

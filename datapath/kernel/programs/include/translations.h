@@ -20,6 +20,10 @@
 /* Number of alternative client ports to try when a flow's original port is taken. */
 #define PORT_TRIES 6
 #define PORT_MIN 1024
+/* Idle timeout of a local client's connection, which no flow lookup could recover: five days, as in conntrack. */
+#define LOCAL_OPEN_SECONDS 402000
+/* After this time, a local client's single UDP request is evicted like a closed flow. A resolver sends thousands. */
+#define LOCAL_REQUEST_SECONDS 2
 
 inline_always struct delivery *delivery_state(void)
 {
@@ -135,6 +139,8 @@ inline_always int is_live(const struct delivery *d, const struct translation *en
 {
 	__u32 limit = entry->flags & NAT_UDP ? UDP_SECONDS : entry->flags & NAT_OPEN ? OPEN_SECONDS : HALF_OPEN_SECONDS;
 
+	if ((entry->flags & (NAT_LOCAL_CLIENT | NAT_OPEN)) == (NAT_LOCAL_CLIENT | NAT_OPEN))
+		limit = LOCAL_OPEN_SECONDS;
 	return !is_closed(entry) && idle_seconds(d, entry) < limit;
 }
 
@@ -147,7 +153,8 @@ inline_always __u32 eviction_rank(const struct delivery *d, __u64 key, const str
 
 	if (key == 0)
 		return FREE_RANK;
-	if (!is_live(d, entry))
+	if (!is_live(d, entry) ||
+	    ((entry->flags & (NAT_LOCAL_CLIENT | NAT_UDP | NAT_SESSION)) == (NAT_LOCAL_CLIENT | NAT_UDP) && idle >= LOCAL_REQUEST_SECONDS))
 		return 3 << 28 | idle;
 	/*
 	 * Evict a direct flow with its original client port early, because such a flow also works without a NAT entry.
