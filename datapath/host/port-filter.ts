@@ -56,7 +56,7 @@ export async function setPortFilter(
 ): Promise<void> {
   const { vips, openPorts } = plan
   const journal = await context.journal()
-  const { addresses, hasPortFilter } = journal.entries
+  const { addresses, hasPortFilter, hasRoutedClients } = journal.entries
   const filtered = [...new Set([...vips, ...addresses])].filter((address) => !isAliasAddress(address))
   const atNodeIps = nodeIpRules(plan)
   const guard = plan.portGuard === undefined ? [] : guardChains(plan.portGuard)
@@ -72,7 +72,7 @@ export async function setPortFilter(
       .catch(() => write([], guard))
       .catch(() => write(atNodeIps, []))
       .catch(() => write([], []))
-  } else if (hasPortFilter === true) {
+  } else if (hasPortFilter === true && !hasRoutedClients) {
     await context.tables.write(TABLE, DELETION)
     await journal.record((draft) => void delete draft.hasPortFilter)
   }

@@ -23,6 +23,7 @@ import type { Logger } from '../base/log.ts'
 import type { Warnings } from '../base/warnings.ts'
 import { sameAttachments } from '../host/links/attachment-follower.ts'
 import type { ControlPlane } from './control-plane.ts'
+import type { RoutedFollower } from './routed-follower.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import { datapathLink, type HostAttachment } from '../host/links/host-facts.ts'
 
@@ -50,6 +51,7 @@ export interface HostFollowerOptions {
   decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setPublished'>
   /** UDP tunnels; absent if tunnels use IPIP. */
   udp?: Pick<UdpTunnels, 'attach' | 'isMissing' | 'setMembers'> | undefined
+  routed?: Pick<RoutedFollower, 'follow'>
   /** Absent without floating IPs. */
   floating?: Pick<FloatingFilter, 'attach' | 'isMissing'> | undefined
   /** Whether this node encrypts. If so, it accepts unencrypted tunnel packets only from peers that do not encrypt. */
@@ -69,6 +71,7 @@ export class HostFollower {
   readonly #decap: HostFollowerOptions['decap']
   readonly #udp: HostFollowerOptions['udp']
   readonly #floating: HostFollowerOptions['floating']
+  readonly #routed: HostFollowerOptions['routed']
   readonly #encrypts: boolean
   readonly #log: Logger
   readonly #warnings: Warnings
@@ -110,6 +113,7 @@ export class HostFollower {
     this.#knownAs = knownAs(membership)
     this.#decap = decap
     this.#udp = udp
+    this.#routed = options.routed
     this.#floating = options.floating
     this.#plan = plan
     this.#applied = plan
@@ -147,6 +151,7 @@ export class HostFollower {
       this.#fallbackFor = { plan, version }
     }
     this.#noteAnnounced(attachments)
+    if (!this.#stopping) void this.#routed?.follow()
     if (plan === this.#plan && attachments === this.#attachments) {
       const isChanged = changeCount !== this.#changeCount
       if (nowMs - this.#checkedMs < (isChanged ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return

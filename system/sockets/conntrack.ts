@@ -37,6 +37,7 @@ import {
   fixedHeader,
   NetlinkDump,
   NLA_TYPE_MASK,
+  NLM_F_ACK,
   NLM_F_DUMP,
   u16le,
   u32Attribute,
@@ -143,15 +144,17 @@ async function sendLoopbackDatagram(): Promise<boolean> {
   }
 }
 
-/** Kernel ABI constants: conntrack message types 0 and 1 of nfnetlink subsystem 1. */
+/** Kernel ABI constants: conntrack message types 0 to 2 of nfnetlink subsystem 1. */
 export const CT_NEW = 0x100
 const CT_GET = 0x101
+const CT_DELETE = 0x102
 const NFGENMSG_BYTES = 4
 const IPPROTO_TCP = 6
 const CTA_TUPLE_ORIG = 1
 const CTA_TUPLE_REPLY = 2
 const CTA_STATUS = 3
 const CTA_PROTOINFO = 4
+const CTA_LABELS = 22
 const CTA_STATUS_MASK = 26
 const CTA_TUPLE_IP = 1
 const CTA_TUPLE_PROTO = 2
@@ -165,6 +168,7 @@ const CTA_PROTO_DST_PORT = 3
 const CTA_PROTOINFO_TCP = 1
 const CTA_PROTOINFO_TCP_STATE = 1
 const CTA_PROTOINFO_TCP_FLAGS_REPLY = 5
+const IPS_SEEN_REPLY = 1 << 1
 const IPS_ASSURED = 1 << 2
 const IPS_DST_NAT = 1 << 5
 const IPS_DYING = 1 << 9
@@ -197,7 +201,7 @@ export function connectionsRequest(sequence: number): Uint8Array {
 }
 
 /** The conntrack tuple of one direction. IPv6 addresses are stored as their `ipv6Number`. */
-interface Tuple {
+export interface Tuple {
   source: number
   destination: number
   sourcePort: number
@@ -211,6 +215,9 @@ const reply: Tuple = { ...original }
 let status = 0
 let tcpState = 0
 let serverFlags = 0
+/** Offsets of the attribute CTA_TUPLE_ORIG, and of the value of CTA_LABELS or 0. */
+let originalAt = 0
+let labelsAt = 0
 
 /**
  * Returns a message handler that adds dumped connections to a list, except those whose server `isGone`. Only IPv4
@@ -232,16 +239,67 @@ export function takeConnections(list: SocketList, isGone: (server: number) => bo
   }
 }
 
+/** A conntrack entry. It is valid only during the call that receives it. */
+export interface TrackedConnection {
+  original: Tuple
+  hasDnat: boolean
+  isAnswered: boolean
+  hasLabel: (bit: number) => boolean
+}
+
+/** Dumps that `selectConnections` can reuse, because their native memory is never freed. */
+const idleDumps: NetlinkDump[] = []
+
+/**
+ * Lists or deletes the selected conntrack entries.
+ * @throws HostError E_SOCKET_TABLE
+ */
+export async function selectConnections(
+  action: 'list' | 'delete',
+  isSelected: (connection: TrackedConnection) => boolean,
+): Promise<{ original: Tuple; reply: Tuple }[]> {
+  if (!((await trackedConnections()) > 0)) return []
+  const found: { original: Tuple; reply: Tuple; key: Uint8Array[] }[] = []
+  const take: MessageHandler = (type, bytes, at, end) => {
+    if (type !== CT_NEW || end - at < NFGENMSG_BYTES) return false
+    readEntry(bytes, at + NFGENMSG_BYTES, end)
+    const [hasDnat, isAnswered] = [(status & IPS_DST_NAT) !== 0, (status & IPS_SEEN_REPLY) !== 0]
+    const hasLabel = (bit: number) => labelsAt !== 0 && ((bytes[labelsAt + (bit >> 3)]! >> (bit & 7)) & 1) === 1
+    if (original.protocol === 0 || !isSelected({ original, hasDnat, isAnswered, hasLabel })) return true
+    const tuple = Uint8Array.from(bytes.subarray(originalAt, originalAt + u16le(bytes, originalAt)))
+    found.push({
+      original: { ...original },
+      reply: { ...reply },
+      key: [fixedHeader(NFGENMSG_BYTES, bytes[at]!), tuple],
+    })
+    return true
+  }
+  const dump = idleDumps.pop() ?? new NetlinkDump(libc.NETLINK_NETFILTER, failure)
+  try {
+    const request = (sequence: number) => encodeRequest(CT_GET, NLM_F_DUMP, sequence, fixedHeader(NFGENMSG_BYTES))
+    await dump.run({ request, take, again: () => void found.splice(0) })
+    for (const { key } of action === 'delete' ? found : []) {
+      const deletion = (sequence: number) => encodeRequest(CT_DELETE, NLM_F_ACK, sequence, ...key)
+      await dump.run({ request: deletion, take: () => false, again: () => undefined })
+    }
+    return found
+  } finally {
+    idleDumps.push(dump)
+  }
+}
+
 function readEntry(bytes: Uint8Array, start: number, end: number): void {
-  status = tcpState = serverFlags = original.protocol = 0
+  status = tcpState = serverFlags = labelsAt = original.protocol = 0
   for (let at = start; at + ATTRIBUTE_HEADER_BYTES <= end;) {
     const length = u16le(bytes, at)
     if (length < ATTRIBUTE_HEADER_BYTES || at + length > end) return
     const type = u16le(bytes, at + 2) & NLA_TYPE_MASK
     const value = at + ATTRIBUTE_HEADER_BYTES
+    if (type === CTA_TUPLE_ORIG) originalAt = at
     if (type === CTA_TUPLE_ORIG) readTuple(bytes, value, at + length, original)
     else if (type === CTA_TUPLE_REPLY) readTuple(bytes, value, at + length, reply)
     else if (type === CTA_STATUS && length === ATTRIBUTE_HEADER_BYTES + 4) status = u32(bytes, value)
+    else if (type === CTA_LABELS) labelsAt = value
     else if (type === CTA_PROTOINFO) readProtocol(bytes, value, at + length)
     at += (length + 3) & ~3
   }

@@ -76,6 +76,11 @@ export class SimulatedSetup implements HostSetup {
     return this.prepare(plan)
   }
 
+  /** A simulated host routes no clients. */
+  routeClients(): Promise<void> {
+    return Promise.resolve()
+  }
+
   /** No other program changes a simulated host. */
   mayHaveChanged(): boolean {
     return false

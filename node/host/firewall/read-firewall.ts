@@ -18,7 +18,10 @@ export async function readFirewall(commands: Commands): Promise<FirewallTable[]>
   const listed = nftTables(await commands.run('nft', ['-j', 'list', 'ruleset']))
   const written = [...(await readIptables('ip')), ...(await readIptables('ip6'))]
   const names = new Set(written.map(({ name }) => name))
-  return [...listed.filter(({ name }) => !names.has(name)), ...written]
+  // DPR's rules for routed clients concern no client from outside. Only they have one of these chains.
+  const isForRoutedClients = ({ name, chains }: FirewallTable) =>
+    name === 'table inet dpr_ports' && (chains.has('deciding') || chains.has('closed'))
+  return [...listed.filter((table) => !names.has(table.name) && !isForRoutedClients(table)), ...written]
 }
 
 async function readIptables(family: 'ip' | 'ip6'): Promise<FirewallTable[]> {

@@ -6,7 +6,8 @@ import { TranslatedServers } from '../../../datapath/paths/translated-servers.ts
 import { readTextOr } from '../../../system/files/optional-file.ts'
 import { Conntrack } from '../../../system/sockets/conntrack.ts'
 import { ListenerTable } from '../../../system/sockets/listeners.ts'
-import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { targetedConnections } from '../../../system/sockets/routed-connections.ts'
 import { readActivity } from '../../../system/sockets/server-activity.ts'
 import { SockDiag } from '../../../system/sockets/sock-diag.ts'
 import { SocketReader } from '../../../system/sockets/socket-reader.ts'
@@ -42,9 +43,34 @@ async function endSockets(
   const diag = new SockDiag()
   const translations = TranslationTable.attached()
   try {
-    return await diag.end(scope.with(translations), RESETS_PER_SECOND, isSelected)
+    const direct = await diag.end(scope.with(translations), RESETS_PER_SECOND, isSelected)
+    if (!translations?.targetPorts.length) return direct
+    const routed = await endTargetedSockets(diag, scope, isSelected)
+    return { ended: direct.ended + routed.ended, left: direct.left + routed.left }
   } finally {
     translations?.close()
     diag.close()
   }
+}
+
+/** Resets the connections of routed clients to a target port, which only conntrack assigns to their service. */
+async function endTargetedSockets(
+  diag: SockDiag,
+  scope: SocketScope,
+  isSelected: (client: number, ports: number) => boolean = () => true,
+): Promise<EndedSockets> {
+  const sockets = (await targetedConnections(scope))
+    .filter(({ original }) =>
+      isSelected(original.source, ((original.sourcePort << 16) | original.destinationPort) >>> 0),
+    )
+    .map(({ reply }) => reply)
+  if (sockets.length === 0) return { ended: 0, left: 0 }
+  const wanted = new Set(sockets.map((one) => [one.destination, one.destinationPort, one.sourcePort].join()))
+  const targets = new SocketScope(
+    new Set(sockets.map((one) => one.source)),
+    new Set(sockets.map((one) => one.sourcePort)),
+  )
+  return diag.end(targets, RESETS_PER_SECOND, (client, ports) =>
+    wanted.has([client, ports >>> 16, ports & 0xffff].join()),
+  )
 }

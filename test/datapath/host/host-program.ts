@@ -16,6 +16,7 @@ import { createCommands } from '../../../system/linux/command.ts'
 import { createHostSetup } from '../../../datapath/host/host-setup.ts'
 import type { Announced } from '../../../datapath/host/arp-suppression.ts'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
+import type { RoutedPlan } from '../../../datapath/host/routed-rules.ts'
 import { checkHost } from '../../../system/linux/preflight.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { sipKey } from '../../../system/siphash.ts'
@@ -24,6 +25,7 @@ import { openTap, type Tap } from './tap.ts'
 export type HostRequest =
   | { do: 'preflight' | 'deviceReady' | 'undo' | 'tap' | 'frames' }
   | { do: 'prepare' | 'steer' | 'update' | 'twice'; plan: HostPlan }
+  | { do: 'routeClients'; plan: RoutedPlan }
   | { do: 'put'; frame: string }
   | { do: 'open'; holdResets: boolean; holdSeconds?: number }
   | { do: 'repair'; starting?: boolean }
@@ -51,6 +53,8 @@ const setup = createHostSetup({
   device,
   log,
   classifier: bypass,
+  // The rules for routed clients need the eBPF datapath, whose program is attached only by `steer`.
+  loopbackProgram: process.env['ROUTES_CLIENTS'] === undefined ? undefined : -1,
   ...(path === undefined ? {} : { path }),
 })
 let tap: Tap | undefined
@@ -74,6 +78,9 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
     case 'steer':
     case 'update':
       await setup[request.do](request.plan)
+      return undefined
+    case 'routeClients':
+      await setup.routeClients(request.plan)
       return undefined
     case 'open':
       await setup.open({

@@ -1,0 +1,185 @@
+/**
+ * Installs the rules of routed-rules.ts and the routes of their placeholders, and keeps both up to date. They outlive
+ * the daemon, because open connections depend on them.
+ */
+import { readdirSync } from 'node:fs'
+import { readTextOr } from '../../system/files/optional-file.ts'
+import { ipNumber } from '../../system/ip/ip-text.ts'
+import { runBatch } from '../../system/linux/command.ts'
+import { readInterfaces } from '../../system/linux/ip.ts'
+import { nftGeneration } from '../../system/linux/nft-generation.ts'
+import { selectConnections } from '../../system/sockets/conntrack.ts'
+import { isLeaving } from '../../system/sockets/routed-connections.ts'
+import { ROUTED_MAC_WORD } from '../kernel/filters-layout.generated.ts'
+import type { HostContext } from './host-context.ts'
+import { BLOCK_SIZE, FAMILIES, leaseScript, ROUTED_TABLE, routedScript } from './routed-rules.ts'
+import type { Family, RoutedPlan } from './routed-rules.ts'
+
+const DELETION = `add table ${ROUTED_TABLE}\ndelete table ${ROUTED_TABLE}\n`
+const GATEWAY_MAC = `${ROUTED_MAC_WORD.toString(16).padStart(8, '0')}0001`.match(/../gu)!.join(':')
+/** Devices without clients: entries of /proc, DPR's own, and the fallback devices of the kernel's tunnel modules. */
+const NO_CLIENTS = /^(?:all|default|lo|(?:probe-)?dpr.*|(?:tunl|sit|ip6tnl|gre|gretap|erspan|ip6gre|ip6?_vti)0)$/u
+const PROTOCOLS = { tcp: 6, udp: 17 }
+
+export class RoutedClients {
+  readonly #context: HostContext
+  /** The installed rules; undefined if this process has installed none. */
+  #installed: { plan: RoutedPlan; forwarded: readonly Family[]; hooks: string } | undefined
+  #seen: { plan: RoutedPlan | undefined; host: string } | undefined
+
+  constructor(context: HostContext) {
+    this.#context = context
+  }
+
+  /** The nft script for a daemon's exit, after which fail-closed services admit clients only for the lease. */
+  get exitScript(): string {
+    return this.#installed === undefined ? '' : leaseScript(this.#installed.plan.leaseSeconds)
+  }
+
+  /** Whether `follow` would change nothing. Runs no external command. */
+  isCurrent(plan: RoutedPlan | undefined): boolean {
+    return this.#seen !== undefined && this.#seen.plan === plan && this.#seen.host === hostState(plan)
+  }
+
+  /**
+   * @param plan undefined to remove everything
+   * @throws HostError E_HOST_COMMAND
+   */
+  async follow(plan: RoutedPlan | undefined): Promise<void> {
+    const host = hostState(plan)
+    const isInherited = this.#installed === undefined && (await this.#context.journal()).entries.hasRoutedClients
+    this.#seen = undefined
+    if (plan === undefined) await this.#remove()
+    else if (!plan.isStarting) await this.#install(plan)
+    else if (!isInherited) await this.#install(await this.#withoutHeldAddresses(plan))
+    this.#seen = { plan, host }
+  }
+
+  /** Restores the routes, which the kernel removes when their interface goes down. */
+  async restoreRoutes(): Promise<void> {
+    if (this.#installed !== undefined) await this.#addRoutes(this.#installed.plan, this.#installed.forwarded)
+  }
+
+  async #install(plan: RoutedPlan): Promise<void> {
+    const forwarded = forwardedFamilies(plan)
+    const before = this.#installed
+    try {
+      await this.#write(plan, forwarded, true).catch(() => this.#write(plan, forwarded, false))
+    } catch (error) {
+      // A kernel without conntrack can still keep clients from a standby.
+      if (before === undefined || before.forwarded.length === 0) await this.#write(plan, [], false)
+      throw error
+    }
+    if (before?.plan === plan && before.forwarded.length === forwarded.length) return
+    await this.restoreRoutes()
+    if (forwarded.length > 0 && !plan.isStarting) await forgetStaleConnections(plan)
+  }
+
+  async #write(plan: RoutedPlan, forwarded: readonly Family[], hasSocketMatch: boolean): Promise<void> {
+    const script = routedScript(plan, forwarded, hasSocketMatch)
+    if (script === undefined) return await this.#remove()
+    const journal = await this.#context.journal()
+    if (!journal.entries.hasRoutedClients)
+      await journal.record((draft) => void (draft.hasRoutedClients = draft.hasPortFilter = true))
+    const before = script.hooks === this.#installed?.hooks ? '' : DELETION
+    await this.#context.tables.write(ROUTED_TABLE, script.text, { before })
+    this.#installed = { plan, forwarded, hooks: script.hooks }
+  }
+
+  /** Another program, such as keepalived, may still have a VIP on this host. Its clients are at the owner already. */
+  async #withoutHeldAddresses(plan: RoutedPlan): Promise<RoutedPlan> {
+    const links = await readInterfaces(this.#context.commands)
+    const held = plan.addresses
+      .filter((one) => one.owner === 'other' && links.get(one.interface)?.addresses.includes(one.address))
+      .map(({ address }) => address)
+    return {
+      ...plan,
+      addresses: plan.addresses.filter(({ address }) => !held.includes(address)),
+      rules: plan.rules.map((rule) => ({ ...rule, addresses: rule.addresses.filter((one) => !held.includes(one)) })),
+    }
+  }
+
+  /** The routes are in the table `local`, which precedes policy routing, and which routing daemons do not export. */
+  async #addRoutes({ interfaces, addresses }: RoutedPlan, forwarded: readonly Family[]): Promise<void> {
+    const { commands } = this.#context
+    for (const family of forwarded) {
+      const { gateway, blockLength } = family
+      const listed = await commands.run('ip', [flagOf(family), 'route', 'show', 'table', 'local', 'root', family.range])
+      const names = new Set(addresses.filter(({ address }) => family.has(address)).map((one) => one.interface))
+      for (const name of names) {
+        const route = `${family.placeholder(interfaces.indexOf(name) * BLOCK_SIZE)}/${blockLength} via ${gateway} dev ${name} `
+        await runBatch(commands, 'ip', [
+          `neighbour replace ${gateway} dev ${name} lladdr ${GATEWAY_MAC} nud permanent`,
+          // Replacing a route with itself would notify this daemon, which would check the host again.
+          ...(listed.includes(route) ? [] : [`route replace ${route}onlink table local`]),
+        ]).catch((error: unknown) => {
+          if (!/not up|is down|disabled|Cannot find device/iu.test(String(error))) throw error
+        })
+      }
+    }
+  }
+
+  async #remove(): Promise<void> {
+    const { commands, tables } = this.#context
+    const journal = await this.#context.journal()
+    this.#installed = undefined
+    if (!journal.entries.hasRoutedClients) return
+    await tables.write(ROUTED_TABLE, DELETION)
+    for (const family of FAMILIES) {
+      const run = (words: string) => commands.run('ip', [flagOf(family), ...words.split(' ')])
+      // An unknown table is an error, and a host without IPv6 has none.
+      if ((await run(`route show table all root ${family.range}`)) !== '')
+        await run(`route flush table local root ${family.range}`)
+      await run(`neighbour flush to ${family.gateway} nud permanent`)
+    }
+    await journal.record((draft) => {
+      delete draft.hasRoutedClients
+      delete draft.hasPortFilter
+    })
+  }
+}
+
+function flagOf({ name }: Family): string {
+  return name === 'ip' ? '-4' : '-6'
+}
+
+function hostState(plan: RoutedPlan | undefined): string {
+  return plan === undefined ? '' : [nftGeneration(), ...forwardedFamilies(plan).map(({ name }) => name)].join()
+}
+
+/** Returns the families in which the host can have routed clients. Other hosts must not pay for conntrack. */
+function forwardedFamilies({ addresses, interfaces }: RoutedPlan): Family[] {
+  const isOn = (key: string) => Number(readTextOr(`/proc/sys/net/${key}`)) !== 0
+  const forwarded = FAMILIES.filter(({ name, has }) => {
+    const link = addresses.find(({ address }) => has(address))?.interface
+    if (link === undefined) return false
+    if (name === 'ip') return isOn(`ipv4/conf/${link}/forwarding`)
+    return isOn('ipv6/conf/all/forwarding') || isOn(`ipv6/conf/${link}/force_forwarding`)
+  })
+  const mayHaveClients = (name: string) => !NO_CLIENTS.test(name) && !interfaces.includes(name)
+  return forwarded.length > 0 && readdirSync('/proc/sys/net/ipv4/conf').some(mayHaveClients) ? forwarded : []
+}
+
+/**
+ * Deletes the conntrack entries whose decision leads nowhere, so that the next packet is decided again: UDP sessions that
+ * have lost their server, and unanswered SYNs for a service that this node has taken over.
+ */
+async function forgetStaleConnections({ rules }: RoutedPlan): Promise<void> {
+  const byAddress = Map.groupBy(
+    rules.flatMap((rule) => rule.addresses.map((address) => ({ address, rule }))),
+    ({ address }) => ipNumber(address),
+  )
+  await selectConnections('delete', (connection) => {
+    const { destination, destinationPort: port, protocol } = connection.original
+    const { rule } =
+      byAddress
+        .get(destination)
+        ?.find(
+          ({ rule }) =>
+            PROTOCOLS[rule.protocol] === protocol &&
+            rule.ports.some(({ first, last }) => first <= port && port <= last),
+        ) ?? {}
+    if (rule?.protocol === 'udp') return rule.stale === (isLeaving(connection) ? 'leaving' : 'staying')
+    return rule?.action === 'stay' && isLeaving(connection) && !connection.isAnswered
+  })
+}

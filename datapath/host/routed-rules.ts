@@ -1,0 +1,404 @@
+/**
+ * Generates the nftables rules for routed clients: containers and other clients whose packets reach a service address
+ * through an interface without the datapath (docs/design/routed-clients.md). Pure.
+ *
+ *   first packet ─▶ stays:  the host's DNAT, or the target port ─▶ INPUT ─▶ the local server
+ *                └▶ leaves: placeholder ─▶ routing ─▶ VIP again ─▶ FORWARD ─▶ the host's SNAT ─▶ eBPF datapath ─▶ peer
+ *
+ * A conntrack label keeps the decision. The kernel forwards no packet to or from a local address, so a placeholder
+ * replaces the VIP during the routing decision. No rule of the host sees it.
+ */
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { CLIENT_LABELS } from '../../system/sockets/routed-connections.ts'
+import { CHECK_PRIORITY } from '../kernel/filters-layout.generated.ts'
+
+/** What happens to new connections to some ports. The first matching rule applies; without one, a connection stays. */
+export interface RoutedRule {
+  addresses: readonly string[]
+  protocol: 'tcp' | 'udp'
+  ports: readonly { first: number; last: number }[]
+  /** With `try-peer`, a client stays if the host does not forward it, or if no peer has a route back to it. */
+  action: 'stay' | 'try-peer' | 'leave'
+  /** If set, no client stays unless the action is `stay` and the daemon's lease holds. */
+  failsClosed?: true
+  /** For clients that stay: the server's port at the node IP. */
+  targetPort?: number
+  /** For clients that stay: whether a TCP server sees the source address that a peer's server would see. */
+  isMasqueraded?: true
+  /** The access lists, as CIDR blocks. */
+  allow?: readonly string[]
+  deny?: readonly string[]
+  /** Whether `allow` admits the node IP, and thus the clients that the host masquerades. */
+  allowsNode?: true
+  /** UDP: the sessions that have lost their server, and must be decided again. */
+  stale?: 'staying' | 'leaving'
+}
+
+export interface RoutedAddress {
+  address: string
+  /** The interface through which the host would reach the address if it were not local. */
+  interface: string
+  /** Who has the address: always this host, at present this node, or another host. */
+  owner: 'node-ip' | 'self' | 'other'
+}
+
+export interface RoutedPlan {
+  /** The interfaces whose packets the datapath has handled. */
+  interfaces: readonly string[]
+  addresses: readonly RoutedAddress[]
+  rules: readonly RoutedRule[]
+  /** This node's IPs, at most one per family. */
+  nodeIps: readonly string[]
+  /** How long fail-closed services admit clients without a daemon. */
+  leaseSeconds: number
+  /** True until the node serves. The rules of a previous daemon are then more accurate. */
+  isStarting: boolean
+}
+
+export interface Family {
+  name: 'ip' | 'ip6'
+  type: string
+  has: (address: string) => boolean
+  /** All placeholders. They are never on the wire. */
+  range: string
+  /** Returns a placeholder by its 16-bit number. */
+  placeholder: (number: number) => string
+  /** Prefix length of the placeholders of one interface. */
+  blockLength: number
+  /** The next hop of the placeholders' routes, which does not exist. */
+  gateway: string
+}
+
+export const FAMILIES: readonly Family[] = [
+  {
+    name: 'ip',
+    type: 'ipv4_addr',
+    has: (address) => !isIpv6Text(address),
+    range: '0.77.0.0/16',
+    placeholder: (number) => `0.77.${number >> 8}.${number & 0xff}`,
+    blockLength: 22,
+    gateway: '0.78.0.1',
+  },
+  {
+    name: 'ip6',
+    type: 'ipv6_addr',
+    has: isIpv6Text,
+    range: '100::4450:53:0/112',
+    placeholder: (number) => `100::4450:53:${number.toString(16)}`,
+    blockLength: 118,
+    gateway: 'fe80::4450:53',
+  },
+]
+
+/** Placeholders per interface: one for each possible service address. */
+export const BLOCK_SIZE = 1_024
+/** Older releases delete this table, so a downgrade leaves no rule behind. Kubernetes nodes use it for the port filter. */
+export const ROUTED_TABLE = 'inet dpr_ports'
+
+/** Hook priorities before and after all rules of the host. The extreme values belong to the kernel. */
+const FIRST = -2_000_000_000
+const LAST = 2_000_000_000
+const BEFORE_DNAT = -110
+const AFTER_SNAT = 110
+/** Size of the sets that remember clients. A client that does not fit keeps its source address, or has no fallback. */
+const CLIENTS_MAX = 16_384
+/** Longer than a packet needs to pass the host, and shorter than a SYN's retransmission timeout. */
+const IN_FLIGHT = '500ms'
+const SYN = 'tcp flags & (syn | ack) == syn'
+const LEASE_SET = '{ type nf_proto; flags timeout; }'
+const { stays, leaves, isTrial, isProbe, isMasqueraded } = CLIENT_LABELS
+
+const HOOKS = {
+  closed: `filter hook prerouting priority ${BEFORE_DNAT}`,
+  deciding: `nat hook prerouting priority ${BEFORE_DNAT}`,
+  targeting: `nat hook prerouting priority ${LAST}`,
+  routing: `filter hook prerouting priority ${LAST}`,
+  routed: `filter hook forward priority ${FIRST}`,
+  forwarded: `filter hook forward priority ${LAST}`,
+  translated: `filter hook postrouting priority ${AFTER_SNAT}`,
+  masquerading: `nat hook input priority ${AFTER_SNAT}`,
+  programs: `nat hook output priority ${BEFORE_DNAT}`,
+}
+
+/** Rules by chain name. */
+type Chains = Partial<Record<string, readonly string[]>>
+
+export interface RoutedScript {
+  /** Replaces the rules, and keeps the learned source addresses. */
+  text: string
+  /** The base chains. If they change, the table must be deleted first, because even an empty one costs time. */
+  hooks: string
+}
+
+/**
+ * @param forwarded the families that the host forwards. The others get no rule that needs conntrack.
+ * @param hasSocketMatch whether the kernel has the module nft_socket
+ * @returns undefined if the host needs no rules
+ */
+export function routedScript(
+  plan: RoutedPlan,
+  forwarded: readonly Family[],
+  hasSocketMatch: boolean,
+): RoutedScript | undefined {
+  const parts = FAMILIES.flatMap((family): Chains[] => {
+    const own = planOfFamily(plan, family)
+    return forwarded.includes(family)
+      ? [decisionChains(own, family), forwardingChains(own, family, hasSocketMatch), sourceChains(own, family)]
+      : [{ closed: closedRules(own, family) }]
+  })
+  const names = [...new Set(parts.flatMap((part) => Object.keys(part)))]
+  const rulesOf = (name: string) => [...new Set(parts.flatMap((part) => part[name] ?? []))]
+  const hooks = Object.entries(HOOKS).filter(([name]) => rulesOf(name).length > 0)
+  if (hooks.length === 0) return undefined
+  const skipped = skippedInterfaces(plan)
+  const openings: Chains = {
+    closed: skipped,
+    deciding: skipped,
+    routing: ['iif lo accept'],
+    translated: ['oif lo accept'],
+    programs: [
+      `meta priority ${(CHECK_PRIORITY >>> 16).toString(16)}:${(CHECK_PRIORITY & 0xffff).toString(16)} accept`,
+    ],
+  }
+  const chain = (name: string, ...head: string[]) => [`chain ${name} {`, ...head, ...rulesOf(name), '}']
+  const lines = [
+    `add table ${ROUTED_TABLE}; flush table ${ROUTED_TABLE}; table ${ROUTED_TABLE} {`,
+    `set lease ${LEASE_SET}`,
+    ...forwarded.flatMap(setsOf),
+    ...names.flatMap((name) => (name in HOOKS ? [] : chain(name))),
+    ...hooks.flatMap(([name, hook]) => chain(name, `type ${hook}; policy accept`, ...(openings[name] ?? []))),
+    '}',
+    // The host's rules may have changed.
+    ...forwarded.flatMap(({ name }) => ['blocked', 'probed'].map((set) => `flush set ${ROUTED_TABLE} ${set}_${name}`)),
+    leaseScript(),
+  ]
+  return { text: lines.join('\n'), hooks: hooks.map(([name]) => name).join() }
+}
+
+/** Returns a one-line script that lets fail-closed services admit clients, by default for an unlimited time. */
+export function leaseScript(seconds?: number): string {
+  const set = `${ROUTED_TABLE} lease`
+  const timeout = seconds === undefined ? '' : ` timeout ${seconds}s`
+  const renewal = `flush set ${set}; add element ${set} { ipv4${timeout}, ipv6${timeout} };\n`
+  return seconds === undefined ? renewal : `add table ${ROUTED_TABLE}; add set ${set} ${LEASE_SET}; ${renewal}`
+}
+
+function planOfFamily(plan: RoutedPlan, { has }: Family): RoutedPlan {
+  const rules = plan.rules.map((rule) => ({ ...rule, addresses: rule.addresses.filter(has) }))
+  return {
+    ...plan,
+    addresses: plan.addresses.filter(({ address }) => has(address)),
+    rules: rules.filter(({ addresses }) => addresses.length > 0),
+    nodeIps: plan.nodeIps.filter(has),
+  }
+}
+
+function setsOf({ name, type }: Family): string[] {
+  const dynamic = (key: string, timeout: string) =>
+    `{ type ${key}; flags dynamic,timeout; timeout ${timeout}; size ${CLIENTS_MAX}; }`
+  const client = `${type} . ${type} . inet_proto . inet_service`
+  return [
+    `set trying_${name} ${dynamic(client, IN_FLIGHT)}`,
+    `set blocked_${name} ${dynamic(client, '10m')}`,
+    `set probing_${name} ${dynamic('iface_index', IN_FLIGHT)}`,
+    `set probed_${name} ${dynamic('iface_index', '1d')}`,
+    `map sources_${name} ${dynamic(`${type} : ${type}`, '7d')}`,
+  ]
+}
+
+function skippedInterfaces({ interfaces }: RoutedPlan): string[] {
+  return [
+    'iif lo accept',
+    `iifname ${list(interfaces.map((name) => `"${name}"`))} accept`,
+    'iifname "dprcheck*" accept',
+    'iifname "probe-dpr*" accept',
+    'meta iifkind "vrf" accept',
+    // Bridge netfilter also shows the frames that a bridge only switches.
+    'meta iifkind "bridge" fib saddr . iif oif missing accept',
+  ]
+}
+
+/** Drops instead of rejecting, so that the retransmission succeeds on a host that has just begun to forward. */
+function closedRules({ rules }: RoutedPlan, family: Family): string[] {
+  return rules
+    .filter(({ failsClosed, action }) => failsClosed && action !== 'stay')
+    .map((rule) => `${matchOf(rule, family)} ${rule.protocol === 'tcp' ? SYN : ''} counter drop`)
+}
+
+/** The NAT chains, which see only a connection's first packet. */
+function decisionChains(plan: RoutedPlan, family: Family): Chains {
+  const { name } = family
+  const { rules, addresses } = plan
+  const client = `${name} saddr . ${name} daddr . meta l4proto . th dport`
+  // Netfilter skips the later NAT chains, such as Docker's for published ports.
+  const keepDestination = `dnat ${name} to ${name} daddr`
+  const served = `${name} daddr ${list(addresses.map(({ address }) => address))}`
+  const leaving = rules.slice(0, rules.findLastIndex(({ action }) => action !== 'stay') + 1)
+  return {
+    [`stay_${name}`]: [`ct label set ${stays} accept`],
+    [`leave_${name}`]: [`ct label set ${leaves} ${keepDestination}`],
+    // A client is noted as blocked until its packet has passed the host's FORWARD rules.
+    [`try_${name}`]: [
+      `${client} != @trying_${name} ${client} @blocked_${name} goto stay_${name}`,
+      `add @trying_${name} { ${client} } add @blocked_${name} { ${client} }`,
+      `ct label set ${isTrial} goto leave_${name}`,
+    ],
+    forwarded: [`ct label ${isTrial} ct state new delete @blocked_${name} { ${client} }`],
+    // A REJECT rule must not end the attempt. The other ports of a VIP do not justify a chain that all packets pass.
+    translated: rules.some((rule) => rule.isMasqueraded || (rule.action === 'try-peer' && !isEveryPort(rule)))
+      ? [`ct label ${isTrial} ct direction reply ct status & confirmed == 0 drop`]
+      : [],
+    ...Object.fromEntries(rules.map((rule, at) => [`rule_${at}_${name}`, actionRules(rule, plan, family)])),
+    [`new_${name}`]: [
+      'tcp flags & (syn | ack) != syn accept',
+      ...rules.map((rule, at) => `${matchOf(rule, family)} goto rule_${at}_${name}`),
+      `goto stay_${name}`,
+    ],
+    deciding: [`${served} goto new_${name}`],
+    targeting: rules.some(({ targetPort }) => targetPort !== undefined)
+      ? [`ct label ${stays} meta l4proto { tcp, udp } dnat ${name} to ${name} daddr : th dport`]
+      : [],
+    [`program_${name}`]: leaving.map(
+      (rule) => `${matchOf(rule, family)} ${rule.action === 'stay' ? 'accept' : keepDestination}`,
+    ),
+    programs: [`${served} goto program_${name}`],
+  }
+}
+
+function actionRules(rule: RoutedRule, { nodeIps: [nodeIp] }: RoutedPlan, family: Family): string[] {
+  const { name } = family
+  const { action, protocol, targetPort } = rule
+  // The eBPF datapath sees only the masqueraded address of a client that leaves.
+  if (action === 'leave') return [...accessRules(rule, family, 'drop'), `goto leave_${name}`]
+  if (action === 'try-peer') return [...accessRules(rule, family, `goto stay_${name}`), `goto try_${name}`]
+  const isExpired = 'meta nfproto != @lease'
+  const admission = [
+    ...(rule.failsClosed ? [...accessRules(rule, family, `${isExpired} drop`), `${isExpired} goto leave_${name}`] : []),
+    ...(rule.isMasqueraded ? [...accessRules(rule, family, `goto stay_${name}`), `jump source_${name}`] : []),
+  ]
+  if (targetPort === undefined || nodeIp === undefined) return [...admission, `goto stay_${name}`]
+  const { allowsNode, ...unmasqueraded } = rule
+  return [
+    ...accessRules(rule, family, 'drop'),
+    ...admission,
+    ...(allowsNode ? accessRules(unmasqueraded, family, `${name} saddr != @sources_${name} drop`) : []),
+    // The host's DNAT rules see the target, which may be a published port. If none applies, `targeting` does.
+    `${name} daddr set ${nodeIp} ${protocol} dport set ${targetPort} goto stay_${name}`,
+  ]
+}
+
+/** Returns the rules that apply a verdict to the clients that are excluded even if the host masquerades them. */
+function accessRules({ allow, deny = [], allowsNode }: RoutedRule, { name, has }: Family, verdict: string): string[] {
+  const denied = deny.some(has) ? [`${name} saddr ${list(deny.filter(has))} ${verdict}`] : []
+  if (allow === undefined || allowsNode) return denied
+  return [...denied, allow.some(has) ? `${name} saddr != ${list(allow.filter(has))} ${verdict}` : verdict]
+}
+
+/** The chains that make the kernel forward the packets of a connection that leaves. */
+function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: boolean): Chains {
+  const { name, range } = family
+  const pairs = plan.addresses.map((one, at) => [
+    one.address,
+    family.placeholder(plan.interfaces.indexOf(one.interface) * BLOCK_SIZE + at),
+  ])
+  const swap = (field: string, map: readonly string[][]) =>
+    `${name} ${field} set ${name} ${field} map ${list(map.map((pair) => pair.join(' : ')))}`
+  const back = pairs.map((pair) => pair.toReversed())
+  const at = (field: string, owners: readonly RoutedAddress['owner'][], rest: string): string[] => {
+    const some = plan.addresses.flatMap(({ address, owner }) => (owners.includes(owner) ? address : []))
+    return some.length === 0 ? [] : [`${name} ${field} ${list(some)} ${rest}`]
+  }
+  const interfaces = list(plan.interfaces.map((one) => `"${one}"`))
+  const detour = `goto detour_${name}`
+  const all = ['node-ip', 'self', 'other'] as const
+  return {
+    [`detour_${name}`]: [`${swap('daddr', pairs)} accept`],
+    [`request_${name}`]: [
+      // The peer has not answered an unmasqueraded SYN, so it has no route to the client.
+      `${SYN} ct label ${isTrial} ct status & (confirmed | snat | seen-reply) == confirmed ct label set ${stays}`,
+      `ct label ${stays} accept`,
+      `ct label ${leaves} ct direction original ${detour}`,
+      ...skippedInterfaces(plan),
+      // The remaining connections are older than the rules, or conntrack does not follow them.
+      'ct status dnat accept',
+      ...at('daddr', ['other'], `ct direction original ct status snat ${detour}`),
+      ...closedRules(plan, family),
+      ...(hasSocketMatch
+        ? [
+            'ct state untracked accept',
+            'meta l4proto != tcp accept',
+            'tcp flags & syn == syn accept',
+            'socket wildcard 0 accept',
+            ...at('daddr', ['other'], detour),
+            ...at('daddr', ['self'], `ct state invalid ${detour}`),
+          ]
+        : []),
+    ],
+    // Only IPv4 refuses a local source address.
+    ...(name === 'ip' && {
+      reply_ip: [
+        'fib daddr type != unicast accept',
+        `ct label ${leaves} ${swap('saddr', pairs)} accept`,
+        ...at('saddr', ['other'], `iifname ${interfaces} ${swap('saddr', pairs)}`),
+      ],
+    }),
+    routing: [
+      ...at('daddr', all, `iifname != ${interfaces} goto request_${name}`),
+      ...(name === 'ip' ? at('saddr', all, 'goto reply_ip') : []),
+    ],
+    routed: [
+      // This host's ICMP errors would quote a placeholder or go to a local address, so path MTU discovery cannot work.
+      `ct label ${leaves} tcp flags & syn == syn tcp option maxseg size set rt mtu`,
+      `${name} daddr ${range} ${swap('daddr', back)}`,
+      ...(name === 'ip' ? [`ip saddr ${range} ${swap('saddr', back)}`] : []),
+    ],
+  }
+}
+
+/**
+ * The chains that give a staying client the source address that it has when it leaves. Only the host's own rules know
+ * that address. An unknown client's packet therefore passes them as a probe and is dropped, and its retransmission
+ * stays. If the probe is not masqueraded, no further client of that interface is probed.
+ */
+function sourceChains({ rules, addresses, nodeIps: [nodeIp] }: RoutedPlan, family: Family): Chains {
+  if (!rules.some((rule) => rule.isMasqueraded)) return {}
+  const { name } = family
+  const [key, sources] = [`${name} saddr`, `@sources_${name}`]
+  const ofFamily = `meta nfproto ${name === 'ip' ? 'ipv4' : 'ipv6'}`
+  const learn = (source: string) =>
+    `add ${sources} { ct original ${key} : ${source} } delete @probed_${name} { iif } return`
+  const vips = list(addresses.map(({ address }) => address))
+  return {
+    [`source_${name}`]: [
+      // An update renews the element, and does not change its value.
+      `${key} ${sources} update ${sources} { ${key} : ${name} saddr } ct label set ${isMasqueraded} return`,
+      `iif != @probing_${name} iif @probed_${name} return`,
+      `add @probing_${name} { iif } add @probed_${name} { iif } ` +
+        `ct label set ${isTrial} ct label set ${isProbe} goto leave_${name}`,
+    ],
+    [`learn_${name}`]: [
+      // IPv6 masquerading selects a local destination as the source, which the datapath replaces with the node IP.
+      ...(nodeIp === undefined ? [] : [`${name} saddr ${vips} ${learn(nodeIp)}`]),
+      learn(`${name} saddr`),
+    ],
+    translated: [
+      `ct label ${leaves} ${ofFamily} ct state new ct status snat jump learn_${name}`,
+      `ct label ${isProbe} ${ofFamily} drop`,
+    ],
+    // The replies are first routed to `lo`, so the kernel would not fragment a large IPv6 datagram.
+    masquerading: [`ct label ${isMasqueraded} meta l4proto tcp snat ${name} to ${key} map ${sources}`],
+  }
+}
+
+function isEveryPort({ ports: [range] }: RoutedRule): boolean {
+  return range!.first === 0
+}
+
+function matchOf({ addresses, protocol, ports }: RoutedRule, { name }: Family): string {
+  const ranges = ports.map(({ first, last }) => (first === last ? `${first}` : `${first}-${last}`))
+  return `${name} daddr ${list(addresses)} ${protocol} dport ${list(ranges)}`
+}
+
+function list(elements: readonly string[]): string {
+  return `{ ${elements.join(', ')} }`
+}

@@ -1,0 +1,35 @@
+/*
+ * Containers and other clients that this host routes (docs/design/routed-clients.md). If their connection must leave
+ * this node, nftables makes the kernel forward it to a next hop that does not exist. It has thus passed the host's
+ * firewall and SNAT when it reaches the NIC, and is placed like a program's connection (local-clients.h).
+ */
+#ifndef DPR_ROUTED_CLIENTS_H
+#define DPR_ROUTED_CLIENTS_H
+
+#include "filters-layout.h"
+#include "nat.h"
+
+/* True if a forwarded frame, which was parsed as a reply, is a routed client's request. */
+inline_always int is_routed_client(struct __sk_buff *skb, const struct packet *packet)
+{
+	const __be32 *mac = linear_at(skb, TC, 0, sizeof(*mac));
+	const struct delivery *d = delivery_state();
+
+	/* A VPN device has no next hop, but its only service address is the node IP. */
+	return (mac && *mac == bpf_htonl(ROUTED_MAC_WORD)) || (d && d->serves_own && packet->key.client == family_of(d, packet)->own_number);
+}
+
+/* Moves the frame to `lo`, with a destination MAC that keeps the stack from accepting it. Returns the tc action. */
+inline_always int divert_routed_client(struct __sk_buff *skb, struct packet *packet)
+{
+	const struct delivery *d = delivery_state();
+	__be32 *macs = (void *)packet->scratch;
+
+	macs[0] = bpf_htonl(ROUTED_MAC_WORD);
+	macs[1] = macs[2] = 0;
+	if (!d || bpf_skb_store_bytes(skb, 0, macs, 2 * ETH_ALEN, 0) != 0)
+		return TC_ACT_SHOT;
+	return bpf_redirect(d->loopback.ifindex, BPF_F_INGRESS);
+}
+
+#endif

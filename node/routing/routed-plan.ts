@@ -1,0 +1,137 @@
+/** Decides which connections of routed clients stay on this node (docs/design/routed-clients.md). Pure. */
+import type { RoutedAddress, RoutedPlan, RoutedRule } from '../../datapath/host/routed-rules.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { failsClosed, hasGate, needsEnforcement } from '../base/config/gates.ts'
+import { isIn, parseIp, parseIpBlock } from '../base/config/ip.ts'
+import { isPlaceholder } from '../base/config/placeholder.ts'
+import { longestMatch } from '../host/links/pool-subnets.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+import { arrivingNodeIps } from '../state/own-record.ts'
+import { groupAt, type ServiceState } from '../state/service-state.ts'
+import type { Service } from '../state/services/service.ts'
+import type { RoutingTables } from './routing-tables.ts'
+
+/** As for the gates in the kernel. */
+const LEASE_SECONDS_MIN = 2
+const EVERY_PORT = [{ first: 0, last: 65_535 }]
+
+export interface RoutedInputs {
+  cluster: ClusterState
+  routing: Pick<RoutingTables, 'tables' | 'tablesOf'>
+  isStarting: boolean
+  nodeIpv6: string | undefined
+}
+
+interface Address extends RoutedAddress {
+  /** The service address in the cluster state, which for a node IP is its alias address. */
+  published: string
+  /** Whether every connection goes to the VIP's owner, because this node is still starting. */
+  awaitsStart: boolean
+}
+
+type Decision = Omit<RoutedRule, 'addresses' | 'protocol' | 'ports' | 'allow' | 'deny'>
+
+/** @returns undefined if no service places local clients */
+export function routedPlan(inputs: RoutedInputs): RoutedPlan | undefined {
+  const { plan, config, services, wanted } = inputs.cluster
+  if (!plan.hasLocalClients || config.kubernetes !== undefined || wanted.length === 0) return undefined
+  const addresses = addressesOf(inputs)
+  const nodeIps = [config.nodeAddress, inputs.nodeIpv6 ?? []].flat().filter((one) => !isPlaceholder(one))
+  // A service that lists a VIP takes precedence over one without `vips`.
+  const ordered = services.states.toSorted((a, b) => Number(!a.service.vips) - Number(!b.service.vips))
+  const ofServices = ordered.flatMap((state) => {
+    const { protocol, ports, vips, allow, deny } = state.service
+    const own = addresses.filter(({ address }) => vips?.includes(address) !== false)
+    return rulesOf({ protocol, ports, ...(allow && { allow }), ...(deny && { deny }) }, own, (at) => {
+      const nodeIp = nodeIps.find((one) => isIpv6Text(one) === isIpv6Text(at.address))
+      return { ...decide(state, at, inputs), ...(allows(state.service, nodeIp) && { allowsNode: true }) }
+    })
+  })
+  const vips = plan.placesAllLocalClients ? addresses.filter(({ owner }) => owner !== 'node-ip') : []
+  const ofOtherPorts = (['tcp', 'udp'] as const).flatMap((protocol) =>
+    rulesOf({ protocol, ports: EVERY_PORT }, vips, ({ owner }) =>
+      owner === 'other' ? { action: 'try-peer', stale: 'staying' } : { action: 'stay', stale: 'leaving' },
+    ),
+  )
+  return {
+    interfaces: [...plan.interfaces.map(({ name }) => name), plan.device],
+    addresses,
+    rules: [...ofServices, ...ofOtherPorts],
+    nodeIps,
+    leaseSeconds: Math.max(LEASE_SECONDS_MIN, Math.ceil(config.exits.restartLeaseMs / 1_000)),
+    isStarting: inputs.isStarting,
+  }
+}
+
+function addressesOf({ cluster, isStarting }: RoutedInputs): Address[] {
+  const { plan, config, wanted, announced } = cluster
+  const interfaceOf = (address: string) => (longestMatch(address, wanted)?.attachment ?? wanted[0]!).interface
+  const known = new Map(cluster.addresses.map((one) => [one.address, one]))
+  const vips = plan.vips
+    .filter((address) => !isAliasAddress(address))
+    .map((address): Address => {
+      const { isFloatingIp, receiver } = known.get(address) ?? {}
+      const isElsewhere = isFloatingIp
+        ? receiver?.self === false
+        : !announced.includes(address) && !plan.anycast?.includes(address)
+      const [owner, awaitsStart] = [isElsewhere ? 'other' : 'self', isStarting && isElsewhere] as const
+      return { address, published: address, interface: interfaceOf(address), owner, awaitsStart }
+    })
+  const nodeIps = arrivingNodeIps(config).map(({ address, inner }): Address => {
+    return { address, published: inner, interface: interfaceOf(address), owner: 'node-ip', awaitsStart: false }
+  })
+  return [...vips, ...nodeIps]
+}
+
+/** Returns one rule for each group of addresses with the same decision. */
+function rulesOf(
+  shared: Pick<RoutedRule, 'protocol' | 'ports' | 'allow' | 'deny'>,
+  addresses: readonly Address[],
+  decisionAt: (address: Address) => Decision,
+): RoutedRule[] {
+  const groups = Map.groupBy(addresses, (one) => JSON.stringify(decisionAt(one)))
+  return [...groups.values()].map((some) => ({
+    ...shared,
+    ...decisionAt(some[0]!),
+    addresses: some.map(({ address }) => address),
+  }))
+}
+
+function decide(state: ServiceState, { published, awaitsStart }: Address, inputs: RoutedInputs): Decision {
+  const { cluster, routing } = inputs
+  const { service } = state
+  const { targetPort, protocol } = service
+  const placesAll = cluster.plan.placesAllLocalClients === true
+  // Without `localClients`, the local server keeps the clients that it may serve.
+  if (!placesAll && !needsEnforcement(service)) return { action: 'stay' }
+  const { byVip, table, ipv6Table } = routing.tablesOf(service.name)
+  const { index } = byVip.get(published) ?? (isIpv6Text(published) ? ipv6Table : table)
+  const { sendsLocalClients, isRemote } = routing.tables[index]!
+  const { backends } = groupAt(state, published)
+  const health = backends.get(cluster.self.index)?.health
+  const closed = failsClosed(service) && { failsClosed: true as const }
+  if (awaitsStart || (placesAll ? sendsLocalClients : isRemote) || (closed && inputs.isStarting)) {
+    const isStale = protocol === 'udp' && (isRemote === true || health !== 'healthy')
+    return { action: needsEnforcement(service) ? 'leave' : 'try-peer', ...closed, ...(isStale && { stale: 'staying' }) }
+  }
+  const hasPeer = () =>
+    cluster.known.some(
+      (one) => one !== cluster.self && one.existing === 'forward' && backends.get(one.index)?.health === 'healthy',
+    )
+  // The probe for the source address costs a packet, which a UDP client may not repeat.
+  const needsSource = protocol === 'tcp' || (targetPort !== undefined && service.allow !== undefined)
+  return {
+    action: 'stay',
+    ...closed,
+    ...(targetPort !== undefined && { targetPort }),
+    ...(needsSource && (placesAll ? hasGate(service) : targetPort !== undefined) && { isMasqueraded: true }),
+    ...(protocol === 'udp' && (service.mode !== undefined || !hasPeer()) && { stale: 'leaving' }),
+  }
+}
+
+function allows({ allow, deny = [] }: Service, address: string | undefined): boolean {
+  if (allow === undefined || address === undefined) return false
+  const contains = (block: string) => isIn(parseIpBlock(block)!, parseIp(address)!)
+  return allow.some(contains) && !deny.some(contains)
+}
