@@ -47,6 +47,8 @@ import { TableWriter } from './table-writer.ts'
 import { checkPlan, isMacText, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
 import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines, withdrawalLines } from './routes.ts'
+import { RoutedClients } from './routed-clients.ts'
+import type { RoutedPlan } from './routed-rules.ts'
 import { RouteWatchdog } from './route-watchdog.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 import { QUIET_IPV6, readSettings, writeSysctl } from '../../system/linux/sysctl.ts'
@@ -118,6 +120,11 @@ export interface HostSetup {
    */
   update(plan: HostPlan): Promise<void>
   /**
+   * Sets which connections of containers and routed clients stay on this host. Call it regularly: it also notices that
+   * the host has begun to forward or has lost the rules, and otherwise runs no external command.
+   */
+  routeClients(plan: RoutedPlan | undefined): Promise<void>
+  /**
    * Whether nftables rules, sysctls or IPv6 addresses may have changed since the last `update`. They must be polled,
    * because the daemon gets no rtnetlink notifications for them. Runs no external command.
    */
@@ -155,6 +162,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   const tables = new TableWriter(commands)
   const context: HostContext = { commands, tables, device, classifier, journal: () => locked.open() }
   const reversePaths = delivery && new ReversePaths(delivery, log)
+  const routed = new RoutedClients(context)
   let steering = false
   /**
    * Names of the interfaces whose packets the datapath handles. A deleted interface stays in the set so that RST
@@ -198,7 +206,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     const { entries } = journal
     const { filters, steered, own, guard: known } = entries
     const held = { addresses: steered, own, interfaces: [...handledInterfaces], seconds: 0 }
-    const table = resetTables(held)
+    const table = resetTables(held) + routed.exitScript
     const { addresses = [], replaceable = [] } = routes ?? {}
     const lease = (some: readonly string[]) => routeLines(entries, some, routes?.device, routes?.leaseSeconds)
     const lines = [...arp, ...lease(addresses.filter((address) => !replaceable.includes(address)))]
@@ -328,6 +336,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     const addresses = await prepareInterfaces(context, plan, links)
     await setTables(context, plan, [...handledInterfaces])
     await setPortFilter(context, plan)
+    await routed.restoreRoutes()
     await applyArpSuppression(false)
     if (steering) await addAliasGuard(context, plan.interfaces)
     if (steering) delivery?.suspendIfDetached(plan)
@@ -485,6 +494,15 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
     update: (plan) => inTurn(() => goTo(plan)),
 
+    routeClients: (plan) =>
+      inTurn(async () => {
+        const wanted = options.loopbackProgram === undefined ? undefined : plan
+        if (routed.isCurrent(wanted)) return
+        const { exitScript } = routed
+        await routed.follow(wanted)
+        if (steering && routed.exitScript !== exitScript) await armGuard()
+      }),
+
     mayHaveChanged: () => untold() !== seen,
 
     announced: (announced) =>
@@ -501,6 +519,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     open: (hold) =>
       inTurn(async () => {
         await openSteering(hold)
+        if (routed.exitScript !== '') await commands.run('nft', ['-f', '-'], routed.exitScript)
         if (!hold.holdResets) await removeTables(context, RESET_TABLE)
         log.info(hold, 'steering filters removed')
       }),
@@ -524,7 +543,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
           () => removeYieldTables(context),
           () => releaseAddresses(context, NOTHING),
           async () => releaseAnycast(context, NOTHING, await readInterfaces(commands)),
-          // As long as a VIP is local, only this hook keeps local clients from a standby's server.
+          // As long as a VIP is local, only these rules and the hook keep local clients from a standby's server.
+          () => routed.follow(undefined),
           () => removeLoopbackHook(context),
           () => setPortFilter(context, NOTHING),
           () => removeTables(context, RESET_TABLE),

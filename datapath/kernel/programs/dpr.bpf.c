@@ -24,6 +24,7 @@
  */
 #include "include/local-clients.h"
 #include "include/requests.h"
+#include "include/routed-clients.h"
 
 /* Parses an incoming frame. For a tunnel to this node, the context describes the inner packet. */
 inline_always enum verdict parse(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
@@ -283,6 +284,8 @@ int dpr_egress(struct __sk_buff *skb)
 	/* 1. Parse. */
 	if (!(packet = this_packet()) || !parse_frame(skb, packet, REPLY))
 		return TC_ACT_UNSPEC;
+	if (skb->ingress_ifindex != 0 && is_routed_client(skb, packet))
+		return divert_routed_client(skb, packet);
 	config = select_config(packet);
 	address = find_address(config, packet->server);
 

@@ -17,6 +17,9 @@
 /* `skb->priority` of health checks, which stay on their host. Firewall rules would overwrite a mark. */
 #define CHECK_PRIORITY 0x44505200
 
+/* The first four bytes of the MAC to which the kernel forwards routed clients (routed-clients.h). */
+#define ROUTED_MAC_WORD 0x02445052
+
 /* bypass.bpf.c: a flow key, with the fields in the same order as in the packet. */
 struct connection {
 	__be32 source;
