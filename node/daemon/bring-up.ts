@@ -13,6 +13,7 @@ import type { ControlPlane } from '../control/control-plane.ts'
 import type { Host } from '../host/host.ts'
 import { exportAll, saveDatapath, type SavedDatapath } from './datapath-file.ts'
 import type { HostAttachment, LeftoverAddresses } from '../host/links/host-facts.ts'
+import { RoutedFollower } from '../control/routed-follower.ts'
 import { HostFollower } from '../control/host-follower.ts'
 import { restoredAddress } from '../state/host-plan.ts'
 import { isAnnouncedElsewhere } from '../state/successors.ts'
@@ -54,6 +55,7 @@ export class BringUp {
   readonly #options: BringUpOptions
   readonly #placeholder: KernelArpFallback
   readonly #nowMs: () => number
+  readonly #routed: RoutedFollower
   #isServing = false
   /** Snapshot, host plan and MAC addresses to save for the next daemon during a restart. */
   #savedState: Omit<SavedDatapath, 'flows'> | undefined
@@ -63,6 +65,8 @@ export class BringUp {
     this.#options = options
     this.#placeholder = options.host.forwarding.arpFallback()
     this.#nowMs = options.host.clock.boottimeMs
+    const { setup, parts, log, warnings } = options
+    this.#routed = new RoutedFollower({ host: setup, control: parts.control, nodeIpv6: parts.nodeIpv6, log, warnings })
   }
 
   get steering(): 'on' | 'open' {
@@ -159,6 +163,7 @@ export class BringUp {
       await mesh.addPeers(membership.members())
       control.record.setWireguardKey(mesh.publicKey)
     }
+    await this.#routed.follow()
     await setup.steer(plan)
     this.#steering = 'on'
     await handoff.recover(scope, true)
@@ -184,6 +189,7 @@ export class BringUp {
       membership,
       decap,
       udp,
+      routed: this.#routed,
       floating: parts.floatingIps?.filter,
       encrypts,
       plan,
