@@ -7,6 +7,7 @@ import { hostname, networkInterfaces } from 'node:os'
 import { canonicalIp, ipBlockOf, isIn, parseIpPrefix } from '../node/base/config/ip.ts'
 import { CONFIG_FILE_DEFAULT } from '../node/base/config/keys.ts'
 import { splitEndpoint } from '../node/base/config/values.ts'
+import type { VpnAddress } from '../node/host/links/vpn-setup.ts'
 import { isUnitUsed } from '../node/host/boot/systemd-unit.ts'
 
 /** Returns the hostname without its domain and without characters that are invalid in a node name. */
@@ -32,6 +33,11 @@ export interface HostNetwork {
   interfaces: Interfaces
   /** The interfaces of the IPv4 and the IPv6 default route. */
   routed: readonly (string | undefined)[]
+  vpns?: readonly VpnAddress[]
+}
+
+export function vpnWith(nodeAddress: string, { vpns = [] }: HostNetwork): VpnAddress | undefined {
+  return vpns.find(({ address }) => address === nodeAddress)
 }
 
 export function readHostNetwork(): HostNetwork {

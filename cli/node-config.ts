@@ -5,8 +5,14 @@ import { withoutPlaceholder } from '../node/base/config/placeholder.ts'
 import { NodeError, errnoOf } from '../node/base/errors.ts'
 import { readClusterKeyFile } from '../node/features/members/cluster-keys.ts'
 import { linuxFiles } from '../node/host/linux/files.ts'
-import { guessIpv4Address, guessIpv6Address, guessName, guessNodeAddress, type HostNetwork } from './host-guesses.ts'
-import { vpnIpv6Address, vpnWith } from './vpn-setup.ts'
+import {
+  guessIpv4Address,
+  guessIpv6Address,
+  guessName,
+  guessNodeAddress,
+  vpnWith,
+  type HostNetwork,
+} from './host-guesses.ts'
 
 /**
  * Detects the name and the node IPs of this host.
@@ -16,8 +22,9 @@ import { vpnIpv6Address, vpnWith } from './vpn-setup.ts'
 export function hostKeys(
   given: string | undefined,
   { isNodeIpMode, needsIpv4 }: { isNodeIpMode: boolean; needsIpv4: boolean },
-  { interfaces, routed }: HostNetwork,
+  network: HostNetwork,
 ): Pick<ConfigFile, 'name' | 'nodeAddress' | 'nodeAddressIpv6'> {
+  const { interfaces, routed } = network
   const ipv4 = guessIpv4Address(interfaces, routed[0])
   const nodeAddress = given ?? (needsIpv4 ? ipv4 : undefined) ?? guessNodeAddress(interfaces, routed) ?? ipv4
   if (nodeAddress === undefined) {
@@ -26,11 +33,11 @@ export function hostKeys(
     })
   }
   const isDualStack = isNodeIpMode && !nodeAddress.includes(':')
-  const vpn = vpnWith(nodeAddress)
+  const vpn = vpnWith(nodeAddress, network)
   return {
     name: guessName(),
     nodeAddress,
-    ...(isDualStack && { nodeAddressIpv6: vpn ? vpnIpv6Address(vpn) : guessIpv6Address(interfaces, routed[0]) }),
+    ...(isDualStack && { nodeAddressIpv6: vpn ? vpn.ipv6 : guessIpv6Address(interfaces, routed[0]) }),
   }
 }
 

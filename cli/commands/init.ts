@@ -18,14 +18,20 @@ import { writeFileAtomic } from '../../node/host/files/atomic-file.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
 import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
 import { floatingIpHostKeys, floatingIpNotes, ownNetwork, wantedFloatingIps } from '../floating-ip-setup.ts'
-import { guessPrivateAddress, readHostNetwork, remoteSeeds, startCommand } from '../host-guesses.ts'
+import {
+  guessPrivateAddress,
+  readHostNetwork,
+  remoteSeeds,
+  startCommand,
+  vpnWith,
+  type HostNetwork,
+} from '../host-guesses.ts'
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
-import { refuseUnsupportedInterface, vpnWith } from '../vpn-setup.ts'
 
 export default class Init extends Command {
   static override summary = 'Create a commented configuration file and a cluster key.'
@@ -55,11 +61,13 @@ export default class Init extends Command {
     const keyFile = join(dir, 'cluster.key')
     if (flags['key-only']) return this.#reportKey(keyFile, ensureKey(dir, keyFile))
     const answers = overrideValues('init', flags)
-    const { given, objections } = configFrom(keyFile, answers)
+    const { readVpnAddresses, refuseUnsupportedInterface } = await import('../../node/host/links/vpn-setup.ts')
+    const network = { ...readHostNetwork(), vpns: readVpnAddresses() }
+    const { given, objections } = configFrom(keyFile, answers, network)
     const hasPlaceholder =
       given.publishedRanges.length > 0 && given.published.length === 0 && flags['published-ranges'] === undefined
     const remote = remoteSeeds(given.gossip.seeds)
-    const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress) : undefined
+    const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress, network) : undefined
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked || vpn ? given.encryption : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests', countConnections: true } as const
@@ -88,9 +96,10 @@ export default class Init extends Command {
     this.log(`${configFile} written: review it, run dpr doctor, then run ${startCommand(configFile)}`)
     this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (config.publishNodeAddress === true || config.floatingIps !== undefined) {
+      const how = vpn ? `through ${vpn.interface}, which must encrypt it,` : 'unencrypted'
       const passedOn =
         config.encryption === 'none'
-          ? `is sent ${vpn ? `through ${vpn.name}, which must encrypt it,` : 'unencrypted'} over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
+          ? `is sent ${how} over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
           : `is encrypted with WireGuard, which needs wireguard-tools and UDP port ${config.wireguard.port}`
       const nodeIps = config.publishNodeAddress === true ? [config.reachedAt ?? hostAddress(config)] : []
       const addresses = [...(config.floatingIps?.addresses ?? []), ...nodeIps].join(', ')
@@ -140,30 +149,37 @@ function ensureKey(dir: string, keyFile: string): boolean {
  * @returns the configuration, and in `objections` the reasons why node-IP mode was not possible
  * @throws NodeError E_CONFIG_INVALID that names the invalid flag or detected value
  */
-function configFrom(clusterKeyFile: string, flags: FlagValues): { given: ConfigFile; objections: string[] } {
+function configFrom(
+  clusterKeyFile: string,
+  flags: FlagValues,
+  network: HostNetwork,
+): { given: ConfigFile; objections: string[] } {
   const hasVips = flags['published'] !== undefined || flags['published-ranges'] !== undefined
   if (wantedFloatingIps(flags) !== undefined) {
-    return { given: guessConfig(clusterKeyFile, flags, flags['node-address-ipv6'] !== undefined), objections: [] }
+    return {
+      given: guessConfig(clusterKeyFile, flags, network, flags['node-address-ipv6'] !== undefined),
+      objections: [],
+    }
   }
   try {
-    return { given: guessConfig(clusterKeyFile, flags, !hasVips), objections: [] }
+    return { given: guessConfig(clusterKeyFile, flags, network, !hasVips), objections: [] }
   } catch (error) {
     // Do not fall back to floating-VIP mode if `--node-address-ipv6` is given, because that flag requires node-IP mode.
     if (hasVips || flags['node-address-ipv6'] !== undefined) throw error
     const objections = problemsOf(error).map(({ message }) => message.replace(/^guess:\S+ /u, ''))
-    return { given: guessConfig(clusterKeyFile, flags, false), objections }
+    return { given: guessConfig(clusterKeyFile, flags, network, false), objections }
   }
 }
 
 /** @param isOwn whether to use node-IP mode */
-function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean): ConfigFile {
+function guessConfig(clusterKeyFile: string, flags: FlagValues, whole: HostNetwork, isOwn: boolean): ConfigFile {
   const floating = wantedFloatingIps(flags)
   const vips = (flags['published'] ?? flags['published-ranges'])?.split(',')
   const hasRanges = vips !== undefined || (!isOwn && floating === undefined)
   const isIpv4 = (text: string): boolean => !text.includes(':')
   // IPv4 VIPs need an IPv4 node IP, even if the host has a default route only for IPv6.
   const needsIpv4 = (hasRanges && (vips?.some(isIpv4) ?? true)) || floating?.addresses.some(isIpv4) === true
-  const network = floating === undefined ? readHostNetwork() : ownNetwork(floating, readHostNetwork())
+  const network = floating === undefined ? whole : ownNetwork(floating, whole)
   const host = hostKeys(flags['node-address'], { isNodeIpMode: isOwn, needsIpv4 }, network)
   const { nodeAddress } = host
   // Use a UDP-based tunnel (WireGuard or plain UDP) in node-IP mode and with floating IPs, because most providers block
@@ -171,7 +187,7 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   const needsUdp = isOwn || floating !== undefined || flags['reached-at'] !== undefined
   const isIpv6Alone = nodeAddress.includes(':')
   // A VPN encrypts already, has few bytes to spare, and often uses WireGuard's port.
-  const { encryption = isOwn && vpnWith(nodeAddress) ? 'none' : 'all' } = flags
+  const { encryption = isOwn && vpnWith(nodeAddress, whole) ? 'none' : 'all' } = flags
   const guessedRanges = hasRanges ? rangesOf(flags['published'], nodeAddress, items(flags['seeds'] ?? '')) : []
   const publishedRanges = [...guessedRanges, ...items(flags['published-ranges'] ?? '')]
   const own = floating && floatingIpHostKeys(floating, { nodeAddress, clusterKeyFile, publishedRanges }, flags, network)

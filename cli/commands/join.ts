@@ -25,6 +25,7 @@ import { escapeInvisible } from '../../node/base/text.ts'
 import { deleteClusterFiles } from '../cluster-files.ts'
 import { floatingIpNotes, PROVIDER_HOST_FLAGS } from '../floating-ip-setup.ts'
 import { vipRangeNotes } from '../vip-subnets.ts'
+import { readHostNetwork } from '../host-guesses.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../join/joined-config.ts'
 import { obstaclesOf, servedServices, STARTING, type Obstacle } from '../join/serving.ts'
@@ -37,7 +38,6 @@ import { milliseconds } from '../quantities.ts'
 import { failIfUnfit, renderFindings } from './doctor.ts'
 import { verification, type Verification } from '../join/verification.ts'
 import { requestProbes } from '../probe-request.ts'
-import { refuseUnsupportedInterface } from '../vpn-setup.ts'
 
 const POLL_MS = 500
 /** How long an obstacle lasts before it is printed. Most pass within this time in a normal start. */
@@ -59,6 +59,7 @@ const HOST_FLAGS = new Set([
 ])
 const LEAVE = 'nothing was changed; to leave that cluster, run dpr node remove, then dpr join again'
 
+const vpnSetup = () => import('../../node/host/links/vpn-setup.ts')
 const joining = () => import('../../node/features/members/joining.ts')
 
 export default class Join extends Command {
@@ -101,7 +102,8 @@ export default class Join extends Command {
     const secret = Buffer.from(token.key, 'hex')
     const lock = await this.#lock()
     try {
-      const wanted = joinedConfig(token, join(dirname(configFile), 'cluster.key'), answers, process.env)
+      const network = { ...readHostNetwork(), vpns: (await vpnSetup()).readVpnAddresses(token.seeds) }
+      const wanted = joinedConfig(token, join(dirname(configFile), 'cluster.key'), answers, process.env, network)
       const { config, written } = existsSync(configFile)
         ? this.#keep(configFile, wanted, answers, secret)
         : await this.#write(configFile, wanted, answers, secret, timeoutMs)
@@ -167,6 +169,7 @@ export default class Join extends Command {
       const message = `a daemon already runs on this host, with another configuration than ${file}`
       throw new NodeError('E_JOIN_OTHER_CLUSTER', message, { remedy: LEAVE })
     }
+    const { refuseUnsupportedInterface } = await vpnSetup()
     refuseUnsupportedInterface(wanted)
     const reached = await this.#reachSeeds(wanted.gossip.seeds, secret, timeoutMs)
     const { ensureNodeId, writeNodeFiles } = await joining()

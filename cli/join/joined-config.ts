@@ -18,7 +18,6 @@ import { guessLocalAddress, guessPrivateAddress, guessRoutedAddress, readHostNet
 import { hostKeys } from '../node-config.ts'
 import { additionText, sharedSettings } from './shared-settings.ts'
 import type { TokenContent } from './token.ts'
-import { guessVpnAddress } from '../vpn-setup.ts'
 
 const COMMENT = /^ *#.*$/gmu
 
@@ -40,8 +39,8 @@ export function joinedConfig(
   const local =
     guessLocalAddress(token.seeds, network.interfaces) ??
     (floating && guessRoutedAddress(token.seeds, network.interfaces))
-  const nodeAddress =
-    flags['node-address'] ?? (env['DPR_NODE_ADDRESS'] || (isNodeIpMode ? guessVpnAddress(token.seeds) : local))
+  const onVpn = host.vpns?.find(({ hasSeed }) => hasSeed)?.address
+  const nodeAddress = flags['node-address'] ?? (env['DPR_NODE_ADDRESS'] || (isNodeIpMode ? onVpn : local))
   const own = {
     ...hostKeys(nodeAddress, { isNodeIpMode, needsIpv4 }, network),
     clusterKeyFile: keyFile,

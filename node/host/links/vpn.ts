@@ -2,10 +2,14 @@
  * Interfaces without an Ethernet header (docs/vpn.md). In node-IP mode, DPR balances on a WireGuard or TUN interface that
  * has the node IP. On any other such interface its filters match nothing, so clients reach the local server. Pure.
  */
-import { VPN_MAC_PREFIX } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { formatMac, NO_MAC, put16, put32 } from '../../../system/ip/bytes.ts'
-import { LOOPBACK_IFINDEX, type KernelLink } from '../../../system/linux/links.ts'
+import type { KernelLink } from '../../../system/linux/links.ts'
 import type { Config } from '../../base/config/keys.ts'
+
+/** See filters-layout.h. */
+const VPN_MAC_PREFIX = 0x0644
+/** `lo` has an Ethernet header, but no MAC. */
+const LOOPBACK_IFINDEX = 1
 
 /** An Ethernet interface with a router. It replaces the VPN interface when ARP must show that the host is connected. */
 export interface Underlay {
