@@ -43,6 +43,9 @@ inline_always int needs_egress_filters(struct __sk_buff *skb)
 	next_stage(packet);
 	if (is_alias(packet, SERVER) || packet->fragment != WHOLE || packet->content == ICMP_ERROR)
 		return 1;
+	/* Only a routed client's packet leaves with the node IP as its destination (routed-clients.h). */
+	if (packet->key.client == family_of(d, packet)->own_number)
+		return 1;
 	if (!has_ports(packet))
 		return packet->key.protocol == IPPROTO_IPIP || packet->key.protocol == IPPROTO_IPV6;
 	/* Behind NAT, `dpr_wrap` rewrites the source of UDP tunnel packets. */
