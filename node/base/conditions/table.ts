@@ -126,7 +126,7 @@ export const RAISED_CONDITIONS = {
   'service-not-listening': critical(
     'service',
     'The health check passes, but no server listens where the connections arrive',
-    "make the server listen on the VIP too, or give the service another `port` and set `targetPort` to the server's port",
+    "make the server listen on the VIP too, or set `targetPort` to the server's port at the node IP",
     { headline: 'not answering', explainedBy: SERVICE_CAUSES },
   ),
   'service-unreachable': critical(
@@ -332,6 +332,17 @@ export const RAISED_CONDITIONS = {
     'The eBPF datapath has no space for some ports',
     'use fewer ports, VIPs or distinct sets of nodes',
     { textAdvises: true, category: 'cluster' },
+  ),
+  'server-on-node-ip': warning(
+    'service',
+    "A server listens on the node IP, but on none of its service's VIPs",
+    "set `targetPort` to the server's port, or bind the server to all addresses",
+    { textAdvises: true, hasDoctorCheck: true },
+  ),
+  'firewall-rule-hidden': warning(
+    'service',
+    'A firewall rule names an address or port that `targetPort` or an anchor hides, and DPR cannot apply it',
+    "write the rule for the server's port, without a destination address",
   ),
   'ephemeral-ports-overlap': warning(
     'node',

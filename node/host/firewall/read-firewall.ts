@@ -34,7 +34,7 @@ async function readIptables(family: 'ip' | 'ip6'): Promise<FirewallTable[]> {
 }
 
 /** Whether iptables-legacy is in use. Listing unused legacy tables would load their kernel modules. */
-function hasLegacyTables(family: 'ip' | 'ip6'): boolean {
+export function hasLegacyTables(family: 'ip' | 'ip6'): boolean {
   try {
     return readFileSync(`/proc/net/${family}_tables_names`, 'latin1').trim() !== ''
   } catch {
