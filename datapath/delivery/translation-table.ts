@@ -112,6 +112,10 @@ export class TranslationTable implements SocketTranslations {
     return main >= 0 && (this.#flags(main) & NAT_ANCHOR) !== 0 ? this.anchorOf(destination) : 0
   }
 
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
+
   get targetPorts(): number[] {
     return this.#isClosed ? [] : targetPortsOf(this.state)
   }

@@ -12,14 +12,11 @@ const needsCheck = eachService((service) => {
   return problem(key, 'but the service has no check', 'add a check that passes only on the nodes that may serve')
 })
 
-const needsTcp = eachService((service) => {
-  if (service.protocol === 'tcp') return []
-  const keys = [
-    service.targetPort === undefined ? [] : 'targetPort',
-    service.onMarkedDown === 'shutdown-sessions' ? 'onMarkedDown' : [],
-  ]
-  return keys.flat().flatMap((key) => problem(key, 'but the service uses UDP', 'remove it'))
-})
+const needsTcp = eachService(({ protocol, onMarkedDown }) =>
+  protocol === 'udp' && onMarkedDown === 'shutdown-sessions'
+    ? problem('onMarkedDown', 'but the service uses UDP', 'remove it')
+    : [],
+)
 
 const targetPortFits = eachService((service, { services = [], publishNodeAddress }) => {
   const { targetPort } = service
@@ -27,8 +24,8 @@ const targetPortFits = eachService((service, { services = [], publishNodeAddress
   const ports = portsOfEntry(service)
   if (ports.length > 1 || ports.some(({ first, last }) => first < last))
     return problem('targetPort', 'but the service has several ports or a range', 'use one service for each port')
-  if (hasPort(ports, targetPort)) return problem('targetPort', 'which is the service port', 'remove it')
-  const isAtNodeIps = (other: typeof service) => other.protocol === 'tcp' && other.vips === undefined
+  if (hasPort(ports, targetPort) && service.vips === undefined) return []
+  const isAtNodeIps = (other: typeof service) => other.protocol === service.protocol && other.vips === undefined
   if (
     publishNodeAddress !== true ||
     !services.some((other) => isAtNodeIps(other) && hasPort(portsOfEntry(other), targetPort))
@@ -40,11 +37,13 @@ const targetPortFits = eachService((service, { services = [], publishNodeAddress
 
 /** Replication connects to the server's port at a node IP, so in node-IP mode clients need another port. */
 const sparesReplication = eachService((service, { publishNodeAddress }) => {
-  if (publishNodeAddress !== true || service.vips !== undefined || service.targetPort !== undefined) return []
-  if (service.protocol !== 'tcp' || !hasGate(service)) return []
+  if (publishNodeAddress !== true || service.vips !== undefined) return []
+  const { targetPort, ...others } = service
+  if (targetPort !== undefined && !hasPort(portsOfEntry(service), targetPort)) return []
+  if (service.protocol !== 'tcp' || !hasGate(others)) return []
   const remedy =
     "in node-IP mode, this service would also redirect or refuse direct connections such as replication. Set targetPort to the server's port, and port to another"
-  return problem('targetPort', '', remedy)
+  return problem('targetPort', targetPort === undefined ? '' : 'which is the service port', remedy)
 })
 
 const nodesFit = eachService(({ nodes, backups = [], mode, failback }) => [

@@ -58,6 +58,8 @@ const FIELDS: Readonly<Record<string, Field>> = {
   '--ctstate': 'ctstate',
   '--state': 'ctstate',
   '--ctstatus': 'ctstatus',
+  '--ctorigdst': 'ctdaddr',
+  '--ctorigdstport': 'ctdport',
   '--dst-type': 'daddrtype',
 }
 /** Options that do not restrict a rule: match module names and comments. */
@@ -89,7 +91,7 @@ function ruleOf(text: string): Rule {
 /** Converts values to nft syntax: `443,8000:8100` → `443`, `8000-8100`; `eth+` → `eth*`; states to lower case. */
 function valuesOf(field: Field, text: string): string[] {
   if (field === 'iifname' || field === 'oifname') return [text.replace(/\+$/u, '*')]
-  if (field === 'saddr' || field === 'daddr') return [text]
+  if (field === 'saddr' || field === 'daddr' || field === 'ctdaddr') return [text]
   if (field === 'protocol') return [protocolName(text)]
   return text.split(',').map((value) => value.toLowerCase().replace(':', '-'))
 }

@@ -70,8 +70,7 @@ export function nftTables(json: string): FirewallTable[] {
 }
 
 /**
- * Maximum set size to evaluate. Larger sets usually hold client addresses, and the client address of a test packet is
- * unknown anyway.
+ * Maximum set size to evaluate. Larger sets usually hold client addresses, which take too long to test one by one.
  */
 const ELEMENTS_MAX = 256
 
@@ -154,6 +153,9 @@ const FIELDS: Readonly<Record<string, Field>> = {
   'udp dport': 'dport',
   'ct state': 'ctstate',
   'ct status': 'ctstatus',
+  'ct ip daddr': 'ctdaddr',
+  'ct ip6 daddr': 'ctdaddr',
+  'ct proto-dst': 'ctdport',
   'fib type daddr': 'daddrtype',
   'fib oif saddr iif': 'returns',
   'fib oif saddr mark iif': 'returns',
@@ -163,7 +165,7 @@ function comparison(left: unknown, values: readonly string[], negated: boolean):
   const [kind, body] = only(left)
   const header = kind === 'payload' ? String(body['protocol']) : ''
   const parts = kind === 'fib' ? [kind, body['result'], body['flags']] : [header || kind, body['key'] ?? body['field']]
-  const field = FIELDS[parts.flat().join(' ')]
+  const field = body['dir'] === 'reply' ? undefined : FIELDS[parts.flat().join(' ')]
   const test = field && { field, values: field === 'protocol' ? values.map(protocolName) : values, negated }
   return [...impliedBy(header), test ?? 'unclear']
 }

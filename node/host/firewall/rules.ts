@@ -4,7 +4,7 @@
  * reported as dropped only if it is dropped in every case, so unsupported rules cause no false alarms.
  *
  * These verdicts are predictions, so they only advise: `dpr doctor` reports them, and the daemon learns from them where
- * else to look for a server.
+ * else to look for a server, and at which address the firewall must see a client.
  *
  * nft-rules.ts and iptables-rules.ts convert both rule formats to the model in this file.
  */
@@ -26,6 +26,9 @@ export interface FirewallPacket {
   /** Conntrack state of the connection. */
   ctstate: string
   ctstatus: string
+  /** The destination before DNAT. */
+  ctdaddr?: string
+  ctdport?: string
   nfproto: 'ipv4' | 'ipv6'
   /** `false` if the packet fails a strict reverse path check: a reply would leave through another interface. */
   returns?: 'false'
@@ -100,6 +103,69 @@ export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: 
   return undefined
 }
 
+/** The way of a connection's first packet through the rules. */
+export interface Trace {
+  /** Both are true only if they are certain. */
+  isDropped: boolean
+  isTranslated: boolean
+  /** The rules that may match, and those of them that may drop the packet. */
+  matched: Set<Rule>
+  mayDrop: Set<Rule>
+  /** The rules that give the verdicts of the base chains, with the jumps that lead to them. */
+  dropping: Rule[]
+  accepting: Rule[]
+}
+
+/** Follows a new connection to a local address, up to the local server or through DNAT to a container. */
+export function traceArrival(
+  tables: readonly FirewallTable[],
+  arrival: Omit<FirewallPacket, 'ctstate' | 'ctstatus'> & { daddr: string; dport: string },
+): Trace {
+  const trace: Trace = {
+    isDropped: false,
+    isTranslated: false,
+    matched: new Set(),
+    mayDrop: new Set(),
+    dropping: [],
+    accepting: [],
+  }
+  const { daddr, dport, ...rest } = arrival
+  const fresh = { ...rest, ctstate: 'new', ctdaddr: daddr, ctdport: dport }
+  const packet = { ...fresh, daddr, dport, ctstatus: 'none', daddrtype: 'local' }
+  const fates = traceHook(tables, 'prerouting', packet, trace)
+  const to = fates.find((some) => some.every(isTranslation))?.[0]
+  trace.isTranslated = to !== undefined
+  if (to === undefined) traceHook(tables, 'input', packet, trace)
+  else if (typeof to === 'object') {
+    const { address = daddr, port = dport } = to
+    const translated = {
+      ...fresh,
+      ...(address !== 'local' && { daddr: address }),
+      dport: String(port),
+      ctstatus: 'dnat',
+    }
+    traceHook(tables, address === 'local' || address === daddr ? 'input' : 'forward', translated, trace)
+  }
+  return trace
+}
+
+/** Adds a hook's chains to the trace, and returns the possible outcomes of each. */
+function traceHook(tables: readonly FirewallTable[], hook: Hook, packet: FirewallPacket, trace: Trace): Outcome[][] {
+  return tablesSeeing(tables, packet).flatMap((table) =>
+    table.base
+      .filter((base) => base.hook === hook)
+      .map((base) => {
+        const last = new Map<string, Rule>()
+        const fates = [...fatesIn(table, base, packet, { ...trace, last })]
+        const isDropped = fates.every((fate) => fate === 'drop')
+        trace.isDropped ||= isDropped
+        for (let rule = last.get(base.chain); rule; rule = 'chain' in rule.act ? last.get(rule.act.chain) : undefined)
+          trace[isDropped ? 'dropping' : 'accepting'].push(rule)
+        return fates
+      }),
+  )
+}
+
 /** Whether an incoming packet may be DNATed, for example to a container, and so never reach the input hook. */
 export function mayBeTranslated(tables: readonly FirewallTable[], packet: FirewallPacket): boolean {
   return natOutcomes(tables, packet).some((fates) => [...fates].some(isTranslation))
@@ -161,8 +227,16 @@ export function protocolName(name: string): string {
 
 type Outcome = FirewallVerdict | NatTarget | 'return'
 
-function fatesIn(table: FirewallTable, { chain, policy }: BaseChain, packet: FirewallPacket): Set<Outcome> {
-  const fates = outcomes(table, chain, packet, new Map())
+/** Collects the rules that a packet meets. `last` has the rule, by chain, after which no other can match. */
+type RuleLog = Pick<Trace, 'matched' | 'mayDrop'> & { last: Map<string, Rule> }
+
+function fatesIn(
+  table: FirewallTable,
+  { chain, policy }: BaseChain,
+  packet: FirewallPacket,
+  log?: RuleLog,
+): Set<Outcome> {
+  const fates = outcomes(table, chain, packet, new Map(), log)
   if (fates.delete('return')) fates.add(policy)
   return fates
 }
@@ -173,6 +247,7 @@ function outcomes(
   name: string,
   packet: FirewallPacket,
   known: Map<string, Set<Outcome>>,
+  log: RuleLog | undefined,
 ): Set<Outcome> {
   const before = known.get(name)
   if (before !== undefined) return before
@@ -181,14 +256,19 @@ function outcomes(
   if (rules === undefined) return new Set<Outcome>(['accept', 'translate', 'return'])
   const found = new Set<Outcome>()
   known.set(name, found)
-  for (const { tests, act } of rules) {
+  for (const rule of rules) {
+    const { tests, act } = rule
     // Most rules of a large ruleset are for other ports, and ports are much cheaper to compare than addresses.
     if (tests.some((test) => test !== 'unclear' && test.field === 'dport' && holds(test, packet) === false)) continue
     const verdicts = tests.map((test) => (test === 'unclear' ? undefined : holds(test, packet)))
     if (verdicts.includes(false)) continue
-    const inside = outcomesOf(act, (chain) => outcomes(table, chain, packet, known))
+    const inside = outcomesOf(act, (chain) => outcomes(table, chain, packet, known, log))
     for (const outcome of inside.ends) found.add(outcome)
-    if (!inside.goesOn && !verdicts.includes(undefined)) return found
+    log?.matched.add(rule)
+    if (log && [...inside.ends].includes('drop')) log.mayDrop.add(rule)
+    if (inside.goesOn || verdicts.includes(undefined)) continue
+    log?.last.set(name, rule)
+    return found
   }
   return found.add('return')
 }
@@ -237,6 +317,7 @@ function fits(value: string, wanted: string): boolean | undefined {
   if (wanted.includes('-')) return undefined
   const [network = '', length = version === 4 ? '32' : '128'] = wanted.split('/')
   if (isIP(network) !== version) return false
+  if (version === 4 && length === '32') return network === value
   // The mask is not a prefix length: iptables prints a non-contiguous netmask as an address. Such a match is not
   // evaluated.
   if (!/^\d+$/u.test(length)) return undefined

@@ -4,12 +4,13 @@
  */
 import { readFile } from 'node:fs/promises'
 import { formatIpv6, isIpv6Text } from '../../../system/ip/ip-text.ts'
-import { isIn } from '../../base/config/ip.ts'
+import { isIn, parseIp, parseIpBlock } from '../../base/config/ip.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { hostAddress } from '../../base/config/placeholder.ts'
 import { isInstanceAlive } from '../../host/process/single-instance.ts'
 import { parseAddress, parseBlock } from '../../base/config/ipv4.ts'
 import { someOf } from '../../base/format.ts'
+import { targetPortAdvice } from '../../features/health/checks/node-ip-servers.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
 import { singlePorts } from '../../state/services/service.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
@@ -100,13 +101,20 @@ export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
     const { protocol, vips } = service
     const name = `${protocol}/${port}`
     const packet = { protocol, dport: String(port), daddrtype: 'local', ctstate: 'new', ctstatus: 'none' }
-    const sockets = byPort.get(name) ?? []
+    const sockets = (byPort.get(name) ?? []).flatMap((one) =>
+      service.targetPort === undefined ? behindAnchor(one, facts) : one,
+    )
     // Connections to a target port arrive at the node IP, whichever VIP the client has used.
-    const isAtNodeIp = service.targetPort !== undefined && sockets.some(({ address }) => address === config.nodeAddress)
+    const nodeIpOf = (family: ServedFamily) => addressesOf(sockets, family).find((one) => isNodeIp(one, family, config))
     const families = familiesOf(served, serviceTableOf(config), service, port).filter(
-      ({ nfproto }) => !isAtNodeIp || nfproto !== 'ipv4',
+      (family) => service.targetPort === undefined || nodeIpOf(family) === undefined,
     )
     if (families.some(({ nfproto }) => mayBeTranslated(tables, { ...packet, nfproto }))) return []
+    const isAtVip = (family: ServedFamily) =>
+      addressesOf(sockets, family).some((one) => one === '*' || isVip(one, family, config))
+    const [nodeIp] = families.flatMap((family) => (family.hasVips && !isAtVip(family) ? (nodeIpOf(family) ?? []) : []))
+    if (nodeIp !== undefined)
+      return [warning(`the server for ${name} listens only on ${nodeIp}`, targetPortAdvice(service, port))]
     if (vips !== undefined) {
       const missing = families.flatMap((family) => {
         const bound = new Set(addressesOf(sockets, family))
@@ -133,6 +141,27 @@ export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
     found,
     names.length === 0 ? 'no port needs a listener on this node' : `listening on ${someOf(names, NAMED_MAX)}`,
   )
+}
+
+/** A server on an anchor also gets the connections to the anchor's floating IPs. */
+function behindAnchor(socket: Listener, { config, isTransparent }: ServerFacts): Listener[] {
+  const anchors = Object.entries((isTransparent && config.floatingIps?.anchors) || {})
+  return [socket, ...anchors.flatMap(([address, anchor]) => (anchor === socket.address ? { ...socket, address } : []))]
+}
+
+function isVip(address: string, { vips }: ServedFamily, config: AddressConfig): boolean {
+  if (address === config.nodeAddress || address === config.nodeAddressIpv6) return false
+  return (
+    vips.includes(address) ||
+    config.publishedRanges.flatMap((range) => parseIpBlock(range) ?? []).some((range) => isIn(range, parseIp(address)!))
+  )
+}
+
+/** Without `nodeAddressIpv6`, the daemon picks a global address, so any of them counts. */
+function isNodeIp(address: string, family: ServedFamily, config: AddressConfig): boolean {
+  const configured = family.nfproto === 'ipv4' ? config.nodeAddress : config.nodeAddressIpv6
+  if (configured !== undefined) return address === configured
+  return isIpv6Text(address) && !address.startsWith('fe80:') && !isVip(address, family, config)
 }
 
 /**

@@ -2,11 +2,13 @@
  * Scans the listening sockets once a second, and probes the service ports that have no listener (port-probe.ts). This
  * is the I/O shell around listener-states.ts, which turns the results into faults.
  */
+import type { Condition } from '../../../base/conditions/condition.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { ListenerSource } from '../../../host/sockets.ts'
 import type { Fault } from './faults.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { NatRules } from './nat-rules.ts'
+import { nodeIpServers, type NodeIpSubject } from './node-ip-servers.ts'
 import { probeAll, type Endpoint } from './port-probe.ts'
 
 const SCAN_MS = 1_000
@@ -17,6 +19,8 @@ export interface ListenerWatchOptions {
   table: ListenerSource
   /** Monotonic clock, ms. */
   nowMs: () => number
+  /** Returns the servers that may be bound to a node IP. */
+  subject?: () => NodeIpSubject
   report: (faults: readonly Fault[]) => void
   /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void
@@ -29,6 +33,8 @@ export class ListenerWatch {
   #dueMs = -Infinity
   #running: Promise<void> | undefined
   #isClosed = false
+  #listeners: ListenerScan['listeners'] | undefined
+  conditions: readonly Condition[] = []
 
   constructor(options: ListenerWatchOptions) {
     this.#options = options
@@ -46,6 +52,11 @@ export class ListenerWatch {
     this.#running = this.#scan(what)
       .catch(this.#options.failed)
       .finally(() => (this.#running = undefined))
+  }
+
+  /** Whether the last scan found a socket for this address and port. */
+  has({ protocol, port, address }: Endpoint): boolean {
+    return this.#listeners?.has(protocol, port, address) === true
   }
 
   /** Resolves when the current scan has ended. */
@@ -76,6 +87,7 @@ export class ListenerWatch {
     const listeners = await this.#options.table.read(protocols, (found, protocol) =>
       this.#states.isCoveredByIpv4(what, found, protocol),
     )
+    this.#listeners = listeners
     const targets = this.#states.scan({ ...what, listeners }, this.#options.nowMs())
     const { probes } = this.#options
     const results = await probeAll(targets, {
@@ -86,6 +98,10 @@ export class ListenerWatch {
       listeners,
     })
     for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], this.#options.nowMs())
-    if (!this.#isClosed) this.#options.report(this.#states.faults())
+    if (this.#isClosed) return
+    this.#options.report(this.#states.faults())
+    const subject = this.#options.subject?.()
+    if (subject)
+      this.conditions = await nodeIpServers(subject, listeners, (endpoint) => this.#rules.mayTranslate(endpoint))
   }
 }

@@ -1,7 +1,7 @@
 /** Reads and caches the host's DNAT rules, which tell port-probe.ts whether clients may reach a server that it misses. */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { PROBE_ORIGIN } from '../../../../datapath/tun/hairpin-device.ts'
-import { targetsMissedBy, type FirewallPacket, type NatTarget } from '../../../host/firewall/rules.ts'
+import { mayBeTranslated, targetsMissedBy, type FirewallPacket, type NatTarget } from '../../../host/firewall/rules.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { Endpoint } from './port-probe.ts'
 
@@ -19,19 +19,28 @@ export class NatRules {
     this.#tables = cached(() => firewall().catch(() => []), nowMs)
   }
 
-  async missedTargets({ protocol, address, port }: Endpoint): Promise<(NatTarget | 'unknown')[]> {
-    const isIpv6 = isIpv6Text(address)
-    const client: FirewallPacket = {
-      protocol,
-      daddr: address,
-      dport: String(port),
-      daddrtype: 'local',
-      ctstate: 'new',
-      ctstatus: 'none',
-      nfproto: isIpv6 ? 'ipv6' : 'ipv4',
-    }
+  async mayTranslate(endpoint: Endpoint): Promise<boolean> {
+    return mayBeTranslated(await this.#tables(), packetTo(endpoint))
+  }
+
+  async missedTargets(endpoint: Endpoint): Promise<(NatTarget | 'unknown')[]> {
+    const isIpv6 = isIpv6Text(endpoint.address)
+    const client = packetTo(endpoint)
     // An IPv6 probe uses loopback, so it misses all rules in prerouting.
     return targetsMissedBy(await this.#tables(), client, isIpv6 ? undefined : { ...client, ...PROBE_ORIGIN })
+  }
+}
+
+function packetTo({ protocol, address, port }: Endpoint): FirewallPacket {
+  const nfproto = isIpv6Text(address) ? 'ipv6' : 'ipv4'
+  return {
+    protocol,
+    daddr: address,
+    dport: String(port),
+    daddrtype: 'local',
+    ctstate: 'new',
+    ctstatus: 'none',
+    nfproto,
   }
 }
 

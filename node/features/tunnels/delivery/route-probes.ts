@@ -17,7 +17,7 @@ import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { formatIpv4, u32 } from '../../../../system/ip/bytes.ts'
 import { formatIpv6, ipBytes, ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { InjectedSyn } from '../../health/evidence/client-evidence.ts'
-import { chooseVariant, type VariantChoice } from './variant-choice.ts'
+import { chooseVariant, isAccepted, type VariantChoice } from './variant-choice.ts'
 
 export interface RouteProbeParts {
   delivery: Delivery
@@ -45,15 +45,17 @@ export function probeRoute(
   if (links.clients === undefined) return Promise.resolve({ is: 'failed', isReached: true })
   const isTranslated = isAlias(sample.destination) && delivery.translates(route.isIpv6)
   const own = delivery.table.ownAddress(route.isIpv6).bytes.subarray(0, sample.destination.length)
+  const bound =
+    sample.boundTo && (sample.boundTo === 'anchor' ? anchorOf(delivery, addressText(sample.destination)) : own)
   const entrances = (['clients', 'arrival', 'device', 'uplink'] as const).filter(
     (entrance) => entrance === 'clients' || (links[entrance] ?? links.clients)!.ifindex !== links.clients!.ifindex,
   )
   const fallbacks = (isTranslated ? [false, true] : [false])
     .flatMap((keepsAlias) => entrances.map((entrance) => ({ entrance, keepsAlias })))
-    .filter((variant) => !isTransparent(variant))
+    .filter((variant) => bound === undefined && !isTransparent(variant))
   const targetOf = ({ entrance, keepsAlias }: Variant): ProbeTarget => ({
     link: links[entrance]!,
-    destination: isTranslated && !keepsAlias ? own : sample.destination,
+    destination: bound ?? (isTranslated && !keepsAlias ? own : sample.destination),
   })
   const service = { protocol: route.protocol, port: sample.port }
   return chooseVariant(
@@ -86,7 +88,17 @@ export async function injectSyn({ delivery, prober }: RouteProbeParts, syn: Inje
   const own = table.ownAddress(isIpv6).bytes.subarray(0, isIpv6 ? 16 : 4)
   const destination = isAtNodeIp || service.targetPort !== undefined ? own : ipBytes(address)
   const target = { protocol: 'tcp', port: service.targetPort ?? port } as const
-  return (await prober.probe(target, ipBytes(client), [{ link, destination }]))[0]
+  const probe = async (to: Uint8Array) => (await prober.probe(target, ipBytes(client), [{ link, destination: to }]))[0]!
+  const anchor = service.targetPort === undefined ? anchorOf(delivery, address) : undefined
+  const outcome = await probe(destination)
+  if (anchor === undefined || isAccepted('tcp', outcome)) return outcome
+  const atAnchor = await probe(anchor)
+  return outcome.isReached || isAccepted('tcp', atAnchor) ? atAnchor : outcome
+}
+
+function anchorOf({ table }: Delivery, floatingIp: string): Uint8Array | undefined {
+  const anchor = table.anchorOf(ipNumber(floatingIp))
+  return anchor === 0 ? undefined : ipBytes(formatIpv4(anchor))
 }
 
 /**

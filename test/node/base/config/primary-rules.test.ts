@@ -21,8 +21,15 @@ test.each<[RegExp, object[], object?]>([
   [/mode.*has no check/su, [{ mode: 'single-primary' }]],
   [/onMarkedDown.*has no check/su, [{ onMarkedDown: 'shutdown-sessions' }]],
   [/targetPort.*several ports or a range/su, [{ port: undefined, ports: ['5000-5010'], targetPort: 5432 }]],
-  [/targetPort.*uses UDP/su, [{ protocol: 'udp', targetPort: 5432 }]],
-  [/targetPort.*is the service port/su, [{ targetPort: 5000 }]],
+  [
+    /targetPort.*service port at the node IPs/su,
+    [
+      { protocol: 'udp', targetPort: 53 },
+      { protocol: 'udp', port: 53 },
+    ],
+    NODE_IP,
+  ],
+  [/targetPort.*is the service port.*replication/su, [{ targetPort: 5000, failClosed: true, check }], NODE_IP],
   [/targetPort.*service port at the node IPs/su, [{ targetPort: 5432 }, { port: 5432 }], NODE_IP],
   [/targetPort.*replication/su, [{ mode: 'single-primary', check }], NODE_IP],
   [/backups.*nodes lists too/su, [{ nodes: ['h1', 'h2'], backups: ['h2'] }]],
@@ -33,6 +40,10 @@ test.each<[RegExp, object[], object?]>([
   [/65 services.*limit is 64/su, many(65)],
 ])('refuses with %s', (text, services, others) => {
   expect(problemsOf(services, others)).toEqual([expect.stringMatching(text)])
+})
+
+test.each([VIPS, NODE_IP])('accepts the service port as the target port, for TCP and UDP', (others) => {
+  expect(problemsOf([{ targetPort: 5000 }, { protocol: 'udp', port: 53, targetPort: 53 }], others)).toEqual([])
 })
 
 test('accepts 64 such services', () => {

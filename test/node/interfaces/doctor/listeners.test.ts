@@ -63,6 +63,13 @@ describe('listeners', () => {
     expect(said(evaluateServers(facts))).toEqual(like(found))
   })
 
+  it('suggests targetPort for a server on the node IP, but not for one on loopback', () => {
+    const remedy = (address: string) =>
+      evaluateServers({ listeners: [at(address)], config: config(), tables: [], isTransparent: true })[0]!.remedy
+    expect(remedy('10.1.0.1')).toContain('`targetPort: 80`')
+    expect(remedy('127.0.0.1')).not.toContain('targetPort')
+  })
+
   const ownAddresses = [at('10.1.0.1'), { ...at('2001:db8::1'), ipv6: true as const }]
   it.each<[string, Listener[], boolean, string]>([
     ['a server on all addresses', [{ ...at('*'), ipv6: true }], false, 'ok'],

@@ -1,0 +1,48 @@
+/** Finds the servers that listen on the node IP but on none of their service's VIPs, and so need `targetPort`. */
+import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import type { Listeners } from '../../../../system/sockets/listeners.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
+import type { Config } from '../../../base/config/keys.ts'
+import { singlePorts, type Service } from '../../../state/services/service.ts'
+import type { Endpoint } from './port-probe.ts'
+import type { AddressesOf } from './service-addresses.ts'
+
+export interface NodeIpSubject {
+  config: Pick<Config, 'floatingIps'>
+  services: readonly Service[]
+  nodeIps: readonly string[]
+  addressesOf: AddressesOf
+}
+
+/** @param mayBeTranslated whether a DNAT rule may lead from the VIP to a server. Expensive. */
+export async function nodeIpServers(
+  { config, services, nodeIps, addressesOf }: NodeIpSubject,
+  listeners: Pick<Listeners, 'has' | 'hasWildcard'>,
+  mayBeTranslated: (endpoint: Endpoint) => Promise<boolean>,
+): Promise<Condition[]> {
+  const found = new Map<string, Condition>()
+  for (const service of services) {
+    const { name, protocol, targetPort } = service
+    for (const port of targetPort === undefined ? singlePorts(service) : []) {
+      const has = (address?: string): boolean => address !== undefined && listeners.has(protocol, port, address)
+      for (const nodeIp of nodeIps) {
+        const isIpv6 = isIpv6Text(nodeIp)
+        if (listeners.hasWildcard(protocol, port, isIpv6) || !has(nodeIp) || found.has(name)) continue
+        const vips = addressesOf({ name, protocol, port }).filter(
+          (one) => isIpv6Text(one) === isIpv6 && !isAliasAddress(one),
+        )
+        if (vips.length === 0 || vips.some((vip) => has(vip) || has(config.floatingIps?.anchors?.[vip]))) continue
+        if (await mayBeTranslated({ protocol, port, address: vips[0]! })) continue
+        const text = `${name}: the server listens on the node IP ${nodeIp}, but not on ${vips[0]}; ${targetPortAdvice(service, port)}`
+        found.set(name, { code: 'server-on-node-ip', subject: name, text })
+      }
+    }
+  }
+  return [...found.values()]
+}
+
+export function targetPortAdvice({ ports }: Pick<Service, 'ports'>, port: number): string {
+  const where = ports.length > 1 ? 'a service with only this port' : 'the service'
+  return `set \`targetPort: ${port}\` in ${where} on every node, or bind the server to all addresses`
+}

@@ -1,0 +1,142 @@
+/** Follows the host's firewall rules while a service has a target port or an anchor, and applies override-plan.ts. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
+import { isDeepStrictEqual } from 'node:util'
+import type { Delivery } from '../../../../datapath/delivery/delivery.ts'
+import { OVERRIDES_MAX } from '../../../../datapath/delivery/layout.generated.ts'
+import { writeOverrides, type Override } from '../../../../datapath/delivery/overrides.ts'
+import { isSharedSlot } from '../../../../datapath/delivery/service-slots.ts'
+import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
+import { ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { createCommands } from '../../../../system/linux/command.ts'
+import { boottimeMs } from '../../../../system/linux/libc.ts'
+import { LOOPBACK_IFINDEX, type InterfaceIdentity } from '../../../../system/linux/links.ts'
+import { nftGeneration } from '../../../../system/linux/nft-generation.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
+import type { Config } from '../../../base/config/keys.ts'
+import { errorLines } from '../../../base/errors.ts'
+import { Memo } from '../../../base/memo.ts'
+import { hasLegacyTables, readFirewall } from '../../../host/firewall/read-firewall.ts'
+import { runsOn } from '../../../state/services/service.ts'
+import type { ServiceTable } from '../../../state/services/table.ts'
+import { planOverrides, type Translation } from './override-plan.ts'
+
+const POLL_MS = 200
+/** Interval between reads after an error, and with iptables-legacy, which announces no changes. */
+const REREAD_MS = 5_000
+/** A refresh is followed by a pause this many times as long, up to REREAD_MS, in case the rules change all the time. */
+const PAUSE_FACTOR = 10
+const OWN_TABLE = / dpr(?:_\w+)?$/u
+
+export interface OverrideSubject {
+  config: Config
+  services: ServiceTable
+  /** The service addresses that this host accepts. */
+  accepted: readonly string[]
+  interfaces: readonly InterfaceIdentity[]
+}
+
+type Watched = Translation & Pick<Override, 'ifindex' | 'slot'> & { name: string }
+
+export class OverrideWatch {
+  readonly #delivery: Delivery
+  readonly #watched = new Memo<Watched[]>(isDeepStrictEqual)
+  #applied: { watched: Watched[]; ruleset: number | undefined; untilMs: number } | undefined
+  #anchored: readonly Watched[] = []
+  #dueMs = -Infinity
+  #running: Promise<void> | undefined
+  conditions: readonly Condition[] = []
+
+  constructor(delivery: Delivery) {
+    this.#delivery = delivery
+  }
+
+  /** Whether the firewall's rules send clients of a service to this anchor. */
+  usesAnchor(service: string, anchor: string): boolean {
+    return this.#anchored.some(({ name, local }) => name === service && local.address === anchor)
+  }
+
+  /** Refreshes the overrides if the rules or the services have changed. Never rejects. */
+  async update(subject: OverrideSubject, nodeIps: readonly string[]): Promise<void> {
+    if (this.#running !== undefined) return this.#running
+    const { config, services, accepted, interfaces } = subject
+    const watched = this.#watched.get([config, services, accepted, interfaces, nodeIps], () =>
+      this.#list(subject, nodeIps),
+    )
+    const [applied, startMs] = [this.#applied, boottimeMs()]
+    const isSame = watched === applied?.watched
+    if (isSame && (watched.length === 0 || startMs < this.#dueMs)) return undefined
+    this.#dueMs = startMs + POLL_MS
+    const ruleset = nftGeneration()
+    if (isSame && ruleset === applied.ruleset && startMs < applied.untilMs) return undefined
+    this.#running = this.#refresh(watched).then((isDone) => {
+      const nowMs = boottimeMs()
+      const mustReread = !isDone || hasLegacyTables('ip') || hasLegacyTables('ip6')
+      this.#applied = { watched, ruleset, untilMs: mustReread ? nowMs + REREAD_MS : Infinity }
+      this.#dueMs = nowMs + Math.min(REREAD_MS, PAUSE_FACTOR * (nowMs - startMs))
+      this.#running = undefined
+    })
+    return this.#running
+  }
+
+  /** A port range is represented by its first port. */
+  #list({ config, services, accepted, interfaces }: OverrideSubject, nodeIps: readonly string[]): Watched[] {
+    const anchors = config.floatingIps?.anchors ?? {}
+    if (!services.hasGates && Object.keys(anchors).length === 0) return []
+    const nodeIpFor = (address: string) => nodeIps.find((one) => isIpv6Text(one) === isIpv6Text(address))
+    const all = [...new Set(accepted.flatMap((one) => (isAliasAddress(one) ? (nodeIpFor(one) ?? []) : one)))]
+    const links = [...interfaces, { name: 'lo', ifindex: LOOPBACK_IFINDEX }]
+    const found: Watched[] = []
+    for (const service of services.all.filter((one) => runsOn(one, config))) {
+      const { name, protocol, ports, targetPort } = service
+      const kind = targetPort === undefined ? 'anchor' : 'target'
+      for (const { first: port } of ports) {
+        for (const address of services.addressesOf(service, kind === 'anchor' ? Object.keys(anchors) : all, port)) {
+          const to = kind === 'anchor' ? anchors[address] : nodeIpFor(address)
+          const slot = this.#delivery.slots.slotOf({ protocol, port }, ipNumber(address))
+          if (to === undefined || isSharedSlot(slot)) continue
+          const ends = { service: { address, port }, local: { address: to, port: targetPort ?? port } }
+          for (const link of links)
+            found.push({ name, kind, protocol, slot, ...ends, iifname: link.name, ifindex: link.ifindex })
+        }
+      }
+    }
+    return found
+  }
+
+  /** @returns false after an error, which leaves the earlier overrides in effect */
+  async #refresh(watched: readonly Watched[]): Promise<boolean> {
+    try {
+      const listed = watched.length === 0 ? [] : await readFirewall(createCommands())
+      const tables = listed.filter(({ name }) => !OWN_TABLE.test(name))
+      const plans = []
+      for (const one of tables.length === 0 ? [] : watched) {
+        await nextTurn()
+        plans.push({ ...one, ...(await planOverrides(tables, one, nextTurn)) })
+      }
+      if (this.#delivery.table.isClosed) return true
+      const entries = plans.flatMap(({ overrides, ifindex, slot, service: { address } }) =>
+        overrides.map((one) => ({ ...one, ifindex, slot, address })),
+      )
+      // New entries are added before the old ones are removed.
+      if (entries.length > OVERRIDES_MAX / 2) throw new Error('they name too many clients')
+      if (!writeOverrides(this.#delivery.maps.overrides, entries)) throw new Error('the kernel has rejected an entry')
+      this.#anchored = plans.filter(({ overrides }) => overrides.some(({ action }) => action === 'anchor'))
+      const found = plans.flatMap((one) => (one.lost === undefined ? [] : conditionOf(one, one.lost)))
+      this.conditions = [...new Map(found.map((one) => [one.subject, one])).values()]
+      return true
+    } catch (error) {
+      const text = `cannot apply the firewall's rules to translated connections: ${errorLines(error)[0]}`
+      this.conditions = [{ code: 'firewall-rule-hidden', text }]
+      return false
+    }
+  }
+}
+
+function conditionOf({ name, kind, service, local }: Watched, lost: 'block' | 'allow'): Condition {
+  const [before, after] = [service, local].map(({ address, port }) => `${address} port ${port}`)
+  const why =
+    kind === 'anchor'
+      ? `the firewall has different rules for ${before} and ${after}, but sees each client at only one of them`
+      : `a firewall rule that ${lost}s clients at ${before} has no effect, because the firewall sees them at ${after}`
+  return { code: 'firewall-rule-hidden', subject: name, text: `${name}: ${why}` }
+}
