@@ -122,6 +122,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.gates.conditions,
     ...warnings.conditions,
     ...parts.health.conditions,
+    ...(parts.deliveryWatch?.overrides.conditions ?? []),
     ...parts.evidence.conditions,
     ...parts.drain.conditions(),
     ...parts.deploys.conditions,

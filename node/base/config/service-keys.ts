@@ -142,8 +142,8 @@ const service = a.service({
     is: "`shutdown-sessions`: reset a node's open TCP connections when its `check` fails or it loses its role",
   }),
   targetPort: key(a.integer(1, 65_535).optional(), {
-    otherwise: 'the service port',
-    is: "the server's TCP port at the node IP, to which the backend node translates `port`. Needs the eBPF datapath",
+    otherwise: 'the service port, at the address that the client used',
+    is: "the server's port at the node IP, to which the backend node translates `port`. May equal `port`. Needs the eBPF datapath",
   }),
   policy: key(a.oneOf(POLICY_NAMES).optional(), {
     otherwise: "the cluster's policy",

@@ -35,8 +35,8 @@ export function wireHealth(wiring: Wiring, core: Core) {
     new DeliveryWatch({
       delivery,
       subject: () => {
-        const { clusterState } = control
-        return { config: clusterState.config, services: clusterState.services.table, accepted: clusterState.plan.vips }
+        const { config: current, services, plan } = control.clusterState
+        return { config: current, services: services.table, accepted: plan.vips, interfaces: plan.interfaces }
       },
       nodeIpv6,
       observeUdp: (port, isIpv6, isAnswered) => control.ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs()),
@@ -46,6 +46,10 @@ export function wireHealth(wiring: Wiring, core: Core) {
   const health = new HealthWatch({
     host,
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
+    usesAnchor:
+      config.floatingIps?.anchors &&
+      deliveryWatch &&
+      ((service, anchor) => deliveryWatch.overrides.usesAnchor(service, anchor)),
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
     nodeIpv6,
     canRedirectLocalClients: choice.programs !== undefined,

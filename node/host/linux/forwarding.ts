@@ -105,7 +105,14 @@ function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | 
   if (addressing === 'nat') return undefined
   const isNodeIp = publishNodeAddress === true || (publishedRanges.length === 0 && config.floatingIps === undefined)
   try {
-    return new Delivery(interfaces, Math.min(datapath.flowTableEntries, isNodeIp ? Infinity : VIP_TRANSLATIONS))
+    const anchors = config.floatingIps?.anchors ?? {}
+    const mayTranslateAll = isNodeIp || Object.keys(anchors).length > 0
+    const delivery = new Delivery(
+      interfaces,
+      Math.min(datapath.flowTableEntries, mayTranslateAll ? Infinity : VIP_TRANSLATIONS),
+    )
+    delivery.table.setAnchors(anchors)
+    return delivery
   } catch (error) {
     if (!(error instanceof HostError)) throw error
     log.info(

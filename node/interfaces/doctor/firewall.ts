@@ -131,15 +131,22 @@ function evaluateServices(facts: FirewallFacts): CheckResult[] {
  */
 function evaluatePorts(
   { tables, attachments, inSubnets = [], device, isTransparent, config }: FirewallFacts,
-  { protocol, vips }: Service,
+  { protocol, vips, targetPort }: Service,
   range: PortRange,
   families: readonly ServedFamily[],
 ): CheckResult[] {
   const name = `${protocol}/${formatPortRange(range)}${vips === undefined ? '' : ` at ${someOf(vips, NAMED_MAX)}`}`
   const isRange = range.first < range.last
-  const chainOf = (arrival: Arrival): string | undefined =>
+  const chainAt = (arrival: Arrival): string | undefined =>
     droppingChain(tables, { protocol, port: range.first }, arrival) ??
     (isRange ? droppingChain(tables, { protocol, port: range.last }, arrival) : undefined)
+  const chainOf = (arrival: Arrival): string | undefined => {
+    const { daddr = '', ...anywhere } = arrival
+    const nodeIp = arrival.nfproto === 'ipv4' ? config.nodeAddress : config.nodeAddressIpv6
+    if (targetPort !== undefined) return chainAt({ ...anywhere, ...(nodeIp !== undefined && { daddr: nodeIp }) })
+    const anchor = config.floatingIps?.anchors?.[daddr]
+    return anchor !== undefined && chainAt({ ...arrival, daddr: anchor }) === undefined ? undefined : chainAt(arrival)
+  }
   const direct = attachments
     .flatMap((iifname) => families.flatMap((family) => arrivalsOn(iifname, family)))
     .filter((arrival) => !isTransparent || isExpected(arrival, inSubnets, config))

@@ -65,6 +65,8 @@ export interface HealthWatchOptions {
    * Undefined if the connections keep the alias address as their destination.
    */
   deliversToOwnAddress?: (service: OwnService, isIpv6: boolean) => string | undefined
+  /** Whether the firewall's rules send a service's clients to an anchor. Absent if no flow is delivered to an anchor. */
+  usesAnchor?: ((service: string, anchor: string) => boolean) | undefined
   /** Returns the number of handshakes that real clients have completed with the local server. Only increases matter. */
   completedHandshakes?: (service: OwnService, isIpv6: boolean) => number
   /** Returns the IPv6 address at which a service with a gate is checked. */
@@ -96,6 +98,7 @@ export class HealthWatch {
   readonly #note: HealthWatchOptions['note']
   readonly #shownBy: HealthWatchOptions['shownBy']
   readonly #nodeIpv6: HealthWatchOptions['nodeIpv6']
+  readonly #usesAnchor: HealthWatchOptions['usesAnchor']
   readonly #ownOf: HealthWatchOptions['ownOf']
   readonly #deliversToOwnAddress: NonNullable<HealthWatchOptions['deliversToOwnAddress']>
   readonly #completedHandshakes: NonNullable<HealthWatchOptions['completedHandshakes']>
@@ -138,6 +141,7 @@ export class HealthWatch {
     this.#note = note
     this.#shownBy = shownBy
     this.#ownOf = ownOf
+    this.#usesAnchor = options.usesAnchor
     this.#nodeIpv6 = options.nodeIpv6
     this.#own = ownOf(config)
     this.#config = config
@@ -148,6 +152,12 @@ export class HealthWatch {
       probes: this.#probes,
       table: host.sockets.listeners(),
       nowMs: this.#nowMs,
+      subject: () => ({
+        config: this.#config,
+        services: this.#services,
+        nodeIps: [this.#config.nodeAddress, this.#nodeIpv6?.() ?? []].flat(),
+        addressesOf: this.#addressesOf.accepted,
+      }),
       report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
       failed: (error) =>
         log.warn(
@@ -190,9 +200,11 @@ export class HealthWatch {
     const endMs = this.#nowMs() + FIRST_MS
     this.#accept(accepted)
     const check = (): void => this.#checks.tick(this.#nowMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
-    check()
+    // A check program gets only one address, which depends on the listeners if there is an anchor.
+    if (this.#usesAnchor === undefined) check()
     this.#listen()
     await Promise.race([this.#listeners.scanned(), sleep(FIRST_MS)])
+    if (this.#usesAnchor !== undefined) check()
     while (!this.#checks.allTested() && this.#nowMs() < endMs) {
       await sleep(FIRST_POLL_MS)
       check()
@@ -258,12 +270,37 @@ export class HealthWatch {
    * unless the server listens only on the alias address.
    */
   readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
+    const anchor = this.#anchorOf(service, address)
+    if (anchor !== undefined) {
+      const usual = this.#gated(serviceName(service)) ? this.#config.nodeAddress : address
+      return this.#prefersAnchor(service, anchor, usual) ? [anchor, usual] : [usual, anchor]
+    }
     // At a VIP, a connection from this host could reach another node.
     if (this.#gated(serviceName(service)))
       return [isIpv6Text(address) ? (this.#nodeIpv6?.() ?? '::1') : this.#config.nodeAddress]
     const served = this.#served(address)
     const own = isAliasAddress(served) ? this.#deliversToOwnAddress(service, isIpv6Text(served)) : undefined
     return own === undefined ? [served] : [own, served]
+  }
+
+  #anchorOf(service: OwnService, address: string): string | undefined {
+    const gated = this.#gated(serviceName(service))
+    if (this.#usesAnchor === undefined || gated?.targetPort !== undefined || isIpv6Text(address)) return undefined
+    const anchors = this.#config.floatingIps?.anchors ?? {}
+    // A service with a gate has one check for all its addresses.
+    return anchors[gated ? (this.#addressesOf.accepted(service).find((one) => one in anchors) ?? address) : address]
+  }
+
+  /** Mirrors `is_served_at_anchor` in destination.h. */
+  #prefersAnchor(service: OwnService, anchor: string, usual: string): boolean {
+    const has = (address: string): boolean => this.#listeners.has({ ...service, address })
+    return this.#usesAnchor!(serviceName(service), anchor) ? has(anchor) || !has(usual) : has(anchor) && !has(usual)
+  }
+
+  /** Whether a floating IP's flows to this port are delivered to its anchor. */
+  isAtAnchor(service: OwnService, address: string): boolean {
+    const anchor = this.#config.floatingIps?.anchors?.[address] && this.#anchorOf(service, address)
+    return anchor !== undefined && this.#prefersAnchor(service, anchor, address)
   }
 
   #gated(name: string): Service | undefined {
@@ -369,6 +406,7 @@ export class HealthWatch {
     const singlePrimary = this.#table.all.filter(({ mode }) => mode === 'single-primary').map(({ name }) => name)
     return [
       ...faultConditions(this.#shown(this.#allFaults()), singlePrimary),
+      ...this.#listeners.conditions,
       ...withCode('ephemeral-ports-overlap', conflicts),
     ]
   }

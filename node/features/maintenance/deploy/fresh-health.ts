@@ -95,14 +95,16 @@ export class FreshHealth {
   #isObserved(local: LocalService, gaps: readonly string[] | undefined): boolean {
     const { listeners } = this.#sockets
     const { service } = local
-    const { nodeAddress } = this.#parts.clusterState().config
-    if (service.targetPort !== undefined) return listeners?.has('tcp', service.targetPort, nodeAddress) === true
+    const { nodeAddress, floatingIps } = this.#parts.clusterState().config
+    if (service.targetPort !== undefined)
+      return listeners?.has(service.protocol, service.targetPort, nodeAddress) === true
     const nodeIps = this.#parts.clusterState().addresses.filter(({ homes }) => homes.some(({ self }) => self))
     return uncheckedPorts(service).every((port) => {
       const has = (address: string | undefined) =>
         address !== undefined && listeners?.has(service.protocol, port, address)
       // Connections to an alias address may be delivered to the node IP.
-      const isOpen = (address: string) => has(address) || nodeIps.some(({ own }) => has(own))
+      const isOpen = (address: string) =>
+        has(address) || has(floatingIps?.anchors?.[address]) || nodeIps.some(({ own }) => has(own))
       return requiredOf(local, gaps).every(isOpen)
     })
   }

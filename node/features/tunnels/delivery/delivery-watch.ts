@@ -23,7 +23,6 @@ import { nftGeneration } from '../../../../system/linux/nft-generation.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { PROTOCOL_UDP } from '../../../../system/ip/protocols.ts'
-import type { Config } from '../../../base/config/keys.ts'
 import { isPlaceholder } from '../../../base/config/placeholder.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import type { Fault } from '../../health/checks/faults.ts'
@@ -32,6 +31,7 @@ import type { UdpSample } from '../../health/evidence/udp-evidence.ts'
 import { type OwnService, type Service, serviceName, singlePorts } from '../../../state/services/service.ts'
 import { ServiceTable } from '../../../state/services/table.ts'
 import type { Logger } from '../../../base/log.ts'
+import { OverrideWatch, type OverrideSubject } from './override-watch.ts'
 import { addressText, failsReversePath, injectSyn, probeRoute } from './route-probes.ts'
 import { isAccepted, type VariantChoice } from './variant-choice.ts'
 
@@ -52,8 +52,7 @@ const KNOWN_CLIENT_MS = 86_400_000
 
 export interface DeliveryWatchOptions {
   delivery: Delivery
-  /** Returns the current configuration and services, and the service addresses that this host accepts. */
-  subject: () => { config: Config; services: ServiceTable; accepted: readonly string[] }
+  subject: () => OverrideSubject
   /** Returns the IPv6 node IP, if it may differ from `nodeAddressIpv6`. */
   nodeIpv6?: () => string | undefined
   /** Reports whether the server replied to a sampled UDP flow that was not tunneled. */
@@ -78,6 +77,7 @@ interface Watched {
 }
 
 export class DeliveryWatch {
+  readonly overrides: OverrideWatch
   readonly #options: DeliveryWatchOptions
   readonly #prober: DeliveryProber
   /** Only the routes that have had traffic since the services last changed. */
@@ -94,6 +94,7 @@ export class DeliveryWatch {
 
   constructor(options: DeliveryWatchOptions) {
     this.#options = options
+    this.overrides = new OverrideWatch(options.delivery)
     this.#prober = new DeliveryProber(options.delivery)
   }
 
@@ -131,11 +132,12 @@ export class DeliveryWatch {
       this.#watched.clear()
       if (hadFaults) this.#onFaults?.([])
     }
-    // Enable address translation only if this host accepts an alias address, or a service has a gate. Once enabled,
-    // translation stays on, because connections may outlive both.
+    // Enable address translation only if this host accepts an alias address, a service has a gate, or the node IP is an
+    // anchor. Once enabled, translation stays on, because connections may outlive the reason.
     if (
       this.#own.length === 0 &&
       !table.hasGates &&
+      !Object.values(config.floatingIps?.anchors ?? {}).includes(nodeAddress) &&
       (accepted === this.#withoutAlias || !accepted.some(isAliasAddress))
     ) {
       this.#withoutAlias = accepted
@@ -148,6 +150,11 @@ export class DeliveryWatch {
     if (own.join() === this.#own.join()) return
     this.#own = own
     delivery.setOwnAddresses(own, config.publishNodeAddress === true)
+  }
+
+  /** Applies the firewall's rules to translated flows. Await it before steering starts, once the services have slots. */
+  followFirewall(): Promise<void> {
+    return this.overrides.update(this.#options.subject(), this.#own)
   }
 
   /**
@@ -181,6 +188,7 @@ export class DeliveryWatch {
     const { delivery, subject } = this.#options
     delivery.tick(nowMs)
     this.configure(subject().accepted)
+    void this.followFirewall()
     if (!delivery.canObserve) return
     for (const route of delivery.slots.sampledRoutes()) this.#readSample(this.#watch(route), nowMs)
     for (const watched of this.#watched.values()) {
@@ -259,7 +267,7 @@ export class DeliveryWatch {
     const timeoutMs = isUdp && sample.isReached && !sample.isRefused ? REPLY_MS : STACK_MS
     if (!sample.isAnswered && nowMs - watched.sampledMs < timeoutMs) return
     const isGood = isAccepted(route.protocol, sample)
-    const isInFallback = !isTransparent(route.variant)
+    const isInFallback = sample.boundTo === undefined && !isTransparent(route.variant)
     const wantsProbe = !sample.isFixed && (!isGood || isInFallback) && this.#isProbeDue(watched, nowMs)
     // If another probe is running, keep this sample for later, because no further sample may arrive.
     if (wantsProbe && this.#isProbing) return
@@ -309,7 +317,7 @@ export class DeliveryWatch {
     const isUnreachable = isDropped && route.protocol === 'udp' && this.#options.delivery.seesReplies
     if (isUnreachable && this.#serviceOf(route, sample) !== undefined) this.#setUnreachable(watched, sample)
     else if (sample.port === watched.unreachable?.sample.port) this.#setUnreachable(watched)
-    if (choice.is === 'failed') return
+    if (choice.is === 'failed' || sample.boundTo !== undefined) return
     const variant = choice.is === 'blocked' ? TRANSPARENT : choice.variant
     const before = route.variant
     if (variant.entrance === before.entrance && variant.keepsAlias === before.keepsAlias) return
