@@ -7,7 +7,7 @@
 #define DPR_ROUTED_CLIENTS_H
 
 #include "filters-layout.h"
-#include "nat.h"
+#include "local-flows.h"
 
 /* True if a forwarded frame, which was parsed as a reply, is a routed client's request. */
 inline_always int is_routed_client(struct __sk_buff *skb, const struct packet *packet)
@@ -22,14 +22,29 @@ inline_always int is_routed_client(struct __sk_buff *skb, const struct packet *p
 /* Moves the frame to `lo`, with a destination MAC that keeps the stack from accepting it. Returns the tc action. */
 inline_always int divert_routed_client(struct __sk_buff *skb, struct packet *packet)
 {
-	const struct delivery *d = delivery_state();
 	__be32 *macs = (void *)packet->scratch;
 
 	macs[0] = bpf_htonl(ROUTED_MAC_WORD);
 	macs[1] = macs[2] = 0;
-	if (!d || bpf_skb_store_bytes(skb, 0, macs, 2 * ETH_ALEN, 0) != 0)
+	if (bpf_skb_store_bytes(skb, 0, macs, 2 * ETH_ALEN, 0) != 0)
 		return TC_ACT_SHOT;
-	return bpf_redirect(d->loopback.ifindex, BPF_F_INGRESS);
+	return bpf_redirect(LOOPBACK_IFINDEX, BPF_F_INGRESS);
+}
+
+/*
+ * True if a ban or an access list excludes a routed client, whom no peer would check. nftables has checked the clients
+ * that the host masquerades, because only it knows their addresses.
+ */
+verified_once int is_routed_client_denied(void)
+{
+	struct packet *packet = this_packet();
+	const struct local_route *route = packet ? local_route_to(packet->server) : NULL;
+
+	if (!route || !may_open_flow(packet) || packet->key.client == packet->server ||
+	    packet->key.client == number_of(packet, &route->node_ip) || packet->key.client == number_of(packet, &route->link_ip))
+		return 0;
+	packet->from_member = 0;
+	return is_denied(config_of(packet), packet);
 }
 
 #endif
