@@ -13,6 +13,7 @@
 #include "local-fragments.h"
 #include "local-placement.h"
 #include "local-replies.h"
+#include "routed-clients.h"
 
 inline_always int reset_local_client(struct __sk_buff *skb, const struct packet *packet)
 {
@@ -210,6 +211,8 @@ inline_always int serve_local_client(struct __sk_buff *skb, const struct deliver
 		return TC_ACT_UNSPEC;
 	if (traffic == MAYBE_REPLY)
 		return receive_for_local_client(skb);
+	if (traffic == TO_SERVICE && is_routed(skb) && is_routed_client_denied())
+		return TC_ACT_SHOT;
 	destination = place_local_client(skb);
 	if ((__u16)destination == HERE && !is_routed(skb))
 		return deliver_local_client(skb, destination & LOCAL_UNCHANGED);

@@ -247,7 +247,8 @@ verified_once __u32 place_local_client(struct __sk_buff *skb)
 		return HERE | LOCAL_UNCHANGED;
 	read_clock(d);
 	key = client_key(packet, packet->key.client_port) >> 32 << 32 | number_of(packet, source_of(route, packet));
-	kind = opaque(is_routed(skb) ? NAT_ROUTED : is_from_vip(packet) ? NAT_FROM_VIP : 0, key);
+	/* IPv6 masquerading also selects the VIP as the source. */
+	kind = opaque((is_routed(skb) ? NAT_ROUTED : 0) | (is_from_vip(packet) ? NAT_FROM_VIP : 0), key);
 	entry = find_local_flow(d, key, packet->server, protocol_bit(packet));
 	if (!entry || (entry->flags & CLIENT_KIND) != kind) {
 		other = with_port(key, shifted(port_of_key(key), -LOCAL_PORT_SHIFT));
