@@ -71,7 +71,14 @@ export function wireHealth(wiring: Wiring, core: Core) {
   undo.add('health checks', () => health.stop())
   deliveryWatch?.onFaults((faults) => health.setFaults('delivery', faults))
   const evidence = wireEvidence(wiring, core, deliveryWatch)
-  return { deliveryWatch, health, evidence, nodeIpv6, gates: wireGates(wiring, core, { health, gates, nodeIpv6 }) }
+  return {
+    deliveryWatch,
+    health,
+    evidence,
+    nodeIpv6,
+    gateStates: gates,
+    gates: wireGates(wiring, core, { health, gates, nodeIpv6 }),
+  }
 }
 
 function wireEvidence(
