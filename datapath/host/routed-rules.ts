@@ -23,6 +23,8 @@ export interface RoutedRule {
   failsClosed?: true
   /** For clients that stay: the server's port at the node IP. */
   targetPort?: number
+  /** For clients that stay: the server's address, if it is bound to the anchor of a floating IP. */
+  anchor?: string
   /** For clients that stay: whether a TCP server sees the source address that a peer's server would see. */
   isMasqueraded?: true
   /** The access lists, as CIDR blocks. */
@@ -255,7 +257,7 @@ function decisionChains(plan: RoutedPlan, family: Family): Chains {
       `goto stay_${name}`,
     ],
     deciding: [`${served} goto new_${name}`],
-    targeting: rules.some(({ targetPort }) => targetPort !== undefined)
+    targeting: rules.some(({ targetPort, anchor }) => (targetPort ?? anchor) !== undefined)
       ? [`ct label ${stays} meta l4proto { tcp, udp } dnat ${name} to ${name} daddr : th dport`]
       : [],
     [`program_${name}`]: leaving.map(
@@ -276,14 +278,15 @@ function actionRules(rule: RoutedRule, { nodeIps: [nodeIp] }: RoutedPlan, family
     ...(rule.failsClosed ? [...accessRules(rule, family, `${isExpired} drop`), `${isExpired} goto leave_${name}`] : []),
     ...(rule.isMasqueraded ? [...accessRules(rule, family, `goto stay_${name}`), `jump source_${name}`] : []),
   ]
-  if (targetPort === undefined || nodeIp === undefined) return [...admission, `goto stay_${name}`]
+  const server = targetPort === undefined ? rule.anchor : nodeIp
+  if (server === undefined) return [...admission, `goto stay_${name}`]
   const { allowsNode, ...unmasqueraded } = rule
   return [
     ...accessRules(rule, family, 'drop'),
     ...admission,
     ...(allowsNode ? accessRules(unmasqueraded, family, `${name} saddr != @sources_${name} drop`) : []),
     // The host's DNAT rules see the target, which may be a published port. If none applies, `targeting` does.
-    `${name} daddr set ${nodeIp} ${protocol} dport set ${targetPort} goto stay_${name}`,
+    `${name} daddr set ${server} ${targetPort === undefined ? '' : `${protocol} dport set ${targetPort}`} goto stay_${name}`,
   ]
 }
 

@@ -5,9 +5,12 @@
 import { isDeepStrictEqual } from 'node:util'
 import type { HostSetup } from '../../datapath/host/host-setup.ts'
 import type { RoutedPlan } from '../../datapath/host/routed-rules.ts'
+import { failsClosed } from '../base/config/gates.ts'
 import type { Logger } from '../base/log.ts'
 import { Memo } from '../base/memo.ts'
 import type { Warnings } from '../base/warnings.ts'
+import type { HealthWatch } from '../features/health/checks/health-watch.ts'
+import type { GateStates } from '../features/ownership/roles/gate-states.ts'
 import { routedPlan } from '../routing/routed-plan.ts'
 import type { ControlPlane } from './control-plane.ts'
 
@@ -19,6 +22,10 @@ const WARNING = { key: 'routed-clients' }
 export interface RoutedFollowerOptions {
   host: Pick<HostSetup, 'routeClients'>
   control: Pick<ControlPlane, 'clusterState' | 'published'>
+  health: Pick<HealthWatch, 'isAtAnchor'>
+  gateStates: Pick<GateStates, 'gatesOf'>
+  /** False if the previous daemon has left the service addresses on the host. */
+  isFirstStart: boolean
   nodeIpv6: () => string | undefined
   log: Logger
   warnings: Warnings
@@ -55,25 +62,29 @@ export class RoutedFollower {
   }
 
   #wanted(): RoutedPlan | undefined {
-    const { clusterState: cluster, published } = this.#options.control
+    const { control, health, gateStates, isFirstStart } = this.#options
+    const { clusterState: cluster, published } = control
     const { routing, snapshot } = published
-    if (!cluster.plan.hasLocalClients) return undefined
-    const [isStarting, nodeIpv6] = [snapshot?.isStarting === true, this.#options.nodeIpv6()]
+    const { plan, services, config, self, nowMs } = cluster
+    if (!plan.hasLocalClients) return undefined
+    const shutIn = (isIpv6: boolean) =>
+      services.table.all
+        .filter((one) => failsClosed(one) && !gateStates.gatesOf(one).some((gate) => gate.isOpen(isIpv6, nowMs)))
+        .map(({ name }) => name)
+    const anchored = Object.keys(config.floatingIps?.anchors ?? {}).flatMap((address) =>
+      services.table.all.filter((one) => health.isAtAnchor(one, address)).map(({ name }) => ({ name, address })),
+    )
+    const facts = {
+      isStarting: isFirstStart ? snapshot?.isStarting === true : self.policy.forwarding === 'starting',
+      nodeIpv6: this.#options.nodeIpv6(),
+      shut: { ipv4: shutIn(false), ipv6: shutIn(true) },
+      anchored,
+    }
     // The tables also change with the loads.
     const sending = this.#sending.get([routing.tables], () =>
       routing.tables.map(({ sendsLocalClients, isRemote }) => `${sendsLocalClients} ${isRemote}`).join(),
     )
-    return this.#plan.get(
-      [
-        cluster.plan,
-        cluster.services.states,
-        snapshot?.members,
-        routing.bindingsVersion,
-        sending,
-        isStarting,
-        nodeIpv6,
-      ],
-      () => routedPlan({ cluster, routing, isStarting, nodeIpv6 }),
-    )
+    const madeOf = [plan, services.states, snapshot?.members, routing.bindingsVersion, sending, JSON.stringify(facts)]
+    return this.#plan.get(madeOf, () => routedPlan({ cluster, routing, ...facts }))
   }
 }

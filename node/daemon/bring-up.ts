@@ -65,8 +65,8 @@ export class BringUp {
     this.#options = options
     this.#placeholder = options.host.forwarding.arpFallback()
     this.#nowMs = options.host.clock.boottimeMs
-    const { setup, parts, log, warnings } = options
-    this.#routed = new RoutedFollower({ host: setup, control: parts.control, nodeIpv6: parts.nodeIpv6, log, warnings })
+    const { setup, parts, left, log, warnings } = options
+    this.#routed = new RoutedFollower({ ...parts, host: setup, isFirstStart: left.served.length === 0, log, warnings })
   }
 
   get steering(): 'on' | 'open' {

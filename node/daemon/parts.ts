@@ -26,7 +26,7 @@ export function makeParts(wiring: Wiring) {
   const weights = new Weights({ ...core.saved.stored, control, record: control.record, eventLog })
   const drains = wireDrains(wiring, core)
   const { drain, serviceDrain, moves } = drains
-  const { health, gates, evidence, deliveryWatch, nodeIpv6 } = wireHealth(wiring, core)
+  const { health, gates, evidence, deliveryWatch, nodeIpv6, gateStates } = wireHealth(wiring, core)
   const deploys = wireDeploys(wiring, core, drains, health)
   const handoff = wireFlows(wiring, core)
   const resets = wireResets(wiring, core)
@@ -60,6 +60,7 @@ export function makeParts(wiring: Wiring) {
     weights,
     health,
     gates,
+    gateStates,
     nodeIpv6,
     evidence,
     handoff,

@@ -21,6 +21,10 @@ export interface RoutedInputs {
   routing: Pick<RoutingTables, 'tables' | 'tablesOf'>
   isStarting: boolean
   nodeIpv6: string | undefined
+  /** The names of the fail-closed services whose gate admits no client. */
+  shut: Record<'ipv4' | 'ipv6', readonly string[]>
+  /** The services whose server is bound to the anchor of a floating IP. */
+  anchored: readonly { name: string; address: string }[]
 }
 
 interface Address extends RoutedAddress {
@@ -111,7 +115,8 @@ function decide(state: ServiceState, { published, awaitsStart }: Address, inputs
   const { backends } = groupAt(state, published)
   const health = backends.get(cluster.self.index)?.health
   const closed = failsClosed(service) && { failsClosed: true as const }
-  if (awaitsStart || (placesAll ? sendsLocalClients : isRemote) || (closed && inputs.isStarting)) {
+  const isShut = inputs.shut[isIpv6Text(published) ? 'ipv6' : 'ipv4'].includes(service.name)
+  if (awaitsStart || (placesAll ? sendsLocalClients : isRemote) || isShut) {
     const isStale = protocol === 'udp' && (isRemote === true || health !== 'healthy')
     return { action: needsEnforcement(service) ? 'leave' : 'try-peer', ...closed, ...(isStale && { stale: 'staying' }) }
   }
@@ -121,8 +126,10 @@ function decide(state: ServiceState, { published, awaitsStart }: Address, inputs
     )
   // The probe for the source address costs a packet, which a UDP client may not repeat.
   const needsSource = protocol === 'tcp' || (targetPort !== undefined && service.allow !== undefined)
+  const isAnchored = inputs.anchored.some(({ name, address }) => name === service.name && address === published)
   return {
     action: 'stay',
+    ...(isAnchored && { anchor: cluster.config.floatingIps!.anchors![published]! }),
     ...closed,
     ...(targetPort !== undefined && { targetPort }),
     ...(needsSource && (placesAll ? hasGate(service) : targetPort !== undefined) && { isMasqueraded: true }),
