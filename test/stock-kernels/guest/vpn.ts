@@ -64,14 +64,17 @@ export const VPN_CHECKS: readonly { name: string; run: (stage: Stage) => Promise
   {
     name: 'a kill and a restart lose no connection, and a node without a daemon serves its clients',
     run: async (stage) => {
-      const kept = new Kept(await Promise.all(addressesOf('h1').map((address) => Connection.open(address))))
+      const connections = await Promise.all(addressesOf('h1').map((address) => Connection.open(address)))
       await stage.kill('h2')
       const filters = `tc filter show dev ${deviceOf(stage, 'h2')} ingress`
       await untilPasses(async () => assert.doesNotMatch(await sh(stage.lab, 'h2', filters), /pref 4811[12] /u))
       for (const address of addressesOf('h2')) await transfer(address, 'h2')
       await stage.start(['h2'], settings(stage, 'h2'))
+      const kept = new Kept(connections)
       await kept.goOn()
-      await stage.again('h1', 'SIGTERM', settings(stage, 'h1'))
+      await stage.again('h1', 'SIGKILL', settings(stage, 'h1'))
+      await kept.goOn()
+      await stage.again('h2', 'SIGTERM', settings(stage, 'h2'))
       await kept.goOn()
       await kept.end()
     },
@@ -159,7 +162,7 @@ async function connect(stage: Stage, peer: Peer): Promise<void> {
     ip route add 100.64.0.0/10 dev ${device} table 52
     ip route add fd7a:115c:a1e0::/48 dev ${device} table 52
     for family in 4 6; do ip -$family rule | grep -q ^5270 || ip -$family rule add pref 5270 table 52; done
-    nft 'table inet vpn { chain input { type filter hook input priority 0; iifname { lo, ${device} } accept; ip saddr 100.64.0.0/10 drop; ip6 saddr fd7a:115c:a1e0::/48 drop; }; }'
+    nft 'table inet vpn { chain input { type filter hook input priority 0; iifname { lo, "${device}" } accept; ip saddr 100.64.0.0/10 drop; ip6 saddr fd7a:115c:a1e0::/48 drop; }; }'
     ip address add ${ipv6}/128 dev ${device} nodad
     ip address add ${ipv4}/32 dev ${device}`,
   )
