@@ -6,7 +6,7 @@ import { readdirSync } from 'node:fs'
 import { readTextOr } from '../../system/files/optional-file.ts'
 import { ipNumber } from '../../system/ip/ip-text.ts'
 import { runBatch } from '../../system/linux/command.ts'
-import { readInterfaces } from '../../system/linux/ip.ts'
+import { readDevice, readInterfaces } from '../../system/linux/ip.ts'
 import { nftGeneration } from '../../system/linux/nft-generation.ts'
 import { selectConnections } from '../../system/sockets/conntrack.ts'
 import { isLeaving } from '../../system/sockets/routed-connections.ts'
@@ -108,8 +108,10 @@ export class RoutedClients {
       const names = new Set(addresses.filter(({ address }) => family.has(address)).map((one) => one.interface))
       for (const name of names) {
         const route = `${family.placeholder(interfaces.indexOf(name) * BLOCK_SIZE)}/${blockLength} via ${gateway} dev ${name} `
+        // On a VPN interface, the kernel would store the entry for 0.0.0.0, where the removal does not find it.
+        const hasMac = (await readDevice(commands, name))?.mac !== ''
         await runBatch(commands, 'ip', [
-          `neighbour replace ${gateway} dev ${name} lladdr ${GATEWAY_MAC} nud permanent`,
+          ...(hasMac ? [`neighbour replace ${gateway} dev ${name} lladdr ${GATEWAY_MAC} nud permanent`] : []),
           // Replacing a route with itself would notify this daemon, which would check the host again.
           ...(listed.includes(route) ? [] : [`route replace ${route}onlink table local`]),
         ]).catch((error: unknown) => {
