@@ -177,20 +177,17 @@ export class ArpChecks {
    */
   isFree(address: string, segment: string, checks: AddressProbes, foreign: boolean, nowMs: number): boolean {
     this.#actions.wakeSoon(nowMs)
-    const neighbour = this.#neighbour(segment)
-    if (foreign) {
-      this.askNeighbours(segment, nowMs)
-      if (!neighbour.isFresh(nowMs)) {
-        checks.reset(nowMs)
-        return false
-      }
+    const witnesses = foreign ? this.#askWitnesses(segment, nowMs) : []
+    if (foreign && !witnesses.some((one) => one.isFresh(nowMs))) {
+      checks.reset(nowMs)
+      return false
     }
     const waitMs = checks.due(nowMs)
     if (waitMs !== undefined) {
       this.probesSent++
       this.#actions.add({ do: 'probe', address, segment, waitMs })
     }
-    return checks.isFree(nowMs) && (!foreign || neighbour.answeredMs >= checks.unansweredMs)
+    return checks.isFree(nowMs) && (!foreign || witnesses.some(({ answeredMs }) => answeredMs >= checks.unansweredMs))
   }
 
   /** Time of the last ARP reply from a neighbor on this segment; -Infinity if there was none. */
@@ -202,8 +199,28 @@ export class ArpChecks {
    * Whether a recent ARP reply confirms that this host is connected to the segment. Also probes the neighbors, if due.
    */
   isOn(segment: string, nowMs: number): boolean {
-    this.askNeighbours(segment, nowMs)
-    return this.#neighbour(segment).isFresh(nowMs)
+    return this.#askWitnesses(segment, nowMs).some((one) => one.isFresh(nowMs))
+  }
+
+  /**
+   * A private network may have no router and no known client. If no peer can serve it either, a claim does no harm, so
+   * a reply on another interface suffices.
+   */
+  #askWitnesses(segment: string, nowMs: number): NeighbourWatch[] {
+    const mayServe = (member: Member): boolean =>
+      !member.self &&
+      present(member) &&
+      (member.record.unfit?.cutOff.length ?? 0) === 0 &&
+      member.record.attachments.some((attachment) => attachment.segment === segment)
+    const others = this.#links.filter((link) => link.up && link.segment !== segment)
+    const isLast =
+      others.length > 0 &&
+      !this.#members.some(mayServe) &&
+      this.#links.every((link) => link.segment !== segment || link.gateways.length === 0)
+    return [segment, ...(isLast ? others.map((link) => link.segment) : [])].map((one) => {
+      this.askNeighbours(one, nowMs)
+      return this.#neighbour(one)
+    })
   }
 
   #neighbour(segment: string): NeighbourWatch {
