@@ -43,7 +43,9 @@ export class BypassProgram extends Classifier {
    * @param reused file descriptors of the maps with which the program finds a packet's service and meters it
    * @returns the maps for the worker, or an empty object if loading fails (the error is logged)
    */
-  open(reused: Readonly<Partial<Record<'meter' | 'delivery' | 'cells', number>>> = {}): { bypass?: BypassMaps } {
+  open(reused: Readonly<Partial<Record<'meter' | 'delivery' | 'cells' | 'asymmetric', number>>> = {}): {
+    bypass?: BypassMaps
+  } {
     if (!this.#isWanted) return {}
     try {
       this.#object = loadObject({ path: 'bypass.bpf.o', programs: ['dpr_bypass'], maps: ['flows', '.bss'], reused })

@@ -36,6 +36,8 @@ export interface ArpResponderLink {
   mac: Uint8Array
   /** MACs of this host's other interfaces, which may be on the same L2 segment. */
   otherMacs: readonly Uint8Array[]
+  /** Whether a VIP belongs to another interface, and gets no announcements on this one. */
+  isForeign?(address: number): boolean
   /** On-link gateways, which most urgently need to learn the VIP's new MAC. Looked up at announcement time. */
   gateways: readonly number[]
 }
@@ -189,7 +191,7 @@ export class ArpResponder {
 
   /** Returns the announcement frames that are due. */
   due(nowMs: number, rivals?: SnapshotRivals): Uint8Array[] {
-    const due = this.#addresses.due(nowMs, rivals)
+    const due = this.#addresses.due(nowMs, rivals).filter(({ address }) => this.#link.isForeign?.(address) !== true)
     const { mac } = this.#link
     const gateways = due.some(({ isEarly }) => isEarly) ? this.#link.gateways : []
     return due.flatMap(({ address, isEarly }) => [

@@ -25,6 +25,8 @@ export interface NdpResponderLink {
   mac: Uint8Array
   /** MACs of this host's other interfaces, which may be on the same L2 segment. */
   otherMacs: readonly Uint8Array[]
+  /** Whether a VIP belongs to another interface, and gets no announcements on this one. */
+  isForeign?(address: number): boolean
   /** On-link gateways, 16 bytes each and usually link-local. Looked up at announcement time. */
   gateways: readonly Uint8Array[]
 }
@@ -52,7 +54,7 @@ export class NdpResponder {
 
   /** Returns the announcement frames that are due. */
   due(nowMs: number, rivals?: SnapshotRivals): Uint8Array[] {
-    const due = this.#schedule.due(nowMs, rivals)
+    const due = this.#schedule.due(nowMs, rivals).filter(({ address }) => this.#link.isForeign?.(address) !== true)
     const { mac } = this.#link
     const gateways = due.some(({ isEarly }) => isEarly) ? this.#link.gateways : []
     return due.flatMap(({ address: number, isEarly }) => {

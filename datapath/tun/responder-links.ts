@@ -53,6 +53,8 @@ export class ResponderLinks {
   /** While true, requests are answered, but announcements are skipped and address conflicts are not contested. */
   isPassive = false
   rivals: SnapshotRivals | undefined
+  /** The VIPs that only one interface announces. As in the kernel, all interfaces answer requests. */
+  announcedOn: ReadonlyMap<number, number | undefined> = new Map()
   readonly #schedule: AnnounceSchedule
   readonly #values: Float64Array
   readonly #known: Pick<Ipv6Addresses, 'write'>
@@ -106,6 +108,7 @@ export class ResponderLinks {
       const responder = new ArpResponder(
         {
           mac,
+          isForeign: (address) => this.#isForeign(address, link),
           // Evaluated on each use, because interfaces come and go.
           get otherMacs() {
             return otherMacs()
@@ -218,6 +221,10 @@ export class ResponderLinks {
     this.#speakers = open.flatMap(({ arp, nd }) => (nd === undefined ? [arp] : [arp, nd]))
   }
 
+  #isForeign(address: number, { ifindex }: DatapathLink): boolean {
+    return (this.announcedOn.get(address) ?? ifindex) !== ifindex
+  }
+
   #otherMacs(link: DatapathLink): Uint8Array[] {
     return this.#wanted.filter((other) => other !== link).map((other) => other.mac)
   }
@@ -265,6 +272,7 @@ export class ResponderLinks {
     const otherMacs = (): Uint8Array[] => this.#otherMacs(open.link)
     const link = {
       mac,
+      isForeign: (address: number) => this.#isForeign(address, open.link),
       get otherMacs() {
         return otherMacs()
       },
