@@ -110,6 +110,8 @@ export interface SnapshotAddress {
   /** The 16 bytes of an IPv6 address. Absent for IPv4. */
   ipv6?: Uint8Array
   role: 'announcer' | 'former' | 'other'
+  /** The only interface on which gratuitous ARP or NDP announces the VIP. Default: all interfaces. */
+  announcedOn?: number
   /** True for an anycast VIP: routers spread its flows over several nodes and may rehash them at any time. */
   isAnycast?: true
   /**

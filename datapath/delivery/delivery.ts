@@ -33,6 +33,7 @@ import { catchUp, DELIVERY_1, layoutOf, migrate } from './migration.ts'
 import { CELLS, ServiceSlots } from './service-slots.ts'
 import { TranslationTable } from './translation-table.ts'
 import { wasAnswered } from './udp-answers.ts'
+import { VipLinks } from './vip-links.ts'
 
 const PROGRAMS = [
   'dpr_arrive',
@@ -95,6 +96,7 @@ export class Delivery {
   readonly table: TranslationTable
   readonly meter: RequestMeter
   readonly slots: ServiceSlots
+  readonly vipLinks: VipLinks
   /** Whether the maps were inherited from the previous daemon. */
   readonly isContinued: boolean
   /**
@@ -144,6 +146,7 @@ export class Delivery {
     }
     const { maps, programs } = this.#object
     this.table = new TranslationTable(maps.delivery, maps.translations, buckets, maps.anchors)
+    this.vipLinks = new VipLinks(maps.asymmetric)
     this.#meterMemory = new Mapping(maps.meter, METER.bytes)
     this.meter = new RequestMeter(this.#meterMemory.words, randomBytes(4).readInt32LE())
     this.isContinued = kept !== undefined
@@ -167,9 +170,9 @@ export class Delivery {
   }
 
   /** File descriptors of the maps that the bypass program reuses. */
-  get bypassMaps(): Readonly<Record<'meter' | 'delivery' | 'cells', number>> {
-    const { meter, delivery, cells } = this.#object.maps
-    return { meter, delivery, cells }
+  get bypassMaps(): Readonly<Record<'meter' | 'delivery' | 'cells' | 'asymmetric', number>> {
+    const { meter, delivery, cells, asymmetric } = this.#object.maps
+    return { meter, delivery, cells, asymmetric }
   }
 
   /** Returns the file descriptor of an eBPF program. */
@@ -350,6 +353,7 @@ export class Delivery {
     )
     for (const [i, link] of nics.entries()) this.#writeLink(DELIVERY.links + i * LINK.bytes, link)
     view.setUint32(DELIVERY.loopback + LINK.ifindex, LOOPBACK_IFINDEX, true)
+    this.vipLinks.write(this.#plan.vipLinks ?? [], nics)
     view.setUint32(DELIVERY.linkCount, nics.length, true)
     this.#links = { own: [own[0], own[1]], uplink, device: this.#links.device, all: interfaces }
   }

@@ -44,6 +44,14 @@ export interface OpenPort {
   port: number
 }
 
+/** The interface whose subnet contains a floating VIP. */
+export interface VipLink {
+  address: string
+  ifindex: number
+  /** Whether a delivery fallback may use another NIC, on which an earlier release delivered redirected packets. */
+  hasFallbacks: boolean
+}
+
 export interface HostPlan {
   /** The TUN device, for example dpr0. It must exist and be up before `steer`. */
   device: string
@@ -55,6 +63,8 @@ export interface HostPlan {
   vips: readonly string[]
   /** Anycast VIPs. Those that this node announces are also listed in `routes`. */
   anycast?: readonly string[]
+  /** Set only on a host with several interfaces. */
+  vipLinks?: readonly VipLink[]
   /** MSS clamps by VIP. */
   clamps: readonly MssClamp[]
   /** Anycast VIPs that this node announces. If absent, routes left by a previous daemon expire. */

@@ -127,6 +127,8 @@ export class Routing {
   isLearning = false
   placesAllLocalClients = false
   rivals: Snapshot['rivals']
+  /** `SnapshotAddress.announcedOn` by address. */
+  announcedOn: ReadonlyMap<number, number | undefined> = new Map()
   #announced = new Set<number>()
   /** This node's IPs, keyed by alias address and by node IP. */
   #ownByAlias: ReadonlyMap<number, LocalAliasAddress> = new Map()
@@ -290,6 +292,7 @@ export class Routing {
     this.isLearning = snapshot.isLearning === true
     this.placesAllLocalClients = snapshot.placesAllLocalClients === true
     this.rivals = snapshot.rivals
+    this.announcedOn = new Map(snapshot.addresses.map(({ address, announcedOn }) => [address, announcedOn]))
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
     this.localUdpUntilMs = snapshot.localUdpUntilMs ?? -Infinity
     const { restores } = snapshot

@@ -183,6 +183,7 @@ export class Lead {
     }
     this.#links.isPassive = this.#core.routing.isPassive
     this.#links.rivals = this.#core.routing.rivals
+    this.#links.announcedOn = this.#core.routing.announcedOn
     const isOtherwise = this.#links.announce(this.#core.routing.announced, !this.#wasFresh, nowMs)
     this.#wasFresh = true
     return isChanged || isOtherwise

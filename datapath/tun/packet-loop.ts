@@ -138,7 +138,7 @@ export class PacketLoop {
     packet.isDecrypted = core.routing.isForWgIngress(slot, FRAME_AT)
     const checksumKnown = (vnet.vnetFlags(slot, VNET_AT) & (vnet.NEEDS_CSUM | vnet.DATA_VALID)) !== 0
     const verdict = core.verdictOn(slot, IP_AT, frameBytes - ETHERNET_BYTES, fromMember, checksumKnown, nowMs)
-    if (verdict === VERDICT_LOCAL) this.#transmit.local(slot, slotAddress, frameBytes)
+    if (verdict === VERDICT_LOCAL) this.#transmit.local(slot, slotAddress, frameBytes, fromMember)
     else if (verdict === VERDICT_MAC) this.#transmit.mac(slot, slotAddress, frameBytes)
     else if (verdict === VERDICT_IPIP) this.#transmit.ipip(slot, slotAddress, nowMs)
     else if (verdict === VERDICT_NAT) this.#transmit.nat(slot, slotAddress, frameBytes, nowMs)

@@ -67,6 +67,7 @@ const SOCKADDR_IN6_ADDRESS = 8
 /** Offset of the destination in an IPv4 header. */
 const IPV4_DESTINATION = 16
 const MAC_BYTES = 6
+const MAC_GROUP_BIT = 1
 const ETHERTYPE_AT = 12
 const ETHERTYPE_IPV4 = 0x0800
 const ETHERTYPE_IPV6 = 0x86dd
@@ -156,7 +157,7 @@ export class Transmitter {
    * Delivers the packet to the local stack through the TAP. The frame's source MAC tells the eBPF program
    * `dpr_from_tun` (delivery.bpf.c) how the packet originally arrived.
    */
-  local(slot: Uint8Array, slotAddress: number, frameBytes: number): void {
+  local(slot: Uint8Array, slotAddress: number, frameBytes: number, fromMember = false): void {
     const { packet, routing } = this.#core
     const { stripped } = packet
     if (packet.isRestored) replaceDestination(slot, packet, routing.restores!, isPartial(slot))
@@ -165,7 +166,10 @@ export class Transmitter {
       vnet.shiftVnetHeader(slot, VNET_AT + stripped, stripped)
       put16(slot, FRAME_AT + stripped + ETHERTYPE_AT, packet.isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
       slot.set(this.#tapMac, FRAME_AT + stripped + MAC_BYTES)
-    } else if (this.#macOfInterface.size > 1) slot.copyWithin(FRAME_AT + MAC_BYTES, FRAME_AT, FRAME_AT + MAC_BYTES)
+    } else if (this.#macOfInterface.size > 1) {
+      slot.copyWithin(FRAME_AT + MAC_BYTES, FRAME_AT, FRAME_AT + MAC_BYTES)
+      slot[FRAME_AT + MAC_BYTES] = (slot[FRAME_AT]! & ~MAC_GROUP_BIT) | (fromMember ? MAC_GROUP_BIT : 0)
+    }
     slot.set(this.#tapMac, FRAME_AT + stripped)
     const from = slotAddress + VNET_AT + stripped
     const bytes = vnet.VNET_HEADER_BYTES + frameBytes - stripped

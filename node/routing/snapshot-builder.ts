@@ -4,6 +4,7 @@ import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
 import type { SnapshotAddress, SnapshotMember, SnapshotCluster } from '../../datapath/snapshot.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import { entryNodeOf, isClaimed, present, type Vip } from '../state/claims.ts'
+import { hasDetectedInterfaces, longestMatch } from '../host/links/pool-subnets.ts'
 import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
 import { floatingIpOf } from '../state/floating-ips.ts'
 import { restoredAddress } from '../state/host-plan.ts'
@@ -49,6 +50,7 @@ export function buildCluster(
       ...(published.isAnycast && { isAnycast: true as const }),
       ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
       ...(published.isFloatingIp && floatingIpFieldsOf(published, indices, elsewhereMsOf(published, clusterState))),
+      ...(isClaimed(published) && announcedOn(published, clusterState)),
       ...aliasFieldsOf(published, clusterState, indices),
       flowMisses: flowMissesOf(published.address),
     })),
@@ -79,6 +81,13 @@ export function elsewhereMsOf(row: AnnouncedAddress, { config, nowMs }: ClusterS
   if (owner?.self !== true || nowMs - row.sinceMs > (config.floatingIps?.moveTimeoutMs ?? 0)) return undefined
   if (row.receiver?.self === true && floatingIpOf(owner.record, row.address)?.sighting?.isProven) return undefined
   return (Math.floor(nowMs / ARRIVAL_LAG_MS) - 1) * ARRIVAL_LAG_MS
+}
+
+/** Configured interfaces all announce every VIP, because a router may have an on-link route for it on any of them. */
+function announcedOn({ address }: Vip, { links, config }: ClusterState): Pick<SnapshotAddress, 'announcedOn'> {
+  const match =
+    links.usable.length > 1 && hasDetectedInterfaces(config) ? longestMatch(address, links.usable) : undefined
+  return match === undefined ? {} : { announcedOn: links.ifindexOf.get(match.attachment.address)! }
 }
 
 /** The owner answers ARP, in case the provider's router asks. */

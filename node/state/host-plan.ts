@@ -1,16 +1,17 @@
 /** Derives the host plan, the desired network configuration of this host, from the cluster state. Pure. */
 import type { MssClamp } from '../../datapath/host/nft.ts'
-import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
+import type { HostPlan, RoutePlan, VipLink } from '../../datapath/host/plan.ts'
 import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
-import { commonSegment, PUBLISHED_MAX, type Vip } from './claims.ts'
+import { commonSegment, isClaimed, PUBLISHED_MAX, type Vip } from './claims.ts'
 import type { Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { nodePortsOf, openPortsOf } from './services/node-ports.ts'
 import type { ServiceTable } from './services/table.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
+import { hasDetectedInterfaces, longestMatch, type PoolConfig } from '../host/links/pool-subnets.ts'
 import { encryptionBetween } from './path-choice.ts'
 import { hasLocalClients, arrivingNodeIps } from './own-record.ts'
 import { arrivingMtu } from './segment-mtus.ts'
@@ -50,22 +51,23 @@ export function restoredAddress({ addressing, publishedRanges }: Pick<Config, 'a
 export function hostPlan(
   view: Pick<MembershipState, 'addresses' | 'mtus'>,
   attachments: readonly HostAttachment[],
-  config: Pick<
-    Config,
-    | 'addressing'
-    | 'anycast'
-    | 'encryption'
-    | 'floatingIps'
-    | 'kubernetes'
-    | 'localClients'
-    | 'nodeAddress'
-    | 'nodeAddressIpv6'
-    | 'portGuard'
-    | 'reachedAt'
-    | 'publishNodeAddress'
-    | 'datapath'
-    | 'tunnels'
-  >,
+  config: PoolConfig &
+    Pick<
+      Config,
+      | 'addressing'
+      | 'anycast'
+      | 'encryption'
+      | 'floatingIps'
+      | 'kubernetes'
+      | 'localClients'
+      | 'nodeAddress'
+      | 'nodeAddressIpv6'
+      | 'portGuard'
+      | 'reachedAt'
+      | 'publishNodeAddress'
+      | 'datapath'
+      | 'tunnels'
+    >,
   services: ServiceTable,
   wgIngress?: WgIngress,
   kept: readonly string[] = [],
@@ -96,6 +98,12 @@ export function hostPlan(
   const anycast = vips.filter((address) => spread.has(address))
   // On Kubernetes, kube-proxy places the local clients.
   const placesAll = config.localClients === true && config.kubernetes === undefined
+  const unclaimed = new Set(view.addresses.flatMap((vip) => (isClaimed(vip) ? [] : vip.address)))
+  const vipLinks = vipLinksOf(
+    vips.filter((address) => !unclaimed.has(address)),
+    attachments,
+    config,
+  )
   const foreignIpip = leavesIpipToKernel(config) && { hasForeignIpip: true as const }
   return {
     device: datapath.device,
@@ -114,6 +122,7 @@ export function hostPlan(
     ],
     vips,
     ...(anycast.length > 0 && { anycast }),
+    ...(vipLinks.length > 0 && { vipLinks }),
     clamps: clamps(view, attachments, config, stillKept).filter(({ address }) => vips.includes(address)),
     ...(routes !== undefined && { routes }),
     ...(own.length > 0 && { ownAddresses: own }),
@@ -127,6 +136,15 @@ export function hostPlan(
     ...(config.kubernetes !== undefined && { openPorts: openPortsOf(services, vips) }),
     ...(config.portGuard !== undefined && { portGuard: config.portGuard }),
   }
+}
+
+/** On Kubernetes, packets keep their interface, because the network plugin may handle Services only on some. */
+function vipLinksOf(vips: readonly string[], attachments: readonly HostAttachment[], config: PoolConfig): VipLink[] {
+  if (attachments.length < 2 || config.kubernetes !== undefined) return []
+  return vips.flatMap((address) => {
+    const link = longestMatch(address, attachments)?.attachment
+    return link?.up === true ? { address, ifindex: link.ifindex, hasFallbacks: !hasDetectedInterfaces(config) } : []
+  })
 }
 
 /** Whether IPIP is left to the kernel. A Kubernetes network plugin, such as Calico, may carry pod traffic in it. */

@@ -17,6 +17,7 @@
  * Nothing else is validated, because the network stack does that.
  */
 #include "include/anchors.h"
+#include "include/delivery.h"
 #include "include/own-services.h"
 #include "include/requests.h"
 
@@ -47,6 +48,18 @@ struct {
 
 /* Number of packets that bypassed user space. */
 __u64 passed;
+
+/* Returns the interface on which the worker has delivered a redirected flow's SYN, or NULL for the current one. */
+inline_always const struct link *link_of(struct __sk_buff *skb, struct packet *packet)
+{
+	struct delivery *d = active_delivery();
+	__u8 ttl;
+
+	if (!d || d->link_count <= 1 || bpf_skb_load_bytes(skb, ETH_HLEN + offsetof(struct iphdr, ttl), &ttl, 1) != 0 ||
+	    ttl > FORWARDS_MAX || !find_service(packet) || route_at(d, packet->service.slot, 0, 0)->entrance != ENTRANCE_CLIENTS)
+		return NULL;
+	return vip_link(d, packet);
+}
 
 SEC("tc")
 int dpr_bypass(struct __sk_buff *skb)
@@ -86,7 +99,7 @@ int dpr_bypass(struct __sk_buff *skb)
 	__sync_fetch_and_add(&passed, 1);
 	if (active_meter() && find_service(packet))
 		meter_request(skb, packet);
-	return to_stack(skb);
+	return hand_over(skb, link_of(skb, packet), 0);
 }
 
 char LICENSE[] SEC("license") = "Apache-2.0";

@@ -19,7 +19,7 @@
  * Delivers a non-first fragment in the same way as the first fragment. The worker always delivers the first fragment
  * before the others.
  */
-inline_always int deliver_fragment(struct __sk_buff *skb, struct delivery *d, const struct packet *packet, __u32 came)
+inline_always int deliver_fragment(struct __sk_buff *skb, struct delivery *d, struct packet *packet, __u32 came)
 {
 	const struct datagram *datagram = find_datagram(d, packet);
 
@@ -135,7 +135,7 @@ inline_always int is_same_mac(const __u8 *a, const __u8 *b)
 /*
  * The worker uses the frame's source MAC to indicate how a packet arrived (../../tun/transmit.ts). The TUN device's own
  * MAC means that the packet came through a tunnel. An interface's MAC means that it arrived on that interface. Any
- * other MAC stands for the first interface.
+ * other MAC stands for the first interface. The group bit is set if a peer has sent the frame.
  */
 SEC("tc")
 int dpr_from_tun(struct __sk_buff *skb)
@@ -154,6 +154,11 @@ int dpr_from_tun(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	if (is_same_mac(ethernet.h_source, ethernet.h_dest))
 		return deliver_frame(skb, came | CAME_TUNNELLED);
+	if (ethernet.h_source[0] & 1) {
+		came |= CAME_FROM_PEER;
+		ethernet.h_source[0] &= ~1;
+		bpf_skb_store_bytes(skb, ETH_ALEN, ethernet.h_source, 1, 0);
+	}
 	for (__u32 i = 0; i < DELIVERY_LINKS && i < d->link_count; i++)
 		if (is_same_mac(ethernet.h_source, d->links[i].mac))
 			return deliver_frame(skb, came | i << CAME_LINK_SHIFT);

@@ -131,7 +131,7 @@ inline_always int refuse(struct __sk_buff *skb, struct per_cpu *per_cpu, struct 
 
 inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)
 {
-	__u32 came = packet->is_tunnelled & CAME_TUNNELLED;
+	__u32 came = (packet->is_tunnelled & CAME_TUNNELLED) | (packet->from_member & 1) * CAME_FROM_PEER;
 	struct delivery *d = active_delivery();
 	const struct link *link = NULL;
 	int result = d ? deliver(skb, IN_PLACE, d, packet, came, &link) : 0, action;

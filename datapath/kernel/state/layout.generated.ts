@@ -84,6 +84,9 @@ export const ENUM_MODE = {
 export const MEMBER_ELIGIBLE = 1
 export const MEMBER_FORWARD = 2
 export const MEMBER_DOWN = 4
+export const MEMBER_LOCAL_CLIENTS = 8
+export const MEMBER_LEARNING = 16
+export const MEMBER_PLACES_ALL = 32
 export const MEMBER_STARTING = 128
 export const MEMBER = {
   generation: 0,
@@ -107,6 +110,7 @@ export const ADDRESS_ALIAS = 64
 export const ADDRESS_HAS_ALIAS = 128
 export const ADDRESS_TAKEN_OVER = 256
 export const ADDRESS_FLOATING_IP = 512
+export const ADDRESS_ARRIVES = 32768
 export const ADDRESS = {
   address: 0,
   flags: 4,
@@ -166,14 +170,12 @@ export const OPTION_STATELESS = 1
 export const OPTION_AFFINITY = 2
 export const OPTION_IS_REMOTE = 4
 export const OPTION_IGNORES_LOAD = 8
-export const OPTION_HAS_LOCAL_CLIENTS = 16
 export const OPTION_SENDS_LOCAL_CLIENTS = 32
 export const ENUM_TABLE_OPTION = {
   stateless: 1,
   affinity: 2,
   isRemote: 4,
   ignoresLoad: 8,
-  hasLocalClients: 16,
   sendsLocalClients: 32,
 } as const
 export const TABLE = {

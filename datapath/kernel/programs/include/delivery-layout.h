@@ -254,7 +254,10 @@ struct reverse_path {
 	__be32 client;
 };
 
-/* The value is nonzero if strict rp_filter would drop the clients' packets. Each daemon creates its own map. */
+/*
+ * The value is nonzero if strict rp_filter would drop the clients' packets. With interface 0 in the key, the value is
+ * instead the index in `links` of the interface whose subnet contains the destination. Each daemon creates its own map.
+ */
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
 	__uint(map_flags, BPF_F_NO_PREALLOC);

@@ -114,7 +114,7 @@ inline_always const struct link *fallback_link(const struct delivery *d, const s
 	if (entrance == ENTRANCE_UPLINK)
 		return &d->uplink;
 	if (entrance == ENTRANCE_ARRIVAL)
-		return came & CAME_BY_WORKER ? &d->wg_ingress : NULL;
+		return arrival_link(d, came);
 	/*
 	 * The TUN device exists only while a daemon runs. Without a daemon, leave packets of established connections on
 	 * their current interface, because most firewalls accept them on any interface. Direct clients belong there anyway.

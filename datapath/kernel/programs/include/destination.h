@@ -11,18 +11,45 @@
 #define CAME_TUNNELLED 1
 #define CAME_BY_WORKER 2
 #define CAME_WITHOUT_DAEMON 4 /* no daemon runs, so no datapath has seen the packet; keep its interface and mark */
+#define CAME_FROM_PEER 0x80 /* a peer has redirected the packet by MAC rewriting */
 /* For packets from the worker, the bits above the flags hold the ingress interface's index in `links`. */
 #define CAME_LINK_SHIFT 8
 
 /* Flag of `choose_destination`: the firewall is expected to drop the packet. */
 #define TARGET_BLOCKED 0x20000
 
-/* Returns the interface on which a direct client's packet would have arrived, or NULL for the current interface. */
-inline_always const struct link *clients_link(const struct delivery *d, const struct packet *packet, __u32 came)
+/* Returns the interface whose subnet contains the packet's VIP, or NULL. */
+inline_always const struct link *vip_link(const struct delivery *d, struct packet *packet)
 {
+	struct reverse_path *path = (void *)packet->scratch;
+	const __u32 *place;
+
+	path->bits = 8 * (sizeof(path->ifindex) + sizeof(path->destination));
+	path->ifindex = 0;
+	path->destination = packet->server;
+	place = bpf_map_lookup_elem(&asymmetric, path);
+	return place ? &d->links[*place & (DELIVERY_LINKS - 1)] : NULL;
+}
+
+/* Returns the interface on which the packet has arrived, or NULL for the current interface. */
+inline_always const struct link *arrival_link(const struct delivery *d, __u32 came)
+{
+	if (!(came & CAME_BY_WORKER))
+		return NULL;
+	return came & CAME_TUNNELLED ? &d->wg_ingress : &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)];
+}
+
+/* Returns the interface on which a direct client's packet would have arrived, or NULL for the current interface. */
+inline_always const struct link *clients_link(const struct delivery *d, struct packet *packet, __u32 came)
+{
+	const struct link *link;
+
+	/* A client's own packet never changes its NIC, because that would bypass the firewall. */
+	if (__builtin_expect(d->link_count > 1, 0) && (came & (CAME_TUNNELLED | CAME_FROM_PEER)) && (link = vip_link(d, packet)))
+		return link;
 	if (came & CAME_TUNNELLED)
 		return is_alias(packet, SERVER) ? &family_of(d, packet)->link : &d->uplink;
-	return came & CAME_BY_WORKER ? &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)] : NULL;
+	return arrival_link(d, came);
 }
 
 /* Returns the flags OVERRIDE_* for the packet's client. */

@@ -4,8 +4,6 @@
 
 #include "packet.h"
 
-/* Maximum TTL after MAC forwarding, which limits forwarding loops. See loop-guard.ts. */
-#define FORWARDS_MAX 4
 /* A FIN or RST further than this many bytes from the expected sequence number is ignored (RFC 5961, 3). */
 #define SEQUENCE_WINDOW 65536
 /* See STRAY_WINDOW in tcp-flows.ts. */

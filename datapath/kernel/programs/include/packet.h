@@ -14,6 +14,9 @@
 #include "layout.h"
 #include "probes-layout.h"
 
+/* Maximum TTL after MAC forwarding, which limits forwarding loops. See loop-guard.ts. */
+#define FORWARDS_MAX 4
+
 /* See EXTENSIONS_MAX in ip-view.ts. */
 #define EXTENSIONS_MAX 8
 #define FRAGMENT_OFFSET 0x1fff

@@ -107,6 +107,12 @@ function anchorOf({ table }: Delivery, floatingIp: string): Uint8Array | undefin
 function linksOf(delivery: Delivery, { isIpv6, isTunnelled }: Route, { arrival, destination }: Sample) {
   const { own, uplink, device, all } = delivery.links
   const arrived = all.find(({ ifindex }) => ifindex === arrival)
+  const vipLink = delivery.vipLinks.of(addressText(destination))
+  if (vipLink !== undefined) {
+    const clients = all.find(({ ifindex }) => ifindex === vipLink.ifindex)
+    const { hasFallbacks } = vipLink
+    return { clients, arrival: hasFallbacks ? arrived : undefined, device, uplink: hasFallbacks ? uplink : undefined }
+  }
   if (isTunnelled) {
     const clients = isAlias(destination) ? own[Number(isIpv6)] : uplink
     return { clients, arrival: arrived, device, uplink }
