@@ -61,6 +61,7 @@ const DATAPATH_CONTRACT = /^datapath\/(?:(?:datapath|snapshot|counters|host\/pla
 /** The other files that node/ may import, each with the folders that use it. */
 const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/delivery': ['delivery', 'host', 'linux'],
+  'delivery/layout.generated': ['linux'],
   'delivery/prober': ['delivery'],
   'delivery/routes': ['delivery', 'evidence'],
   'delivery/service-slots': ['control', 'requests', 'roles', 'routing'],
@@ -72,6 +73,8 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'host/nft': ['state'],
   'host/wireguard': ['doctor', 'state', 'wireguard'],
   'kernel/bypass': ['linux'],
+  'kernel/check-cgroup': ['checks', 'schema'],
+  'kernel/filters-layout.generated': ['checks', 'linux'],
   'kernel/fallback': ['control', 'doctor', 'host', 'linux'],
   'kernel/floating-filter': ['control', 'floating-ips', 'host', 'linux'],
   'kernel/loader/classifier': ['host'],
@@ -86,6 +89,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'paths/address-prober': ['evidence', 'host', 'linux'],
   'paths/anycast-beacons': ['host', 'linux', 'vips'],
   'paths/client-prober': ['host', 'linux'],
+  'paths/client-resetter': ['linux'],
   'paths/host-ping': ['evidence', 'host', 'linux'],
   'paths/neighbours': ['api', 'evidence', 'host', 'linux'],
   'paths/translated-servers': ['host', 'linux'],

@@ -6,6 +6,7 @@
 import { randomBytes } from 'node:crypto'
 import { networkInterfaces, totalmem } from 'node:os'
 import type { HostPlan } from '../host/plan.ts'
+import { createLink } from '../kernel/loader/bpf-link.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { type KernelObject, loadObject } from '../kernel/loader/libbpf.ts'
 import { programId, programName } from '../kernel/loader/program-info.ts'
@@ -59,10 +60,8 @@ const DATAGRAMS_MAX = 2_048
 /** The eBPF programs assume that the TUN device is gone if `Delivery.tick` is not called for this long. */
 const DEVICE_LEASE_MS = 700
 
-/** bpf(2): BPF_LINK_CREATE with the attach type BPF_SK_LOOKUP. */
-const LINK_CREATE = 28
+/** The attach type BPF_SK_LOOKUP. */
 const SK_LOOKUP = 36
-const LINK_ATTRIBUTES_BYTES = 16
 
 /** Each daemon creates its own `meter` and `asymmetric` maps, and inherits the others. */
 const MAPS = [
@@ -380,12 +379,5 @@ function bucketsFor(flows: number, memoryBytes: number): number {
  * failure.
  */
 function observeLookups(programFd: number): number {
-  const namespace = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
-  const { view, address } = new libc.NativeMemory(LINK_ATTRIBUTES_BYTES)
-  view.setInt32(0, programFd, true)
-  view.setInt32(4, namespace, true)
-  view.setUint32(8, SK_LOOKUP, true)
-  const link = libc.bpf(LINK_CREATE, address, LINK_ATTRIBUTES_BYTES)
-  libc.close(namespace)
-  return link
+  return createLink(programFd, '/proc/thread-self/ns/net', SK_LOOKUP)
 }

@@ -19,14 +19,18 @@ import {
   ANCHOR_LIST,
   DELIVERY,
   FAMILY,
+  LOCAL_PORT_SHIFT,
+  LOCAL_TO_OWNER,
   NAT_ALIAS,
   NAT_ANCHOR,
   NAT_BUCKET,
   NAT_CLOSED,
+  NAT_FROM_VIP,
   NAT_KEPT,
   NAT_LOCAL_CLIENT,
   NAT_OPEN,
   NAT_POINTER,
+  NAT_SHIFTED,
   NAT_UDP,
   NAT_WAYS,
   TRANSLATION,
@@ -35,6 +39,14 @@ import { layoutOf } from './migration.ts'
 
 const KEY_BYTES = 8
 const ANCHOR_OFFSETS = Array.from({ length: FLOATING_IPS }, (_, i) => 4 * i)
+
+/** A local client's flow, with the addresses and ports that it has on `lo`. */
+export interface LocalFlow extends Pick<ProbedConnection, 'client' | 'published' | 'ports'> {
+  onWire: { client: number; ports: number }
+  /** A peer's index, LOCAL_TO_OWNER or HERE. */
+  destination: number
+  generation: number
+}
 
 export class TranslationTable implements SocketTranslations {
   /** The `delivery` eBPF map. */
@@ -161,18 +173,24 @@ export class TranslationTable implements SocketTranslations {
     return ((view.getUint16(pointer + TRANSLATION.otherPort) << 16) | servicePort) >>> 0
   }
 
-  /** Lists the connections from programs on this host that a peer serves. Reads the whole table. */
-  localClientsOf(peerIndex: number): { nodeIp: number; vip: number; clientPort: number; servicePort: number }[] {
-    const found = []
+  /** Lists the TCP flows of local clients. Reads the whole table. */
+  localFlows(): LocalFlow[] {
+    const found: LocalFlow[] = []
     const { view } = this.#buckets
-    for (let bucket = 0; !this.#isClosed && bucket < view.byteLength; bucket += NAT_BUCKET.bytes) {
+    for (let bucket = 0; !this.#isClosed && bucket + NAT_BUCKET.bytes <= view.byteLength; bucket += NAT_BUCKET.bytes) {
       for (let way = 0; way < NAT_WAYS; way++) {
         const key = bucket + NAT_BUCKET.keys + way * KEY_BYTES
         const entry = bucket + NAT_BUCKET.entries + way * TRANSLATION.bytes
-        if (view.getUint32(key) === 0 || (this.#flags(entry) & NAT_LOCAL_CLIENT) === 0) continue
-        if (view.getUint16(entry + TRANSLATION.otherPort, true) !== peerIndex) continue
-        const [nodeIp, vip] = [view.getUint32(key), view.getUint32(entry + TRANSLATION.destination)]
-        found.push({ nodeIp, vip, clientPort: view.getUint16(key + 4), servicePort: view.getUint16(key + 6) })
+        const flags = view.getUint32(key) === 0 ? 0 : this.#flags(entry)
+        if ((flags & (NAT_LOCAL_CLIENT | NAT_UDP)) !== NAT_LOCAL_CLIENT) continue
+        const onWire = { client: view.getUint32(key), ports: view.getUint32(key + 4) }
+        const destination = view.getUint16(entry + TRANSLATION.otherPort, true)
+        const tag = view.getUint32(entry + TRANSLATION.destination)
+        const published = destination < LOCAL_TO_OWNER ? tag : ~tag >>> 0
+        const client = flags & NAT_FROM_VIP ? published : onWire.client
+        const ports = (onWire.ports + (flags & NAT_SHIFTED ? LOCAL_PORT_SHIFT << 16 : 0)) >>> 0
+        const generation = view.getUint32(entry + TRANSLATION.extra, true)
+        found.push({ client, published, ports, onWire, destination, generation })
       }
     }
     return found

@@ -7,7 +7,7 @@ import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from './res
 
 /** A RST or an ACK probe to a client. See reset.ts. */
 export interface ClientSegment {
-  kind: 'reset' | 'question'
+  kind: 'reset' | 'question' | 'challenge'
   sequence: number
   ack: number
 }

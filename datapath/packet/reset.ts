@@ -1,5 +1,5 @@
 /**
- * Builds the TCP segments that close a client's connection when its backend is gone. There are three kinds:
+ * Builds the TCP segments that close a client's connection when its backend is gone. There are four kinds:
  *
  *   `reset`      a RST without ACK, with exactly the sequence number that the client expects (RFC 9293, 3.5.2 and
  *                3.10.7.4). If the number is only within the window, the client sends a challenge ACK (RFC 5961, 3.2),
@@ -8,18 +8,19 @@
  *                number is almost always outside the window, so the client just replies with an ACK that reveals the
  *                expected number (RFC 9293, 3.10.7.4).
  *   `refusal`    a RST that acknowledges a SYN, as from a closed port (RFC 9293, 3.10.7.1).
+ *   `challenge`  a SYN-ACK, which the client answers like a `question` (RFC 5961, 4.2).
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { put16, put32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
-import { IPV6_HEADER_BYTES, TCP_ACK, TCP_RST } from './ip-view.ts'
+import { IPV6_HEADER_BYTES, TCP_ACK, TCP_RST, TCP_SYN } from './ip-view.ts'
 
 const IP_BYTES = 20
 const TCP_BYTES = 20
 export const RESET_BYTES = IP_BYTES + TCP_BYTES
 export const IPV6_RESET_BYTES = IPV6_HEADER_BYTES + TCP_BYTES
 const TTL = 64
-const FLAGS = { reset: TCP_RST, question: TCP_ACK, refusal: TCP_RST | TCP_ACK } as const
+const FLAGS = { reset: TCP_RST, question: TCP_ACK, refusal: TCP_RST | TCP_ACK, challenge: TCP_SYN | TCP_ACK } as const
 export type ResetKind = keyof typeof FLAGS
 
 /**

@@ -37,6 +37,11 @@ export class ClientProber {
   /** IPv6 socket; -1 if the host has no IPv6. */
   readonly #ipv6Fd = openRawSocket(libc.IPPROTO_RAW, libc.AF_INET6)
 
+  /** @param priority the socket priority by which the datapath on `lo` tells a probe from a local client */
+  constructor(priority = 0) {
+    for (const fd of [this.#localFd, this.#ipv6Fd]) libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_PRIORITY, priority)
+  }
+
   /**
    * Sends a segment to the client, or without one a SYN to the local socket.
    * @returns whether the kernel accepted the packet

@@ -147,7 +147,7 @@ export class LocalFlows {
     const wanted = FLOW_STATE[list.state[i]!]
     if (wanted === undefined) return
     this.#seenPorts[ports & 0xffff] = 1
-    if (sockets.isCheckSocket(list.own, client, published)) return
+    if (sockets.isLoopbackSocket(list, client, published)) return
     const hash = flows.hashOf(client, published, ports, PROTOCOL_TCP)
     let entry = flows.find(hash, client, published, ports, PROTOCOL_TCP)
     if (entry < 0) {

@@ -71,6 +71,7 @@ export function partitionSockets(list: LocalSockets, choice: QueueChoice): Local
     addresses: list.addresses,
     servicePorts: list.servicePorts,
     own: list.own,
+    nodeIps: list.nodeIps,
     shownPorts: Uint16Array.from(shownPorts),
     established: 0,
     ...socketArrays(size),

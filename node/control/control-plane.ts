@@ -408,7 +408,8 @@ export class ControlPlane {
     const isRestarting = (id: string) => this.#leases.isRestarting(id, nowMs)
     const flowMissesWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.record.attachments.filter(({ up }) => up)
-    const hasLocalClients = clusterState.services.table.hasGates
+    const hasLocalClients =
+      clusterState.services.table.hasGates || clusterState.self.member.record.localClients === true
     const hasStickyClients = clusterState.config.keepStickyClients === true && clusterState.services.table.hasAffinity
     if (
       this.hosts.evaluate(clusterState, { flowMissesWait, hasLocalClients, hasStickyClients, isRestarting }, linksUp)

@@ -254,11 +254,14 @@ class Daemon {
       files: host.files,
       bootId: host.bootId,
       end: (sockets) => parts.endConnections({ sockets }),
+      localClients: parts.localClients,
       isHostEnding: host.process.isHostShuttingDown,
       runtimeDirectory: config.runtimeDirectory,
       log,
       warnings,
     })
+    // This step runs after the host changes have been reverted.
+    undo.add('late local clients', () => clients.endLocalClients())
     const isEarly = early !== undefined
     const bringUp = new BringUp({ ...wiring, parts, isEarly, setup, clients, asked: exits.asked, datapathFailed })
     this.#bringUp = bringUp

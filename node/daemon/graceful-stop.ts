@@ -17,7 +17,7 @@ import { ipNumber } from '../../system/ip/ip-text.ts'
 import { SocketScope } from '../../system/sockets/local-sockets.ts'
 import { eachPort } from '../base/config/ports.ts'
 import type { Files } from '../host/files.ts'
-import type { EndedSockets } from '../host/sockets.ts'
+import type { EndedSockets, LocalClient, LocalClientTable } from '../host/sockets.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import { readJsonFile } from '../host/files/json-file.ts'
 import { Saver } from '../host/files/saver.ts'
@@ -26,6 +26,8 @@ import type { DrainJson } from '../base/schema/drain-api.ts'
 import { PROBE_INTERVAL_MS } from '../base/constants.ts'
 import { parseIp } from '../base/config/ip.ts'
 import { HANDOVER_MAX_MS } from '../features/ownership/vips/vip-transfer.ts'
+import { breaksAtStop } from '../features/flows/resets/local-clients.ts'
+import { arrivingNodeIps } from '../state/own-record.ts'
 import type { Logger } from '../base/log.ts'
 import { isDrained, type Drain } from '../features/maintenance/drain/drain.ts'
 import type { Warnings } from '../base/warnings.ts'
@@ -187,6 +189,8 @@ export interface Served {
   shared: readonly string[]
   /** Anycast VIPs. The journal lists them only while their routes are announced. */
   anycast?: readonly string[]
+  /** The addresses at which local clients reach the services. */
+  local?: readonly string[]
   /** Drain timeout of a stop. */
   drainMs: number
 }
@@ -195,9 +199,16 @@ const servedSchema = z.object({
   ports: z.array(z.int().min(1).max(65_535)),
   shared: z.array(z.string()),
   anycast: z.array(z.string()).default([]),
+  local: z.array(z.string()).optional(),
   drainMs: z.int().min(0),
 })
 const journalSchema = z.object({ bootId: z.string(), addresses: z.array(z.string()) })
+
+/** Selects the connections of local clients that a stop breaks. */
+interface BrokenClients {
+  addresses: number[]
+  isBroken: (client: LocalClient) => boolean
+}
 
 export interface ClientResetsOptions {
   files: Files
@@ -208,6 +219,7 @@ export interface ClientResetsOptions {
   warnings?: Warnings
   /** Resets the connections in a scope. */
   end: (scope: SocketScope) => Promise<EndedSockets>
+  localClients: Pick<LocalClientTable, 'list' | 'end'>
   isHostEnding: () => Promise<boolean>
 }
 
@@ -216,7 +228,8 @@ export interface ClientResetsOptions {
  * sends the RSTs, because it knows the sequence numbers. Without them, clients would hang until they time out.
  *
  * A stop breaks a connection if its VIP is removed from this host and a peer can take the VIP over. If no peer can, the
- * connection is left open for the next daemon to resume, unless the host is shutting down.
+ * connection is left open for the next daemon to resume, unless the host is shutting down. A local client's
+ * connection cannot be resumed, and is always reset.
  *
  * `dpr node stop` does the same after the daemon has died, using state saved in the runtime directory.
  */
@@ -228,9 +241,21 @@ export class ClientResets {
   readonly #end: (scope: SocketScope) => Promise<EndedSockets>
   readonly #isHostEnding: () => Promise<boolean>
   readonly #saver: Saver
+  readonly #localClients: ClientResetsOptions['localClients']
+  /** Set by `send`, because the files are gone when the stop has finished. */
+  #broken: BrokenClients | undefined
   #text = ''
 
-  constructor({ files, bootId, runtimeDirectory, log, warnings, end, isHostEnding }: ClientResetsOptions) {
+  constructor({
+    files,
+    bootId,
+    runtimeDirectory,
+    log,
+    warnings,
+    end,
+    localClients,
+    isHostEnding,
+  }: ClientResetsOptions) {
     this.#saver = new Saver({
       write: () => files.replace(join(runtimeDirectory, FILE), this.#text, 0o600),
       about: 'served-file',
@@ -243,6 +268,7 @@ export class ClientResets {
     this.#directory = runtimeDirectory
     this.#log = log
     this.#end = end
+    this.#localClients = localClients
     this.#isHostEnding = isHostEnding
   }
 
@@ -250,8 +276,8 @@ export class ClientResets {
    * Saves the served ports and VIPs, so that `dpr node stop` can reset client connections even after this daemon has
    * died. Call it periodically.
    */
-  note({ ports, shared, anycast, drainMs }: Served): void {
-    const text = `${JSON.stringify({ ports, shared, anycast, drainMs })}\n`
+  note({ ports, shared, anycast, local, drainMs }: Served): void {
+    const text = `${JSON.stringify({ ports, shared, anycast, local, drainMs })}\n`
     if (text === this.#text) return
     this.#text = text
     void this.#saver.save()
@@ -260,7 +286,7 @@ export class ClientResets {
   /** Returns the connections that a stop would break and the drain timeout, or undefined if there are none. */
   async ending(): Promise<{ scope: SocketScope; drainMs: number } | undefined> {
     const scope = await this.#scope()
-    return scope && { scope, drainMs: this.#read(FILE, servedSchema)!.drainMs }
+    return scope && { scope, drainMs: this.drainMs }
   }
 
   /**
@@ -269,6 +295,8 @@ export class ClientResets {
    */
   async send(): Promise<void> {
     await this.#saver.stop({ once: false })
+    this.#broken = this.#brokenClients()
+    await this.endLocalClients()
     try {
       const scope = await this.#scope()
       if (scope === undefined) return
@@ -282,6 +310,32 @@ export class ClientResets {
     } catch (error) {
       this.#log.warn({ event: 'clients-told', error }, 'failed to reset the remaining client connections')
     }
+  }
+
+  /**
+   * Resets the connections of local clients, if `send` was called. Call it again once the VIPs are removed, because a
+   * pool reconnects at once. Never rejects.
+   */
+  async endLocalClients(): Promise<void> {
+    if (this.#broken === undefined) return
+    try {
+      const ended = await this.#localClients.end(this.#broken.addresses, this.#broken.isBroken)
+      if (ended > 0) this.#log.info({ event: 'clients-told', ended }, 'reset the connections of local clients')
+    } catch (error) {
+      this.#log.warn({ event: 'clients-told', error }, 'failed to reset the connections of local clients')
+    }
+  }
+
+  /** Lists the open connections of local clients that a stop would break. */
+  async localClients(): Promise<LocalClient[]> {
+    const broken = this.#brokenClients()
+    const all = broken === undefined ? [] : await this.#localClients.list(broken.addresses)
+    return all.filter((client) => client.isEstablished && broken!.isBroken(client))
+  }
+
+  /** The drain timeout of the last daemon. */
+  get drainMs(): number {
+    return this.#read(FILE, servedSchema)?.drainMs ?? 0
   }
 
   /** Deletes the saved state once the node no longer serves anything. */
@@ -301,8 +355,19 @@ export class ClientResets {
     const ours = [...new Set([...journal.addresses, ...served.anycast])]
     const shared = ours.filter((address) => served.shared.includes(address))
     const ending = shared.length < ours.length && (await this.#isHostEnding()) ? ours : shared
-    const numbers = ending.filter((address) => parseIp(address) !== undefined).map(ipNumber)
+    const numbers = numbersOf(ending)
     return numbers.length === 0 || served.ports.length === 0 ? undefined : new SocketScope(numbers, served.ports)
+  }
+
+  #brokenClients(): BrokenClients | undefined {
+    const served = this.#read(FILE, servedSchema)
+    const journal = this.#read(JOURNAL, journalSchema)
+    if (served === undefined || journal?.bootId !== this.#bootId) return undefined
+    const removed = new Set(numbersOf([...journal.addresses, ...served.anycast]))
+    return {
+      addresses: served.local ? numbersOf(served.local) : [...removed],
+      isBroken: (one) => breaksAtStop(one, removed),
+    }
   }
 
   #read<T>(name: string, schema: z.ZodType<T>): T | undefined {
@@ -310,9 +375,14 @@ export class ClientResets {
   }
 }
 
+function numbersOf(addresses: readonly string[]): number[] {
+  return addresses.filter((address) => parseIp(address) !== undefined).map(ipNumber)
+}
+
 /** Returns the data that is needed to stop this node later if its daemon is no longer running. */
-export function servedOf({ addresses, config, services, shared }: ClusterState): Served {
+export function servedOf({ addresses, config, plan, services, shared }: ClusterState): Served {
   const ports = eachPort(services.table.ports('tcp'))
   const anycast = addresses.filter(({ isAnycast }) => isAnycast).map(({ address }) => address)
-  return { ports, shared, anycast, drainMs: config.exits.drainTimeoutMs }
+  const local = config.kubernetes ? [] : [...plan.vips, ...arrivingNodeIps(config).map(({ address }) => address)]
+  return { ports, shared, anycast, local, drainMs: config.exits.drainTimeoutMs }
 }

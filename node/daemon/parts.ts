@@ -66,6 +66,8 @@ export function makeParts(wiring: Wiring) {
     handoff,
     resets,
     endConnections,
+    localClients: core.localClients,
+    localClientUse: core.localClientUse,
     ender: core.ender,
     failover,
     floatingIps,

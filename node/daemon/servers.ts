@@ -124,6 +124,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.health.conditions,
     ...(parts.deliveryWatch?.overrides.conditions ?? []),
     ...parts.evidence.conditions,
+    ...parts.localClientUse.conditions,
     ...parts.drain.conditions(),
     ...parts.deploys.conditions,
     ...parts.fitness.conditions,

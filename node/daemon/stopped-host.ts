@@ -17,13 +17,14 @@ import { readBootId } from '../host/links/host-table.ts'
 import { linuxFiles } from '../host/linux/files.ts'
 import { isHostShuttingDown } from '../host/linux/process.ts'
 import { linuxSockets } from '../host/linux/sockets.ts'
+import type { LocalClientTable } from '../host/sockets.ts'
 import { CONTROL_SOCKET } from '../interfaces/api/control-client.ts'
 import { forgetDatapath } from './datapath-file.ts'
 import { removePinnedClients } from '../features/flows/affinity/pinned-clients.ts'
 import { removeLists } from '../features/flows/resets/list-file.ts'
 import { removeState } from '../features/ownership/floating-ips/saved-state.ts'
 import { writeVerdicts } from '../features/ownership/roles/verdict-file.ts'
-import { openSockets, DrainedFile } from '../features/maintenance/drain/drain.ts'
+import { openConnections, DrainedFile } from '../features/maintenance/drain/drain.ts'
 import { NodeError, errnoOf } from '../base/errors.ts'
 import { acquireSingleInstance, isInstanceAlive } from '../host/process/single-instance.ts'
 import { ClientResets } from './graceful-stop.ts'
@@ -81,14 +82,16 @@ export async function waitForConnections(
   drainMs: number | undefined,
   onPoll: (left: number) => void,
 ): Promise<number> {
-  const ending = await clientResets(runtimeDirectory, log).ending()
-  if (ending === undefined) return 0
+  if (!existsSync(join(runtimeDirectory, JOURNAL))) return 0
+  const localClients = linuxSockets.localClients()
+  const clients = clientResets(runtimeDirectory, log, localClients)
+  const ending = await clients.ending()
   const translations = TranslationTable.attached()
   const sockets = new SocketReader({ translations })
-  const endMs = performance.now() + (drainMs ?? ending.drainMs)
+  const endMs = performance.now() + (drainMs ?? clients.drainMs)
   try {
     for (;;) {
-      const left = openSockets(await sockets.list(ending.scope))
+      const left = openConnections(ending && (await sockets.list(ending.scope)), await clients.localClients())
       if (left > 0) onPoll(left)
       if (left === 0 || performance.now() >= endMs || (await isInstanceAlive())) return left
       await sleep(BUSY_POLL_MS)
@@ -96,6 +99,7 @@ export async function waitForConnections(
   } finally {
     sockets.close()
     translations?.close()
+    await localClients.close()
   }
 }
 
@@ -107,18 +111,20 @@ export async function waitForConnections(
  * @throws NodeError E_ALREADY_RUNNING or HostError E_HOST_BUSY while a daemon is running; any cleanup error
  */
 export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, busyMs = 0): Promise<boolean> {
-  const clients = clientResets(runtimeDirectory, log)
+  const localClients = linuxSockets.localClients()
+  const clients = clientResets(runtimeDirectory, log, localClients)
   const wasLeft = await whenFree(runtimeDirectory, log, busyMs, async (host) => {
     const lock = await acquireSingleInstance()
     try {
       await clients.send()
       await host.undo()
+      await clients.endLocalClients()
       removeLeftoverCgroups()
       rmSync(join(runtimeDirectory, CONTROL_SOCKET), { force: true })
     } finally {
       await lock.release()
     }
-  })
+  }).finally(() => localClients.close())
   await clients.forget()
   new DrainedFile(linuxFiles, runtimeDirectory, '').write(undefined)
   removePinnedClients(linuxFiles, runtimeDirectory)
@@ -142,9 +148,9 @@ export async function openStoppedHost(runtimeDirectory: string, log: HostLog): P
   return whenFree(runtimeDirectory, log, 0, (host) => host.repair())
 }
 
-function clientResets(runtimeDirectory: string, log: HostLog): ClientResets {
+function clientResets(runtimeDirectory: string, log: HostLog, localClients: LocalClientTable): ClientResets {
   const host = { files: linuxFiles, bootId: readBootId(), end: linuxSockets.end, isHostEnding: isHostShuttingDown }
-  return new ClientResets({ ...host, runtimeDirectory, log })
+  return new ClientResets({ ...host, localClients, runtimeDirectory, log })
 }
 
 async function whenFree(

@@ -16,6 +16,31 @@ export interface EndedSockets {
   left: number
 }
 
+/** A TCP connection from a program, container or routed client of this host to a service address. */
+export interface LocalClient {
+  client: number
+  /** The client's address after the host's own NAT. */
+  source: number
+  published: number
+  /** In the flow table's format. */
+  ports: number
+  isEstablished: boolean
+  /** A peer that this node has selected, or this node. `other` is the VIP's owner, or unknown. */
+  server: { index: number; generation: number } | 'here' | 'other'
+  /** The client's address, and the ports, as a local server's socket has them. */
+  atServer: { client: number; ports: number }
+  /** Whether the datapath translates the ports for the local server. */
+  hasTargetPort: boolean
+}
+
+/** The local clients' connections, without health checks. The methods reject if the kernel cannot list them. */
+export interface LocalClientTable {
+  list(addresses: readonly number[]): Promise<LocalClient[]>
+  /** Resets both ends of the selected connections. @returns their number */
+  end(addresses: readonly number[], isSelected: (client: LocalClient) => boolean): Promise<number>
+  close(): Promise<void>
+}
+
 export interface HostSockets {
   /**
    * Returns a factory for readers of the connections. Each reader serves one listing at a time.
@@ -30,6 +55,9 @@ export interface HostSockets {
   readonly activity: typeof readActivity
   /** Resets the connections in a scope, or only the selected ones. See `SockDiag.end`. */
   readonly end: (scope: SocketScope, isSelected?: (client: number, ports: number) => boolean) => Promise<EndedSockets>
+  readonly localClients: () => LocalClientTable
+  /** Returns the addresses of the host's DNS resolvers. */
+  readonly resolvers: () => readonly string[]
   /** Returns the text of a sysctl below net.ipv4; empty if it cannot be read. */
   readonly sysctl: (name: string) => string
 }

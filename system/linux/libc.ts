@@ -43,6 +43,7 @@ export const NETLINK_SOCK_DIAG = 4
 export const NETLINK_NETFILTER = 12
 export const SOL_SOCKET = 1
 export const SOL_PACKET = 263
+export const SO_PRIORITY = 12
 export const SO_RCVTIMEO = 20
 export const SO_ATTACH_FILTER = 26
 export const SO_SNDBUFFORCE = 32

@@ -21,7 +21,7 @@
  */
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { readFile } from 'node:fs/promises'
+import { readFileSync } from 'node:fs'
 import {
   type SocketList,
   TCP_CLOSE_WAIT,
@@ -96,7 +96,7 @@ export class Conntrack {
   async addTo(list: SocketList, flows = Infinity): Promise<void> {
     const begunMs = libc.boottimeMs()
     if (!this.#hasFound && list.count >= flows && begunMs < this.#restsUntilMs) return
-    if (!((await trackedConnections()) > 0)) return
+    if (!(trackedConnections() > 0)) return
     this.#dump ??= new NetlinkDump(libc.NETLINK_NETFILTER, failure)
     const before = list.count
     await this.#dump.run({
@@ -120,11 +120,15 @@ export class Conntrack {
  * Whether conntrack is active in this network namespace. If the table is empty, a loopback datagram is sent as a test.
  */
 export async function isTracking(): Promise<boolean> {
-  return (await trackedConnections()) > 0 || ((await sendLoopbackDatagram()) && (await trackedConnections()) > 0)
+  return trackedConnections() > 0 || ((await sendLoopbackDatagram()) && trackedConnections() > 0)
 }
 
-async function trackedConnections(): Promise<number> {
-  return Number(await readFile(COUNT_FILE, 'latin1').catch(() => '0'))
+function trackedConnections(): number {
+  try {
+    return Number(readFileSync(COUNT_FILE, 'latin1'))
+  } catch {
+    return 0
+  }
 }
 
 async function sendLoopbackDatagram(): Promise<boolean> {
@@ -218,6 +222,7 @@ let serverFlags = 0
 /** Offsets of the attribute CTA_TUPLE_ORIG, and of the value of CTA_LABELS or 0. */
 let originalAt = 0
 let labelsAt = 0
+const replyIpv6At = { source: 0, destination: 0 }
 
 /**
  * Returns a message handler that adds dumped connections to a list, except those whose server `isGone`. Only IPv4
@@ -242,9 +247,20 @@ export function takeConnections(list: SocketList, isGone: (server: number) => bo
 /** A conntrack entry. It is valid only during the call that receives it. */
 export interface TrackedConnection {
   original: Tuple
+  reply: Tuple
+  /** Copies the addresses of an IPv6 entry's `reply`, whose source is the server. */
+  replyIpv6: () => { client: Uint8Array; published: Uint8Array }
+  /** Undefined unless the entry is an open TCP connection. */
+  tcp: 'established' | 'half-closed' | undefined
   hasDnat: boolean
   isAnswered: boolean
   hasLabel: (bit: number) => boolean
+}
+
+const OPEN_STATES: Readonly<Record<number, TrackedConnection['tcp']>> = {
+  [CT_ESTABLISHED]: 'established',
+  [CT_FIN_WAIT]: 'half-closed',
+  [CT_CLOSE_WAIT]: 'half-closed',
 }
 
 /** Dumps that `selectConnections` can reuse, because their native memory is never freed. */
@@ -258,14 +274,20 @@ export async function selectConnections(
   action: 'list' | 'delete',
   isSelected: (connection: TrackedConnection) => boolean,
 ): Promise<{ original: Tuple; reply: Tuple }[]> {
-  if (!((await trackedConnections()) > 0)) return []
+  if (!(trackedConnections() > 0)) return []
   const found: { original: Tuple; reply: Tuple; key: Uint8Array[] }[] = []
   const take: MessageHandler = (type, bytes, at, end) => {
     if (type !== CT_NEW || end - at < NFGENMSG_BYTES) return false
     readEntry(bytes, at + NFGENMSG_BYTES, end)
     const [hasDnat, isAnswered] = [(status & IPS_DST_NAT) !== 0, (status & IPS_SEEN_REPLY) !== 0]
     const hasLabel = (bit: number) => labelsAt !== 0 && ((bytes[labelsAt + (bit >> 3)]! >> (bit & 7)) & 1) === 1
-    if (original.protocol === 0 || !isSelected({ original, hasDnat, isAnswered, hasLabel })) return true
+    const replyIpv6 = () => ({
+      client: bytes.slice(replyIpv6At.destination, replyIpv6At.destination + 16),
+      published: bytes.slice(replyIpv6At.source, replyIpv6At.source + 16),
+    })
+    const tcp = isAnswered ? OPEN_STATES[tcpState] : undefined
+    if (original.protocol === 0 || !isSelected({ original, reply, replyIpv6, tcp, hasDnat, isAnswered, hasLabel }))
+      return true
     const tuple = Uint8Array.from(bytes.subarray(originalAt, originalAt + u16le(bytes, originalAt)))
     found.push({
       original: { ...original },
@@ -330,6 +352,7 @@ function readEnd(bytes: Uint8Array, at: number, nest: number, type: number, valu
     if (type === CTA_IP_V4_SRC) tuple.source = u32(bytes, at)
     else if (type === CTA_IP_V4_DST) tuple.destination = u32(bytes, at)
   } else if (nest === CTA_TUPLE_IP && valueBytes === 16) {
+    if (tuple === reply) replyIpv6At[type === CTA_IP_V6_SRC ? 'source' : 'destination'] = at
     if (type === CTA_IP_V6_SRC) tuple.source = ipv6Number(bytes, at)
     else if (type === CTA_IP_V6_DST) tuple.destination = ipv6Number(bytes, at)
   } else if (nest === CTA_TUPLE_PROTO && type === CTA_PROTO_NUM) {

@@ -140,6 +140,8 @@ export interface LocalSockets {
   addresses: Uint32Array
   servicePorts: Uint16Array
   own?: SocketScope['own'] | undefined
+  /** This node's IPs, which its local clients have as their source. */
+  nodeIps?: readonly number[] | undefined
   /** Only in a list that holds a subset of the sockets: the service ports that have a socket in the full list. */
   shownPorts?: Uint16Array
   /** Number of sockets in the ESTABLISHED state. */
@@ -159,6 +161,14 @@ export interface LocalSockets {
  */
 export function isCheckSocket(own: LocalSockets['own'], client: number, published: number): boolean {
   return (own?.get(client) ?? client) === published || isHairpinAddress(client)
+}
+
+/**
+ * Whether a server's socket belongs to a health check or a local client, and so must get no flow entry. In node-IP mode,
+ * a local client that has connected to a peer's node IP is an ordinary flow.
+ */
+export function isLoopbackSocket({ own, nodeIps }: LocalSockets, client: number, published: number): boolean {
+  return isCheckSocket(own, client, published) || (nodeIps?.includes(client) === true && own?.has(client) !== true)
 }
 
 /** Builds a socket list. Ignores sockets that are out of scope or not in `LISTED_STATES`. */
@@ -224,6 +234,7 @@ export class SocketList {
       addresses: this.scope.addresses,
       servicePorts: this.scope.servicePorts,
       own: this.scope.own,
+      nodeIps: this.scope.translated,
       established,
       client: client.subarray(0, count),
       published: published.subarray(0, count),

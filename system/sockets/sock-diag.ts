@@ -144,6 +144,7 @@ const INET_DIAG_REQ_BYTECODE = 1
 const IPPROTO_TCP = 6
 const BC_JMP = 1
 const BC_S_COND = 7
+const BC_D_COND = 8
 const BC_S_EQ = 11
 const MAPPED_PREFIX = 0xffff
 
@@ -165,14 +166,16 @@ const REJECT = Infinity
 /**
  * Builds a dump request for the scope's sockets of one address family.
  * @param detail bit masks of the socket states to list, and of the attributes to add to each socket
+ * @param side the end of the sockets that has one of the scope's addresses
  */
 export function dumpRequest(
   family: number,
   scope: SocketScope,
   sequence: number,
   detail = { states: LISTED_STATES, extensions: 0 },
+  side: 'local' | 'remote' = 'local',
 ): Uint8Array {
-  const filter = scopeFilter(scope)
+  const filter = scopeFilter(scope, side === 'local' ? BC_S_COND : BC_D_COND)
   const attributes = filter.length === 0 ? [] : [encodeAttribute(INET_DIAG_REQ_BYTECODE, filter)]
   // SYN_RECV also matches request sockets (incomplete handshakes).
   const header = diagHeader(family, IPPROTO_TCP, detail.states)
@@ -195,7 +198,10 @@ export function diagHeader(family: number, protocol: number, states: number): Bu
  *
  * The port or address test is omitted if it has too many values.
  */
-export function scopeFilter({ shown: addresses, shownPorts: servicePorts }: SocketScope): Uint8Array<ArrayBuffer> {
+export function scopeFilter(
+  { shown: addresses, shownPorts: servicePorts }: SocketScope,
+  addressTest = BC_S_COND,
+): Uint8Array<ArrayBuffer> {
   const ports = servicePorts.length <= FILTER_PORTS_MAX ? servicePorts.length : 0
   // Skip the address test if there are IPv6 addresses: the scope has only their hashes (`ipv6Number`), which the kernel
   // cannot match.
@@ -216,7 +222,7 @@ export function scopeFilter({ shown: addresses, shownPorts: servicePorts }: Sock
     at = jumpOrTest(
       view,
       at,
-      BC_S_COND,
+      addressTest,
       ADDRESS_TEST_BYTES,
       i < hosts - 1 ? at + ADDRESS_TEST_BYTES + OP_BYTES : REJECT,
     )

@@ -1,10 +1,10 @@
 /** The child process of `dpr node deploy`, and the signals that interrupt a deploy. */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { accessSync, constants, statSync, writeFileSync } from 'node:fs'
+import { accessSync, constants, statSync } from 'node:fs'
 import { constants as system } from 'node:os'
 import { delimiter, resolve } from 'node:path'
-import type { CheckCgroup, CheckScope } from '../../../datapath/kernel/check-cgroup.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
+import type { LocalPrograms } from '../../../node/host/checks/local-program.ts'
 import type { CommandResult } from '../../../node/interfaces/api/deploy-client.ts'
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
@@ -20,7 +20,7 @@ export class DeployCommand {
   readonly #args: readonly string[]
   readonly #isJson: boolean
   #child: ChildProcess | undefined
-  #cgroup: CheckCgroup | undefined
+  #local: LocalPrograms | undefined
 
   /**
    * @param isJson whether to keep standard output free, by sending the command's output to standard error
@@ -50,15 +50,15 @@ export class DeployCommand {
   }
 
   /** Keeps the command's connections on this node until `close`, so that no peer answers its tests of the new release. */
-  async keepLocal(scope: CheckScope): Promise<void> {
-    const loaded = await import('../../../datapath/kernel/check-cgroup.ts')
-    this.#cgroup = new loaded.CheckCgroup()
-    writeFileSync(this.#cgroup.prepare(scope), '0')
+  async keepLocal(scope: Parameters<LocalPrograms['enter']>[0]): Promise<void> {
+    const loaded = await import('../../../node/host/checks/local-program.ts')
+    this.#local = new loaded.LocalPrograms()
+    this.#local.enter(scope)
   }
 
   /** Makes the servers that the command has started ordinary clients. */
-  close(): void {
-    this.#cgroup?.close()
+  async close(): Promise<void> {
+    await this.#local?.close()
   }
 
   run(): Promise<CommandResult> {

@@ -80,7 +80,7 @@ export default class NodeDeploy extends Command {
           .catch((error: Error) => this.warn(`a peer may answer the command's connections to a VIP: ${error.message}`))
       await client.run()
     } finally {
-      command.close()
+      await command.close()
       stopCatching()
       if (flags.json && client.result !== undefined) this.log(jsonText(client.result))
     }

@@ -54,6 +54,9 @@ export function simulatedSockets(stack: Stack): HostSockets {
       for (const socket of selected) socket.abort()
       return { ended: selected.length, left: 0 }
     },
+    // All simulated clients have machines of their own.
+    localClients: () => ({ list: async () => [], end: async () => 0, close: async () => undefined }),
+    resolvers: () => [],
     sysctl: (name) => (name === 'ip_local_port_range' ? '32768 60999' : ''),
   }
 }

@@ -497,6 +497,12 @@ export const RAISED_CONDITIONS = {
     hasDoctorCheck: true,
     category: 'none',
   }),
+  'local-clients-stay': warning(
+    'node',
+    'Clients on a node stay there although only its peers can serve them',
+    'set `localClients: true`, and use the eBPF datapath',
+    { textAdvises: true, delayMs: 5_000 },
+  ),
   'host-update-failed': warning(
     'node',
     'Addresses, routes or filters could not be updated',

@@ -12,7 +12,8 @@ export interface DrainJson {
   ended: boolean
   /**
    * Number of local flows: open TCP sockets plus active UDP sessions, or the sticky clients that entry nodes still send
-   * here, if those are more. While `dpr node deploy --service` drains only some services, only those count.
+   * here, if those are more. While `dpr node deploy --service` drains only some services, only those count. A
+   * stop also counts the connections of this node's local clients.
    */
   local: number
   /** Number of redirected flows that this node still forwards to peers. */

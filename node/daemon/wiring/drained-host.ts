@@ -3,6 +3,8 @@ import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import type { DrainParts } from '../../features/maintenance/drain/drain.ts'
 import type { OwnSockets } from '../../features/health/load/own-sockets.ts'
+import { breaksAtStop, localTargetsOf } from '../../features/flows/resets/local-clients.ts'
+import type { LocalClientTable } from '../../host/sockets.ts'
 import { lastServicesOf, returningOf, takersOf, untakenOf } from '../../state/successors.ts'
 import { isFloatingIpHere } from '../../state/vip-owners.ts'
 import { isCheckSocket } from '../../../system/sockets/local-sockets.ts'
@@ -11,6 +13,7 @@ import { isCheckSocket } from '../../../system/sockets/local-sockets.ts'
 export function drainedHost(
   control: ControlPlane,
   sockets: Pick<OwnSockets, 'list'>,
+  localClients: Pick<LocalClientTable, 'list'>,
   untakenIps: () => string[] = () => [],
 ): DrainParts['control'] {
   return {
@@ -18,6 +21,14 @@ export function drainedHost(
     isDrained: () => control.clusterState.own.drained,
     sockets: () => sockets.list(),
     isCheck: (client, published) => isCheckSocket(control.record.scope?.own, client, published),
+    async localClients() {
+      const { clusterState } = control
+      // On Kubernetes, kube-proxy serves the local clients.
+      if (clusterState.config.kubernetes !== undefined) return []
+      const vips = new Set(clusterState.plan.vips.map(ipNumber))
+      const all = await localClients.list(localTargetsOf(clusterState))
+      return all.filter((client) => client.isEstablished && breaksAtStop(client, vips))
+    },
     announced() {
       const { self, addresses } = control.clusterState
       const announced = [

@@ -103,7 +103,7 @@ function wireEvidence(
 
 function wireGates(
   wiring: Wiring,
-  { control, saved, prober, openSocketReader, endConnections }: Core,
+  { control, saved, prober, openSocketReader, endConnections, localClients }: Core,
   { health, gates, nodeIpv6 }: Pick<ServiceGatesParts, 'health' | 'gates' | 'nodeIpv6'>,
 ): ServiceGates {
   const { host, choice, exits, undo, eventLog, log, warnings } = wiring
@@ -136,30 +136,18 @@ function wireGates(
 
   async function endSessions(service: Service, addresses: readonly string[], cause: string): Promise<void> {
     try {
-      const { ended, left } = await endConnections({ sockets: scopeOf(service, addresses) })
+      const sockets = scopeOf(service, addresses)
+      const { ended, left } = await endConnections({ sockets })
       const failed = left > 0 ? `; ${left} had closed already or could not be reset` : ''
       const why = `${service.name}: this node ${cause}, so ${ended} connections were reset${failed}`
       if (ended + left > 0) eventLog.record({ type: 'health', member: record.config.name, why })
+      // A server in a container has no socket here, and its local clients have no flow entries.
+      await localClients.end(
+        [...sockets.shown],
+        (one) => one.server === 'here' && sockets.hasServicePort(one.ports & 0xffff),
+      )
     } catch (error) {
       log.warn({ event: 'health', service: service.name, error }, 'failed to reset the connections of a service')
-    }
-  }
-
-  async function endLocalClients(peerIndex: number): Promise<void> {
-    const found = choice.transparent?.table.localClientsOf(peerIndex) ?? []
-    if (found.length === 0) return
-    // These are the clients' sockets, so the VIP and the service port are their remote end.
-    const wanted = new Set(found.map(({ vip, servicePort, clientPort }) => [vip, servicePort, clientPort].join()))
-    const sources = new Set(found.flatMap(({ nodeIp, vip }) => [nodeIp, vip]))
-    const scope = new SocketScope(sources, new Set(found.map(({ clientPort }) => clientPort)))
-    try {
-      await endConnections({
-        sockets: scope,
-        isSelected: (vip, ports) => wanted.has([vip, ports >>> 16, ports & 0xffff].join()),
-        connections: [],
-      })
-    } catch (error) {
-      log.warn({ event: 'flows-reset', error }, 'failed to reset the connections of local clients')
     }
   }
 
@@ -173,7 +161,6 @@ function wireGates(
     ipv6GatewaysOf: (name) => host.interfaces.routes.ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes)),
     countSessions,
     endSessions,
-    endLocalClients,
     publish(verdicts) {
       latest = verdicts
       void saver.save()

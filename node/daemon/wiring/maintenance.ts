@@ -31,7 +31,7 @@ export interface Drains {
   moves: PendingMoves
 }
 
-export function wireDrains(wiring: Wiring, { datapath, control, sockets, saved }: Core): Drains {
+export function wireDrains(wiring: Wiring, { datapath, control, sockets, localClients, saved }: Core): Drains {
   const { membership, keys, undo, eventLog } = wiring
   const { delivery } = wiring.choice
   const nowMs = wiring.host.clock.boottimeMs
@@ -69,7 +69,7 @@ export function wireDrains(wiring: Wiring, { datapath, control, sockets, saved }
     else if (was) eventLog.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
   }
   const moves = new PendingMoves()
-  const host = drainedHost(control, sockets, () => moves.addresses())
+  const host = drainedHost(control, sockets, localClients, () => moves.addresses())
   const parts = { datapath, control: host, flows, services: serviceDrain, pinnedCount, keep, wallMs: Date.now, nowMs }
   return { drain: new Drain(parts, saved.drainedSince), serviceDrain, moves }
 }

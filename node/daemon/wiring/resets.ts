@@ -1,5 +1,6 @@
 /** Wires the resets of connections that the failure of a peer or a server leaves waiting. */
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { LocalClientResets } from '../../features/flows/resets/local-clients.ts'
 import { LongLivedConnections } from '../../features/flows/resets/long-lived-connections.ts'
 import { ListFile, readLists } from '../../features/flows/resets/list-file.ts'
 import { TOPIC_LONG_LIVED } from '../../features/flows/resets/list-messages.ts'
@@ -17,7 +18,10 @@ export interface Resets {
   tick: () => Promise<void>
 }
 
-export function wireResets(wiring: Wiring, { datapath, control, connections, endConnections }: Core): Resets {
+export function wireResets(
+  wiring: Wiring,
+  { datapath, control, connections, endConnections, localClients }: Core,
+): Resets {
   const { host, config, membership, undo, eventLog, log, warnings } = wiring
   const { files, bootId } = host
   const { runtimeDirectory } = config
@@ -31,6 +35,7 @@ export function wireResets(wiring: Wiring, { datapath, control, connections, end
       return new SocketScope(addresses, servicePorts)
     },
   })
+  const local = new LocalClientResets({ ...shared, clients: localClients })
   const saved = readLists(files, runtimeDirectory)
   const longLived = new LongLivedConnections({ ...shared, datapath, saved: saved?.own })
   const sender = new ListSender({ ...shared, membership, longLived, bootId })
@@ -56,6 +61,7 @@ export function wireResets(wiring: Wiring, { datapath, control, connections, end
   return {
     follow(state) {
       failures.follow(state)
+      local.follow(state)
       lists.follow(state)
     },
     async tick() {

@@ -1,5 +1,5 @@
-/** Runs check programs so that no peer answers their connections in place of this host. */
-import { closeSync, constants, openSync } from 'node:fs'
+/** Runs check programs and deploy commands so that no peer answers their connections in place of this host. */
+import { closeSync, constants, openSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { CheckCgroup, type CheckScope } from '../../../datapath/kernel/check-cgroup.ts'
 import { errnoOf } from '../../base/errors.ts'
@@ -24,6 +24,11 @@ export class LocalPrograms {
     closeSync(cgroupFd)
     this.#running.add(run)
     return await run.finally(() => this.#running.delete(run))
+  }
+
+  /** Keeps the connections of this process and its children local until `close`. @throws Error if that is impossible */
+  enter(scope: CheckScope): void {
+    writeFileSync(this.#cgroup.prepare(scope), '0')
   }
 
   /** Call it after aborting the programs. */

@@ -9,8 +9,6 @@ import type { Socket } from 'node:net'
 import { CHECK_PRIORITY } from '../../../datapath/kernel/filters-layout.generated.ts'
 import * as libc from '../../../system/linux/libc.ts'
 
-const SO_PRIORITY = 12
-
 interface TcpHandle {
   readonly fd: number
   bind(address: string, port: number): number
@@ -19,7 +17,7 @@ interface TcpHandle {
 
 /** Fails only without CAP_NET_ADMIN, which every daemon has. */
 export function markLocal(fd: number): void {
-  libc.setIntOption(fd, libc.SOL_SOCKET, SO_PRIORITY, CHECK_PRIORITY)
+  libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_PRIORITY, CHECK_PRIORITY)
 }
 
 /** Marks a TCP or TLS socket before its SYN. Call it in the same tick as `connect`. */

@@ -4,6 +4,7 @@ import { TranslationTable } from '../../../datapath/delivery/translation-table.t
 import { RESETS_PER_SECOND } from '../../../datapath/flows/limits.ts'
 import { TranslatedServers } from '../../../datapath/paths/translated-servers.ts'
 import { readTextOr } from '../../../system/files/optional-file.ts'
+import { readResolvers } from '../../../system/linux/resolvers.ts'
 import { Conntrack } from '../../../system/sockets/conntrack.ts'
 import { ListenerTable } from '../../../system/sockets/listeners.ts'
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
@@ -12,6 +13,7 @@ import { readActivity } from '../../../system/sockets/server-activity.ts'
 import { SockDiag } from '../../../system/sockets/sock-diag.ts'
 import { SocketReader } from '../../../system/sockets/socket-reader.ts'
 import type { HostSockets, EndedSockets } from '../sockets.ts'
+import { LinuxLocalClients } from './local-clients.ts'
 
 export const linuxSockets: HostSockets = {
   readers(translations, ask) {
@@ -22,6 +24,8 @@ export const linuxSockets: HostSockets = {
   listeners: () => new ListenerTable(),
   activity: readActivity,
   end: endSockets,
+  localClients: () => new LinuxLocalClients(),
+  resolvers: readResolvers,
   sysctl: (name) => readTextOr(`/proc/sys/net/ipv4/${name}`),
 }
 

@@ -4,6 +4,7 @@
  * warnings.
  */
 import type { ConfigFile } from '../../base/config/keys.ts'
+import { localClientsObstacle } from '../../base/config/local-clients.ts'
 import { serviceName } from '../../state/services/service.ts'
 import { WEB_PORTS } from '../../base/config/ports.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
@@ -89,6 +90,17 @@ export function evaluateAddressProbes({ probeAddresses }: Pick<ConfigFile, 'prob
   if (probeAddresses !== undefined) return []
   const found = "peers' addresses are not probed, so an address that clients cannot reach may go unnoticed"
   return [suggestion(found, 'consider probeAddresses: true on every node')]
+}
+
+/** Only a suggestion, because most sites have no clients on their nodes. */
+export function evaluateLocalClients(
+  config: Pick<ConfigFile, 'localClients' | 'kubernetes'>,
+  hasBpf: boolean,
+): CheckResult[] {
+  const obstacle = localClientsObstacle(config, hasBpf)
+  if (obstacle === undefined || config.localClients === false || config.kubernetes !== undefined) return []
+  const found = `programs and containers on this node stay here when its server fails, because ${obstacle.why}`
+  return [suggestion(found, `if they use the services, ${obstacle.remedy}`)]
 }
 
 function suggestion(found: string, remedy: string): CheckResult {

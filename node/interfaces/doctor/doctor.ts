@@ -18,7 +18,13 @@ import { HostTable } from '../../host/links/host-table.ts'
 import { linuxSockets } from '../../host/linux/sockets.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
-import { evaluateAddressProbes, evaluateAffinity, evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
+import {
+  evaluateAddressProbes,
+  evaluateAffinity,
+  evaluateHealthChecks,
+  evaluateLoadSource,
+  evaluateLocalClients,
+} from './balancing.ts'
 import { checkBoot } from './boot.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkEncryption } from './encryption.ts'
@@ -232,6 +238,7 @@ async function examineServices(
   await check('health checks', () => evaluateHealthChecks(config))
   await check('affinity', () => evaluateAffinity(config))
   await check('address probes', () => evaluateAddressProbes(config))
+  await check('local clients', () => evaluateLocalClients(config, subject.engine === 'bpf'))
   // On Kubernetes, DNS records usually follow the Service status, for example through ExternalDNS.
   if (config.kubernetes === undefined || config.names !== undefined)
     await check('names', () => checkDnsFailover(config))

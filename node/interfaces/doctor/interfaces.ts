@@ -2,7 +2,6 @@
  * Checks for host network settings that conflict with DPR: tc filters and sysctls on client-facing interfaces, software
  * that manages `lo`, other IPIP tunnels, and address conflicts with VIPs.
  */
-import { readFile } from 'node:fs/promises'
 import { ANYCAST_DEVICE } from '../../../datapath/host/interfaces.ts'
 import { FALLBACK_DECAP_PRIORITY } from '../../../datapath/kernel/fallback.ts'
 import { hasEarlyProgram } from '../../../datapath/kernel/loader/program-info.ts'
@@ -18,6 +17,10 @@ import { ask } from '../../host/firewall/read-firewall.ts'
 import { someOf } from '../../base/format.ts'
 import { ok, orOk, problem, warning, type CheckResult, type ExaminedHost } from './check.ts'
 import { isIn, parseIp, parseIpBlock } from '../../base/config/ip.ts'
+import { readResolvers } from '../../../system/linux/resolvers.ts'
+import { localClientsObstacle } from '../../base/config/local-clients.ts'
+import { runsOn } from '../../state/services/service.ts'
+import { serviceTableOf } from '../../state/services/table.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { egressHookProblem } from '../../host/links/egress-hook.ts'
 import { withIpv6 } from '../../host/links/host-facts.ts'
@@ -322,32 +325,40 @@ export interface AddressFacts {
   links: readonly Pick<KernelLink, 'name' | 'addresses'>[]
   gateways: readonly string[]
   resolvers: readonly string[]
+  localClientsObstacle?: ReturnType<typeof localClientsObstacle>
+  /** Whether this node runs a DNS service at a VIP. */
+  servesDns?: (vip: string) => boolean
   hasKeepalived?: boolean
 }
 
 /** The device to which kube-proxy in IPVS mode adds all Service addresses. */
 export const IPVS_DEVICE = 'kube-ipvs0'
 
-/** Files that list DNS resolvers. The second file lists the upstream servers of systemd-resolved. */
-const RESOLVER_FILES = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf']
+const DNS_PORT = 53
 
-export async function readAddresses({ links, device }: ExaminedHost, config: ConfigFile): Promise<AddressFacts> {
-  const texts = await Promise.all(RESOLVER_FILES.map((file) => readFile(file, 'utf8').catch(() => '')))
-  const resolvers = texts.flatMap((text) => [...text.matchAll(/^nameserver\s+(\S+)/gmu)].map((match) => match[1]!))
+export async function readAddresses(
+  { links, device, engine }: ExaminedHost,
+  config: ConfigFile,
+): Promise<AddressFacts> {
   return {
     published: [...config.published, ...config.anycast, ...(config.floatingIps?.addresses ?? [])],
     publishedRanges: config.publishedRanges,
     device,
     links: withIpv6(links),
     gateways: [...links.flatMap(({ name }) => gatewaysOf(name)).map(formatIpv4), ...readIpv6Routes([]).gateways],
-    resolvers: [...new Set(resolvers)],
+    resolvers: readResolvers(),
+    localClientsObstacle: localClientsObstacle(config, engine === 'bpf'),
+    servesDns(vip) {
+      const service = serviceTableOf(config).find('udp', DNS_PORT, vip)
+      return service !== undefined && runsOn(service, config)
+    },
     hasKeepalived: await isKeepalivedRunning(),
   }
 }
 
 /**
  * Checks for address conflicts with VIPs. A VIP must not be configured on an interface of this host, because the kernel
- * would answer ARP for it even when another node owns it. A VIP must also not be this host's gateway or DNS resolver,
+ * would answer ARP for it even when another node owns it. A VIP must also not be this host's gateway,
  * because every VIP becomes a local address once the daemon runs.
  */
 export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
@@ -371,9 +382,16 @@ export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
       found.push(facts.hasKeepalived ? warning(`${what}, and keepalived is running`, cutOver) : problem(what, remedy))
     }
   }
+  // A node that has joined need not list the cluster's VIPs, but has them on `lo`.
+  const onLoopback = links.find(({ name }) => name === 'lo')?.addresses.map(({ address }) => address) ?? []
+  const isVip = (address: string): boolean =>
+    published.includes(address) ||
+    publishedRanges.includes(`${address}/${address.includes(':') ? 128 : 32}`) ||
+    (rangeOf(address) !== undefined && onLoopback.includes(address))
+  for (const vip of resolvers.filter(isVip)) found.push(...evaluateResolver(vip, facts))
   const needed = [
     ...gateways.map((address) => ({ address, what: 'a gateway' })),
-    ...resolvers.map((address) => ({ address, what: 'a DNS resolver' })),
+    ...resolvers.filter((address) => !isVip(address)).map((address) => ({ address, what: 'a DNS resolver' })),
   ]
   for (const { address, what } of needed) {
     const range = rangeOf(address)
@@ -387,6 +405,12 @@ export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
     }
   }
   return orOk(found, 'no address conflicts in publishedRanges')
+}
+
+function evaluateResolver(vip: string, { localClientsObstacle: obstacle, servesDns }: AddressFacts): CheckResult[] {
+  if (obstacle === undefined) return []
+  const found = `${vip} is both a VIP and a DNS resolver of this host, whose queries reach no peer because ${obstacle.why}`
+  return [(servesDns?.(vip) ? warning : problem)(found, obstacle.remedy)]
 }
 
 function holds(range: string, address: string): boolean {

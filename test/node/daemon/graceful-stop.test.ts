@@ -5,9 +5,10 @@ import { describe, expect, it } from 'vitest'
 import { readBootId } from '../../../node/host/links/host-table.ts'
 import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { isHostShuttingDown } from '../../../node/host/linux/process.ts'
-import { formatIpv4 } from '../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
-import { ClientResets } from '../../../node/daemon/graceful-stop.ts'
+import type { LocalClient } from '../../../node/host/sockets.ts'
+import { ClientResets, type ClientResetsOptions } from '../../../node/daemon/graceful-stop.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
 const [P1, P2, P3] = ['10.1.0.101', '10.1.0.102', '10.1.0.103'] as const
@@ -24,6 +25,11 @@ function host({ isEnding = false, bootId = readBootId(), count = { ended: 3, lef
     ended.push([...addresses].map(formatIpv4).join(' '), [...servicePorts].join(' '))
     return count
   }
+  const open: LocalClient[] = []
+  const localClients: ClientResetsOptions['localClients'] = {
+    list: async () => open,
+    end: async (_addresses, isSelected) => open.length - open.push(...open.splice(0).filter((one) => !isSelected(one))),
+  }
   const log = {
     info: (_fields: object, message: string) => void said.push(message),
     warn: (_fields: object, message: string) => void said.push(`! ${message}`),
@@ -35,10 +41,45 @@ function host({ isEnding = false, bootId = readBootId(), count = { ended: 3, lef
       runtimeDirectory,
       log,
       end,
+      localClients,
       isHostEnding: async () => isEnding,
     })
-  return { clients: make(), make, ended, said, runtimeDirectory }
+  return { clients: make(), make, ended, said, open, runtimeDirectory }
 }
+
+describe("a local client's connection", () => {
+  const [vip, nodeIp] = [parseIpv4(P2), parseIpv4('10.1.0.1')]
+  it.each<[string, Partial<LocalClient>, boolean]>([
+    ['that a peer serves', { server: { index: 1, generation: 1 } }, true],
+    ['from the VIP to its owner', { source: vip, published: vip, server: 'other' }, true],
+    ["from the node IP to the VIP's owner", { published: vip, server: 'other' }, false],
+    ['to the local server at a VIP', { published: vip }, true],
+    ['to the local server at the node IP', {}, false],
+    ['to a target port at the node IP', { hasTargetPort: true }, true],
+  ])('%s', async (_name, fields, breaks) => {
+    const { clients, open } = host()
+    const ends = { client: nodeIp, ports: 80 }
+    const usual = {
+      ...ends,
+      source: nodeIp,
+      published: nodeIp,
+      atServer: ends,
+      isEstablished: true,
+      hasTargetPort: false,
+    }
+    const client: LocalClient = { ...usual, server: 'here', ...fields }
+    clients.note(SERVED)
+    open.push(client)
+    await clients.send()
+    expect(open).toHaveLength(breaks ? 0 : 1)
+    // The pool reconnects before the VIP is removed.
+    open.splice(0, 1, client)
+    expect(await clients.localClients()).toHaveLength(breaks ? 1 : 0)
+    await clients.forget()
+    await clients.endLocalClients()
+    expect(open).toHaveLength(breaks ? 0 : 1)
+  })
+})
 
 describe('connections are reset', () => {
   const rows: { name: string; isEnding: boolean; addresses: string }[] = [

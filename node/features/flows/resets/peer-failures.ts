@@ -6,10 +6,13 @@
  *   an entry node is gone     In node-IP mode, the local sockets of its clients, since no other node can send from its
  *                             IP. The datapath answers their challenge ACKs with a RST (rules/node-ip-mode.ts), which
  *                             also works for containers. After a reboot, only the older sockets.
+ *   a peer has stopped        The local sockets of the clients on that peer, which may have been reset without a RST.
+ *   or rebooted
  *   a partition has healed    All local connections, whose clients may have been reset or have timed out meanwhile. In
  *                             node-IP mode also the redirected ones, which their backend nodes may have closed.
  */
 import { ipNumber } from '../../../../system/ip/ip-text.ts'
+import { isIpv6Number } from '../../../../system/ip/ipv6-number.ts'
 import type { SocketScope } from '../../../../system/sockets/local-sockets.ts'
 import { SUSPICION_MIN_MS } from '../../../base/constants.ts'
 import type { Logger } from '../../../base/log.ts'
@@ -71,6 +74,8 @@ export class PeerFailures {
   #backends = new Set<string>()
   /** By alias address. `aliveMs` is the latest time at which the node was alive with this boot id. */
   #entryNodes = new Map<string, { bootId: string; aliveMs: number; isGone: boolean }>()
+  /** The boot ids of the running peers that send their local clients to other nodes, by id. */
+  #running = new Map<string, string>()
   /** The unresponsive peers, by id. */
   #outages = new Map<string, { bootId: string; sinceMs: number; isDead: boolean }>()
   /** The running verification, and the start of the earliest outage that it follows. */
@@ -86,6 +91,22 @@ export class PeerFailures {
     if (state.unsure) return
     this.#followBackends(state)
     this.#followEntryNodes(state)
+    this.#followClientHosts(state)
+  }
+
+  #followClientHosts({ members }: PeerState): void {
+    const before = this.#running
+    this.#running = new Map()
+    for (const member of members) {
+      const { id, bootId, localClients } = member.record
+      if (member.self || !(localClients === true || before.has(id))) continue
+      if (!hasStopped(member)) this.#running.set(id, bootId)
+      if (!before.has(id) || before.get(id) === this.#running.get(id)) continue
+      const sources = new Set(member.record.attachments.map(({ address }) => ipNumber(address)))
+      // A peer does not advertise its IPv6 addresses, and a challenge harms no other client.
+      const matches: FlowSelection['matches'] = ({ client }, i) => sources.has(client[i]!) || isIpv6Number(client[i]!)
+      void this.#end({ reason: 'unverified', flows: { ...this.#options.connections.local, active: true, matches } })
+    }
   }
 
   /** Selects the flows while they are held, because the datapath closes their entries at the verdict. */

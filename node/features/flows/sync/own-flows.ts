@@ -8,7 +8,7 @@ import { FLOW_STATES, SOCKET_STATE_NAMES } from '../../../../datapath/flows/flow
 import { createHandoffFlows, type HandoffFlows } from '../../../../datapath/flows/transfer.ts'
 import type { SocketSource } from '../../../../system/sockets/socket-reader.ts'
 import {
-  isCheckSocket,
+  isLoopbackSocket,
   SocketScope,
   TCP_FIN_WAIT1,
   TCP_FIN_WAIT2,
@@ -135,7 +135,7 @@ export function stateOfSocket(state: number): number | undefined {
 export function flowsOfSockets(listed: LocalSockets, self: number, sinceMs: number, address?: number): HandoffFlows {
   const places: number[] = []
   for (let i = 0; i < listed.client.length; i++) {
-    if (isCheckSocket(listed.own, listed.client[i]!, listed.published[i]!)) continue
+    if (isLoopbackSocket(listed, listed.client[i]!, listed.published[i]!)) continue
     const isWanted = address === undefined || listed.published[i] === address
     if (isWanted && stateOfSocket(listed.state[i]!) !== undefined) places.push(i)
   }

@@ -14,6 +14,8 @@ export interface OwnSocketsOptions {
   datapath: Pick<Datapath, 'state'> & Pick<FlowAccess, 'reconcileLocal'>
   /** Socket filter; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
+  /** Sees each periodic list. */
+  observe?: (list: LocalSockets) => void
   counts: HostSockets['counts']
   /** Monotonic clock, ms. */
   nowMs: () => number
@@ -49,6 +51,7 @@ export class OwnSockets {
     const begunMs = this.#options.nowMs()
     const found = await sockets.list(scope, activeFlows)
     this.#quiet.scanned(found.established, this.#options.nowMs() - begunMs, areFlowsLoad)
+    this.#options.observe?.(found)
     datapath.reconcileLocal(found)
   }
 

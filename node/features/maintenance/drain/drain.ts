@@ -4,7 +4,7 @@
  * the node, stops the daemon or reboots the host. A file preserves it across daemon restarts.
  *
  * Remaining local TCP connections are counted from the kernel's sockets. UDP sessions and redirected flows are counted
- * from the datapath's active flows (active-flows.ts).
+ * from the datapath's active flows (active-flows.ts). Only a stop waits for the local clients that peers serve.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -17,6 +17,7 @@ import type { DrainJson } from '../../../base/schema/drain-api.ts'
 import { hasPort } from '../../../base/config/ports.ts'
 import { NodeError, errnoOf } from '../../../base/errors.ts'
 import type { Files } from '../../../host/files.ts'
+import type { LocalClient } from '../../../host/sockets.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { firstWord, someOf } from '../../../base/format.ts'
 import type { Service } from '../../../state/services/service.ts'
@@ -44,6 +45,8 @@ export interface DrainParts {
     isDrained(): boolean
     /** Lists the local sockets of the services. Returns undefined while the node is not serving. */
     sockets(): Promise<LocalSockets | undefined>
+    /** Lists the open connections of this node's local clients that depend on DPR. */
+    localClients(): Promise<readonly LocalClient[]>
     /** Whether a socket has the addresses of a health check. */
     isCheck(client: number, published: number): boolean
     /** Returns this node's member index and the VIPs that it announces, as numbers and as text. */
@@ -214,6 +217,9 @@ export class Drain {
     for (const [i, state] of sockets?.state.entries() ?? []) {
       if (state !== TCP_FIN_WAIT2) count(PROTOCOL_TCP, sockets!.published[i]!, sockets!.ports[i]! & 0xffff)
     }
+    for (const { server, published, ports } of await this.#parts.control.localClients()) {
+      if (typeof server === 'object') count(PROTOCOL_TCP, published, ports & 0xffff)
+    }
     for await (const page of pagesOf(this.#parts.datapath, { active: true })) {
       for (const [i, protocol] of page.protocol.entries()) {
         if (protocol === PROTOCOL_TCP && page.destination[i] === self) continue
@@ -258,7 +264,8 @@ export class Drain {
     const isAwaited = (service: Service | undefined): boolean => selection?.includes(service?.name ?? '') ?? true
     const pinned = control.isDrained() || selection !== undefined ? pinnedCount(table.all.filter(isAwaited)) : 0
     const serviceAt = serviceLookup(table)
-    let open = openSockets(await control.sockets(), (address, port, client) => {
+    const clients = this.#stopping ? await control.localClients() : []
+    let open = openConnections(await control.sockets(), clients, (address, port, client) => {
       // Health checks continue during a stop, so one may be open at the final count. It is not a dropped connection.
       if (isLast && control.isCheck(client, address)) return false
       return selection === undefined || isAwaited(serviceAt('tcp', address, port))
@@ -285,14 +292,27 @@ export class Drain {
   }
 }
 
-/** Counts open sockets. FIN_WAIT2 is excluded: the server has closed and the client has acknowledged all data. */
-export function openSockets(
+/**
+ * Counts the local clients, and the servers' open sockets for other clients. FIN_WAIT2 is excluded: the server has
+ * closed and the client has acknowledged all data.
+ */
+export function openConnections(
   sockets: LocalSockets | undefined,
+  clients: readonly LocalClient[],
   isSelected = (_address: number, _port: number, _client: number) => true,
 ): number {
+  if (sockets === undefined) return clients.length
+  const here = clients.filter(({ server }) => server === 'here')
+  // A socket list has a connection's original source if it comes from conntrack.
+  const counted = new Set(
+    here.flatMap((one) => [one, one.atServer].map(({ client, ports }) => `${client} ${ports >>> 16}`)),
+  )
+  const { client, published, ports } = sockets
   const isOpen = (state: number, i: number): boolean =>
-    state !== TCP_FIN_WAIT2 && isSelected(sockets!.published[i]!, sockets!.ports[i]! & 0xffff, sockets!.client[i]!)
-  return sockets?.state.reduce((open, state, i) => open + Number(isOpen(state, i)), 0) ?? 0
+    state !== TCP_FIN_WAIT2 &&
+    isSelected(published[i]!, ports[i]! & 0xffff, client[i]!) &&
+    (counted.size === 0 || !counted.has(`${client[i]} ${ports[i]! >>> 16}`))
+  return sockets.state.reduce((open, state, i) => open + Number(isOpen(state, i)), clients.length)
 }
 
 /** Whether no connections remain. */

@@ -31,8 +31,6 @@ export interface ServiceGatesParts extends ContactParts, StandbySessionsParts {
   /** Returns why the kernel cannot enforce a gate on this host, if it cannot. */
   obstacle: () => string | undefined
   nodeIpv6: () => string | undefined
-  /** Resets the connections from programs on this host to a peer. Never rejects. */
-  endLocalClients: (peerIndex: number) => Promise<void>
   /** Saves the verdicts and advertises the terms. */
   publish: (verdicts: readonly Verdict[]) => void
   nowMs: () => number
@@ -45,8 +43,6 @@ export class ServiceGates {
   readonly #sessions: StandbySessions
   /** By service name. */
   readonly #roles = new Map<string, { claim: RoleClaim; standby: StandbyWatch }>()
-  /** Indices of the peers whose hosts are confirmed down. */
-  #down: readonly number[] = []
 
   constructor(parts: ServiceGatesParts) {
     this.#parts = parts
@@ -69,7 +65,6 @@ export class ServiceGates {
     const nowMs = this.#parts.nowMs()
     this.#contact.tick(nowMs)
     if (states.length === 0 && gates.verdicts.size === 0) return
-    this.#followDownHosts(state)
     const own = states.filter(({ service }) => runsOn(service, config))
     health.setFaults(
       'gates',
@@ -90,13 +85,6 @@ export class ServiceGates {
     gates.verdicts = new Map(verdicts.map((verdict) => [verdict.service, verdict]))
     for (const name of this.#roles.keys()) if (!gates.verdicts.has(name)) this.#roles.delete(name)
     publish(verdicts)
-  }
-
-  /** Local clients have no flow entries, so the datapath cannot reset those that wait or are idle. */
-  #followDownHosts({ known }: ClusterState): void {
-    const down = known.filter(({ existing }) => existing === 'reset').map(({ index }) => index)
-    for (const index of down) if (!this.#down.includes(index)) void this.#parts.endLocalClients(index)
-    this.#down = down
   }
 
   #enforce(service: Service, { config }: ClusterState): void {

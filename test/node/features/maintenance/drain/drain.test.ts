@@ -2,11 +2,17 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import type { LocalClient } from '../../../../../node/host/sockets.ts'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../../../datapath/counters.ts'
 import type { FlowPage } from '../../../../../datapath/flows/pages.ts'
 import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
-import { SocketList, SocketScope, type LocalSockets } from '../../../../../system/sockets/local-sockets.ts'
+import {
+  SocketList,
+  SocketScope,
+  TCP_ESTABLISHED,
+  type LocalSockets,
+} from '../../../../../system/sockets/local-sockets.ts'
 import { Drain, DrainedFile } from '../../../../../node/features/maintenance/drain/drain.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
 import { scratchDirectory } from '../../../../scratch.ts'
@@ -67,6 +73,7 @@ function node(
     takers?: string[]
     pinned?: number
     selection?: string[]
+    localClients?: LocalClient[]
     services?: typeof SERVICES
   } = {},
 ) {
@@ -89,6 +96,7 @@ function node(
       drain: (drained) => void told.push(drained),
       isDrained: () => told.at(-1) ?? false,
       sockets: async () => (options.sockets === undefined ? undefined : socketsIn(options.sockets)),
+      localClients: async () => options.localClients ?? [],
       isCheck: () => options.areChecks === true,
       announced: () => ({ self: HERE, addresses: new Set(options.announced ?? [P1]), texts: [] }),
       takers: () => takers,
@@ -125,6 +133,25 @@ describe('routers count as still sending anycast traffic', () => {
 })
 
 describe('remaining connections', () => {
+  it('include each local client once, and those that peers serve only in a stop', async () => {
+    const atServer = { client: 1, ports: (2 << 16) | 80 }
+    const usual = {
+      ...atServer,
+      client: P1,
+      source: P1,
+      published: P1,
+      atServer,
+      isEstablished: true,
+      hasTargetPort: false,
+    }
+    const localClients = (['here', { index: 1, generation: 1 }] as const).map((server) => ({ ...usual, server }))
+    const { drain } = node([], { sockets: [TCP_ESTABLISHED], localClients })
+    expect((await drain.left()).local).toBe(1)
+    expect((await drain.live()).of(SERVICES.all[0]!)).toBe(2)
+    drain.beginStop()
+    expect((await drain.countAtStop()).local).toBe(2)
+  })
+
   it.each([
     ['all services', {}, 3],
     ['only a TCP service', { selection: ['tcp/80'] }, 2],
