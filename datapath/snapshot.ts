@@ -217,6 +217,8 @@ export interface SnapshotTable {
   isRemote?: true
   /** True if local clients leave this node: it must not serve them, or it is not eligible and a peer is. */
   sendsLocalClients?: true
+  /** True if their UDP sessions leave too, because the local server is unhealthy. */
+  sendsLocalSessions?: true
   /** True if the ring is used in turn even while other tables select backend nodes by live request counts. */
   ignoresLoad?: true
   /**

@@ -90,7 +90,10 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const table: SnapshotTable = {
     ...options,
     ...(view.isRemote && { isRemote: true }),
-    ...(sendsLocalClients(view, settings, refusing, fallback) && { sendsLocalClients: true }),
+    ...(sendsLocalClients(view, settings, refusing, fallback) && {
+      sendsLocalClients: true,
+      ...(view.members.some(({ self, health }) => self && health !== 'healthy') && { sendsLocalSessions: true }),
+    }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
     ring: slotsOf(ring, known?.ring),
     fallback: slotsOf(fallback, known?.fallback),
@@ -125,7 +128,9 @@ function sendsLocalClients(
   }
   if (!nodesOfSlots.has(slots)) nodesOfSlots.set(slots, [...new Set(slots)])
   const serving = nodesOfSlots.get(slots)!.filter((node) => !refusing.includes(node))
-  return serving.length > 0 && !serving.includes(index)
+  if (serving.length > 0) return !serving.includes(index)
+  // A peer whose path is closed may still be reached through the VIP's owner.
+  return health === 'refused' && view.members.some((peer) => peer.health === 'healthy' && peer.status === 'alive')
 }
 
 const hashTables = new WeakMap<readonly number[], Uint16Array>()

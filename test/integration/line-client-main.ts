@@ -2,6 +2,7 @@
  * Clients of a line protocol, for line-clients.ts. Reads calls as JSON lines from standard input, and prints each result
  * as a line.
  */
+import { createSocket, type Socket as UdpSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 import { createInterface } from 'node:readline'
@@ -14,6 +15,7 @@ export interface Target {
 }
 
 const connections = new Map<string, { socket: Socket; lines: AsyncIterator<string>; closed: Promise<string> }>()
+const sessions = new Map<string, UdpSocket>()
 const codeOf = (error: unknown): string => String((error as NodeJS.ErrnoException).code)
 
 const calls = {
@@ -36,6 +38,27 @@ const calls = {
       () => closed,
     )
     return await Promise.race([next, closed])
+  },
+  /**
+   * Sends a datagram. With `localPort`, later calls use the same socket.
+   * @returns the response, or an error code
+   */
+  async exchange(target: Target, text: string): Promise<string> {
+    const { host, port, localAddress, localPort } = target
+    let socket = sessions.get(JSON.stringify(target))
+    if (socket === undefined) {
+      socket = createSocket(host.includes(':') ? { type: 'udp6', ipv6Only: true } : { type: 'udp4' }).bind(
+        localPort,
+        localAddress,
+      )
+      socket.connect(port, host)
+      await once(socket, 'connect')
+      if (localPort !== undefined) sessions.set(JSON.stringify(target), socket)
+    }
+    socket.send(text)
+    const result = await once(socket, 'message').then(([message]) => String(message), codeOf)
+    if (localPort === undefined) socket.close()
+    return result
   },
   /** Waits without sending anything. @returns how the connection has ended */
   untilClosed: (id: string): Promise<string> => connections.get(id)!.closed,

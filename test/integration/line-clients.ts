@@ -34,6 +34,11 @@ export class LineClients {
     return result
   }
 
+  /** Sends a UDP datagram. @returns the response, or an error code */
+  exchange(machine: string, target: Target, text = 'x'): Promise<string> {
+    return this.#call(machine, 'exchange', target, text)
+  }
+
   close(): void {
     for (const child of this.#children.values()) child.kill()
   }

@@ -243,6 +243,7 @@ enum table_option {
 	OPTION_IGNORES_LOAD = 8,
 	/* Older versions set 16. */
 	OPTION_SENDS_LOCAL_CLIENTS = 32,
+	OPTION_SENDS_LOCAL_SESSIONS = 64,
 };
 
 struct table {

@@ -98,8 +98,10 @@ verified_once __u32 choose_for_local_client(int must_leave)
 		return HERE;
 	if ((peer = choose_peer()) != UNPLACED)
 		return owner != HERE && may_ignore_flow(member_at(config, peer), packet, is_gated) ? owner : peer;
-	/* The table of policy `local` has no peers. */
-	return !is_remote(table) ? owner : is_gated ? UNPLACED : HERE;
+	/* The owner may reach a node that this one does not. The table of policy `local` has no peers at all. */
+	if (places_all && owner != HERE && (is_gated || !is_remote(table)))
+		return owner;
+	return is_gated && is_remote(table) ? UNPLACED : HERE;
 }
 
 /* Finds the node of a connection that the VIP's owner has placed, after the VIP has moved here with its flows. */
@@ -132,7 +134,7 @@ inline_always __u32 identity_of(const struct __sk_buff *skb, const struct packet
 	return (is_peer(destination) ? member_at(config_of(packet), destination)->generation : 0) ^ (is_udp(packet) ? skb->hash : 0);
 }
 
-/* True if a flow's next packet may go to the same destination. A UDP session outlasts a drain, but not its server. */
+/* True if a flow's next packet may go to the same destination. A UDP session leaves a node only with its server. */
 verified_once int keeps_destination(struct __sk_buff *skb, __u32 destination, __u32 identity)
 {
 	const struct packet *packet = this_packet();
@@ -152,7 +154,7 @@ verified_once int keeps_destination(struct __sk_buff *skb, __u32 destination, __
 	if (destination == LOCAL_TO_OWNER || !has_table(config, packet) || is_refusing(config, table, destination))
 		return 0;
 	if (destination == HERE)
-		return !(table->options & OPTION_SENDS_LOCAL_CLIENTS) || !(flags & MEMBER_ELIGIBLE);
+		return !(table->options & OPTION_SENDS_LOCAL_SESSIONS);
 	return flags & MEMBER_FORWARD;
 }
 
