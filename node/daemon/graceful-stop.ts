@@ -202,7 +202,10 @@ const servedSchema = z.object({
   local: z.array(z.string()).optional(),
   drainMs: z.int().min(0),
 })
-const journalSchema = z.object({ bootId: z.string(), addresses: z.array(z.string()) })
+const addressesSchema = z.object({ addresses: z.array(z.string()) })
+const journalSchema = addressesSchema
+  .extend({ bootId: z.string(), ipv6: addressesSchema.optional() })
+  .transform(({ bootId, addresses, ipv6 }) => ({ bootId, addresses: [...addresses, ...(ipv6?.addresses ?? [])] }))
 
 /** Selects the connections of local clients that a stop breaks. */
 interface BrokenClients {

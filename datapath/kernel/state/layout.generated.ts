@@ -171,12 +171,14 @@ export const OPTION_AFFINITY = 2
 export const OPTION_IS_REMOTE = 4
 export const OPTION_IGNORES_LOAD = 8
 export const OPTION_SENDS_LOCAL_CLIENTS = 32
+export const OPTION_SENDS_LOCAL_SESSIONS = 64
 export const ENUM_TABLE_OPTION = {
   stateless: 1,
   affinity: 2,
   isRemote: 4,
   ignoresLoad: 8,
   sendsLocalClients: 32,
+  sendsLocalSessions: 64,
 } as const
 export const TABLE = {
   limit: 0,

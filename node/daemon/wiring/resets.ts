@@ -39,7 +39,15 @@ export function wireResets(
   const saved = readLists(files, runtimeDirectory)
   const longLived = new LongLivedConnections({ ...shared, datapath, saved: saved?.own })
   const sender = new ListSender({ ...shared, membership, longLived, bootId })
-  const lists = new PeerLists({ ...shared, saved: saved?.peers ?? [], record: (event) => eventLog.record(event) })
+  const lists = new PeerLists({
+    ...shared,
+    saved: saved?.peers ?? [],
+    record: (event) => eventLog.record(event),
+    endConnections(selector) {
+      local.endListed(selector.connections ?? [])
+      return endConnections(selector)
+    },
+  })
   const file = new ListFile({ files, runtimeDirectory, longLived, lists, log, warnings })
   control.hosts.setListed((id) => lists.has(id))
   const stopReceiving = membership.onAsk(TOPIC_LONG_LIVED, (from, batch) =>

@@ -17,7 +17,7 @@ export class LocalPrograms {
     try {
       cgroupFd = openSync(this.#cgroup.prepare(scope), constants.O_WRONLY)
     } catch (error) {
-      const why = `cannot keep the check on this node, so set localClients: false: ${(error as Error).message}`
+      const why = `cannot keep the check on this node (docs/local-clients.md): ${(error as Error).message}`
       return { why, errno: errnoOf(error) }
     }
     const run = runProgram({ ...program, cgroupFd })

@@ -1,7 +1,7 @@
 /** Lists and resets the TCP connections of a Linux host's local clients. It also works without a daemon. */
 import { LOCAL_TO_OWNER } from '../../../datapath/delivery/layout.generated.ts'
 import { TranslationTable, type LocalFlow } from '../../../datapath/delivery/translation-table.ts'
-import { CHECK_PRIORITY } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { CHECK_PRIORITY, INJECTED_PRIORITY } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { resetClients } from '../../../datapath/paths/client-resetter.ts'
 import { ClientConnections, type ClientConnection, type Ends } from '../../../system/sockets/client-connections.ts'
 import type { LocalClient, LocalClientTable } from '../sockets.ts'
@@ -24,7 +24,7 @@ export class LinuxLocalClients implements LocalClientTable {
       const selected = (await this.#list(connections, addresses)).filter(isSelected)
       const others: Listed[] = []
       for (const one of selected) if (!(await connections.destroy(one))) others.push(one)
-      const ended = selected.length - others.length + (await resetClients(others, CHECK_PRIORITY))
+      const ended = selected.length - others.length + (await resetClients(others, INJECTED_PRIORITY))
       // A client's RST does not reach the local server once the VIP is gone.
       const here = selected.filter(({ server }) => server === 'here').map(({ atServer }) => atServer)
       const keys = new Set(here.map(({ client, ports }) => [client, ports >>> 16, ports & 0xffff].join()))

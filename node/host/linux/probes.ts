@@ -1,7 +1,7 @@
 /** The probes of a Linux host, over raw and ordinary sockets. */
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
-import { CHECK_PRIORITY } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { INJECTED_PRIORITY } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { AddressProber } from '../../../datapath/paths/address-prober.ts'
 import { AnycastBeacons } from '../../../datapath/paths/anycast-beacons.ts'
 import { ClientProber } from '../../../datapath/paths/client-prober.ts'
@@ -26,7 +26,7 @@ const LOOPBACK_TIMEOUT_MS = 300
 export const linuxProbes: HostProbes = {
   neighbours: () => new Neighbours(),
   ping: () => new HostPing(),
-  clients: () => new ClientProber(CHECK_PRIORITY),
+  clients: () => new ClientProber(INJECTED_PRIORITY),
   addresses: () => new AddressProber(),
   beacons: (nodeAddress) => new AnycastBeacons(nodeAddress),
   isPortOpen,

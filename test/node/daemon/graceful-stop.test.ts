@@ -93,6 +93,15 @@ describe('connections are reset', () => {
     expect([ended, said]).toEqual([[addresses, '80 443'], ['reset the remaining client connections']])
   })
 
+  it('for an IPv6 VIP, which the journal lists separately', async () => {
+    const { clients, runtimeDirectory } = host()
+    const journal = { bootId: readBootId(), addresses: [], ipv6: { addresses: ['2001:db8::101'] } }
+    writeFileSync(join(runtimeDirectory, 'host.json'), JSON.stringify(journal))
+    clients.note({ ...SERVED, shared: journal.ipv6.addresses })
+    await clients.send()
+    expect((await clients.ending())?.scope.addresses).toHaveLength(1)
+  })
+
   it('for an anycast VIP, which has left `lo` during the drain', async () => {
     const { clients, ended } = host()
     clients.note({ ...SERVED, anycast: [P3] })

@@ -16,6 +16,8 @@
 
 /* `skb->priority` of health checks, which stay on their host. Firewall rules would overwrite a mark. */
 #define CHECK_PRIORITY 0x44505200
+/* `skb->priority` of the daemon's segments to local sockets. They have the socket's own addresses, and need no NAT. */
+#define INJECTED_PRIORITY 0x44505210
 
 /* The first four bytes of the MAC to which the kernel forwards routed clients (routed-clients.h). */
 #define ROUTED_MAC_WORD 0x02445052

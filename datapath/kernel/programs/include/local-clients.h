@@ -163,7 +163,7 @@ verified_once enum loopback_traffic classify_loopback(struct __sk_buff *skb)
 	return packet->content == ICMP_ERROR || is_vip(find_address(config, packet->key.client)) ? MAYBE_REPLY : OTHER_TRAFFIC;
 }
 
-/* True for traffic between loopback addresses, and for a frame that `to_loopback` has sent. Reads no map. */
+/* True for traffic between loopback addresses, and for a frame that `to_loopback` or the daemon has sent. Reads no map. */
 inline_always int skips_loopback_hook(struct __sk_buff *skb)
 {
 	const struct ethhdr *ethernet = linear_at(skb, TC, 0, ETH_HLEN + sizeof(struct iphdr) + sizeof(struct udphdr));
@@ -177,7 +177,7 @@ inline_always int skips_loopback_hook(struct __sk_buff *skb)
 	if (ethernet->h_proto == bpf_htons(ETH_P_IP) ? *(const __u8 *)&ip->saddr == 127 && *(const __u8 *)&ip->daddr == 127 :
 						       (ipv6->saddr.in6_u.u6_addr32[0] | ipv6->daddr.in6_u.u6_addr32[0]) == 0)
 		return 1;
-	return mac_of(ethernet->h_source) != 0 && !is_routed(skb);
+	return (mac_of(ethernet->h_source) != 0 || skb->priority == INJECTED_PRIORITY) && !is_routed(skb);
 }
 
 /* Undoes the delivery's NAT in a local server's reply. Returns the tc action. */

@@ -227,7 +227,7 @@ verified_once __u32 add_local_flow(struct __sk_buff *skb, __u64 key, __u32 flags
 			return failed;
 	}
 	packet->stack_port = port_of_key(key);
-	flags |= NAT_LOCAL_CLIENT | NAT_POINTER | protocol_bit(packet) | (packet->tcp_flags & RST ? NAT_CLOSED : 0);
+	flags |= NAT_LOCAL_CLIENT | NAT_POINTER | protocol_bit(packet);
 	return add_translation(key, local_flow_tag(packet->server, destination), destination, flags, identity_of(skb, packet, destination)) == 0 ?
 		       destination : failed;
 }
@@ -283,7 +283,8 @@ verified_once __u32 place_local_client(struct __sk_buff *skb)
 	/* The entry of an earlier flow must not capture the replies. */
 	if ((destination & LOCAL_UNCHANGED) && may_open_flow(packet) && !(kind & NAT_FROM_VIP))
 		is_port_taken(key, kind);
-	if (destination == UNPLACED || (destination & LOCAL_UNCHANGED))
+	/* The kernel's RST for a stray segment has the node IP as its source, and must not replace a client's entry. */
+	if (destination == UNPLACED || (destination & LOCAL_UNCHANGED) || (packet->tcp_flags & RST))
 		return destination;
 	return add_local_flow(skb, key, kind, destination);
 }

@@ -2,11 +2,13 @@
  * Resets the connections of this node's local clients that can no longer work: their backend node is gone, or their
  * service or VIP has been removed. They have no flow entries, so the datapath cannot reset those that wait or are idle.
  */
+import type { ProbedConnection } from '../../../../datapath/flows/flow.ts'
 import { ipNumber } from '../../../../system/ip/ip-text.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { LocalClient, LocalClientTable } from '../../../host/sockets.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { aliasNumbersByNodeIp, hasStopped } from '../../../state/own-record.ts'
+import { keyOf } from './connections.ts'
 
 /** A second pass ends the connections that were opened before the change had reached the datapath and the host. */
 const REPEAT_MS = 2_000
@@ -58,6 +60,15 @@ export class LocalClientResets {
     if (!hasChanged) this.#removed.clear()
   }
 
+  /**
+   * Resets those of a failed peer's connections that the VIP's owner had placed for this node's clients. A probe from
+   * this host cannot reach them.
+   */
+  endListed(connections: readonly ProbedConnection[]): void {
+    const state = this.#options.clusterState()
+    if (state.plan.hasLocalClients && connections.length > 0) void this.#end(state, new Set(connections.map(keyOf)))
+  }
+
   /** @returns whether a backend node, a service or an address may be gone */
   #noteLosses(last: ClusterState, state: ClusterState): boolean {
     const before = this.#removed.size
@@ -71,7 +82,7 @@ export class LocalClientResets {
     )
   }
 
-  async #end(state: ClusterState): Promise<void> {
+  async #end(state: ClusterState, listed?: ReadonlySet<string>): Promise<void> {
     const { clients, clusterState, log } = this.#options
     const targets = localTargetsOf(state)
     const removed = this.#removed.difference(new Set(targets))
@@ -79,6 +90,7 @@ export class LocalClientResets {
       const [{ server, published, ports }, latest] = [client, clusterState()]
       const { table } = latest.services
       if (needsAddress(client, removed)) return true
+      if (server === 'other') return listed?.has(keyOf({ ...client.atServer, published })) === true
       if (typeof server === 'object' && isGone(latest, server)) return true
       const needsService = typeof server === 'object' || client.hasTargetPort
       return needsService && table.find('tcp', ports & 0xffff, table.vipOf(published)) === undefined

@@ -178,7 +178,7 @@ export class HealthWatch {
       run: serviceCheckRunner({
         network: followingRedirects(this.#probes.check, this.#listeners),
         program: new ProgramCheck(config.name, (program) => {
-          const scope = this.checkScope()
+          const scope = this.checkScope('check')
           return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
         }),
         shown: (address) => shownBy()(address),
@@ -225,10 +225,12 @@ export class HealthWatch {
   }
 
   /** Returns the connections that check programs and deploy commands must keep local; undefined if they stay anyway. */
-  checkScope(): CheckScope | undefined {
-    if (!this.#canRedirectLocalClients || !this.#config.localClients) return undefined
-    return this.#checkScope.get([this.#addressesOf], () =>
-      checkScopeOf(this.#table, this.#config, this.#accepted, [...this.#own.values()]),
+  checkScope(user: 'check' | 'deploy'): CheckScope | undefined {
+    // Services with a gate need no key, and in node-IP mode they are checked at a service address.
+    const mayLeave = this.#config.localClients === true || (this.#table.hasGates && this.#own.size > 0)
+    if (!this.#canRedirectLocalClients || !mayLeave) return undefined
+    return this.#checkScope.get([this.#addressesOf, user], () =>
+      checkScopeOf(user, this.#table, this.#config, this.#accepted, [...this.#own.values()]),
     )
   }
 

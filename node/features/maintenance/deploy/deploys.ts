@@ -101,7 +101,7 @@ export class Deploys {
 
   /** The connections that the command must keep on this node. */
   get scope(): ReturnType<HealthWatch['checkScope']> {
-    return this.#options.health.checkScope()
+    return this.#options.health.checkScope('deploy')
   }
 
   get conditions(): Condition[] {

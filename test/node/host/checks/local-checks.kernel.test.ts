@@ -20,10 +20,11 @@ const SERVICES = serviceTableOf({
     { protocol: 'tcp', port: 80 },
     { protocol: 'udp', port: 53 },
     { protocol: 'tcp', port: 543, failClosed: true },
+    { protocol: 'tcp', port: 500, targetPort: 543, failClosed: true },
     { protocol: 'tcp', port: 637, nodes: ['h2'] },
   ],
 })
-const SCOPE = checkScopeOf(SERVICES, { name: 'h1' }, [VIP, VIP6], [NODE_IP])
+const SCOPE = checkScopeOf('check', SERVICES, { name: 'h1' }, [VIP, VIP6], [NODE_IP])
 const timeoutMs = 60_000
 const { signal } = new AbortController()
 const programs = new LocalPrograms()
@@ -79,6 +80,7 @@ it.each([
   ['a UDP service', `udp/${VIP}/53`, 'check'],
   ['a port that is no service', `tcp/${VIP}/900`, 'check'],
   ['a database at the node IP', `tcp/${NODE_IP}/543`, 'check'],
+  ["a database's service port at the node IP", `tcp/${NODE_IP}/500`, 'client'],
   ['a database at the VIP', `tcp/${VIP}/543`, 'client'],
   ["another node's service", `tcp/${VIP}/637`, 'client'],
   ['another address', 'tcp/127.0.0.1/80', 'client'],
@@ -95,6 +97,11 @@ it.each([
   const open = `from socket import *; s = socket(AF_INET${address === VIP ? '' : 6}, SOCK_DGRAM)`
   await run('python3', '-Sc', `${open}; s.bind(('', ${from})); s.sendto(b'x', ('${address}', 54))`)
   expect(sent()).toBe(kind)
+})
+
+it('a deploy command reaches the primary at the node IP too', () => {
+  const { except } = checkScopeOf('deploy', SERVICES, { name: 'h1' }, [], [NODE_IP])
+  expect(except.map(({ port }) => port)).toEqual([543, 500, 637])
 })
 
 it('a program that cannot start is explained, and one that outlives the checks leaves their cgroup', async () => {

@@ -12,6 +12,19 @@ const STOPPED = { status: 'left', record: { draining: true, accepts: [], restart
 const CLIENT = { source: parseIpv4(VIP), published: parseIpv4(VIP), ports: 80, server: { index: 1, generation: 1 } }
 const servicesAt = (port: number) => ({ table: serviceTableOf({ services: [{ protocol: 'tcp', port }] }) })
 
+it("a connection through the VIP's owner is reset if a failed peer had listed it", () => {
+  const state = { plan: { vips: [VIP], hasLocalClients: true }, services: servicesAt(80), config: {} }
+  const client = { ...CLIENT, server: 'other', atServer: { client: 7, ports: 80 } } as LocalClient
+  const selected: boolean[] = []
+  const resets = new LocalClientResets({
+    clusterState: () => state as unknown as ClusterState,
+    clients: { end: async (_addresses, isSelected) => selected.push(isSelected(client)) },
+    log: { info: () => undefined, warn: () => undefined },
+  })
+  for (const address of [7, 8]) resets.endListed([{ client: address, published: CLIENT.published, ports: 80 }])
+  expect(selected).toEqual([true, false])
+})
+
 it.each<[string, object, boolean]>([
   ['the peer is down', { known: [{ ...PEER, existing: 'reset' }] }, true],
   ['the peer has stopped', { known: [{ ...PEER, member: STOPPED }] }, true],
