@@ -474,7 +474,7 @@ export const configSchema = a.section({
   localClients: key(a.flag.optional(), {
     otherwise: '`false`; `dpr init` writes `true`',
     is:
-      '[clients on this node](../primary.md#clients-on-the-nodes) reach another node while this one cannot serve ' +
+      '[clients on this node](../local-clients.md) reach another node while this one cannot serve ' +
       "them, reach the owner at a VIP's other ports, and have the node IP as their source. Needs the eBPF datapath",
     reload: true,
   }),
