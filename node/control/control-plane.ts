@@ -65,7 +65,7 @@ const EXCHANGE_AGE_MS_MAX = 5 * LOAD_SAMPLE_MS
 const ANSWER_MS = 5
 /** How long unknown UDP flows stay local after a crash. An active session sends a datagram in this time. */
 const LOCAL_UDP_MS = 10_000
-/** Time after a start in which peers redial, accept this node's VIPs and answer its first path probes. */
+/** Time after a start or a new VIP in which peers redial, accept this node's VIPs and answer its first path probes. */
 const LEARNING_MS = 3_000
 /** The part of the flow handoff that decides how flow misses are handled. */
 type FlowMissHandler = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting' | 'uncheckedReboots'>
@@ -156,6 +156,7 @@ export class ControlPlane {
   #guessesUntilMs = Infinity
   #localUdpUntilMs: number | undefined
   #learnsUntilMs = Infinity
+  #vipCount = 0
   #mayLookDead = false
   #staleUntilMs = -Infinity
   /** Cluster state of the latest control loop round; undefined before the first round. */
@@ -423,6 +424,8 @@ export class ControlPlane {
       this.requestRound()
       return
     }
+    if (clusterState.plan.vips.length > this.#vipCount) this.#learnAgain()
+    this.#vipCount = clusterState.plan.vips.length
     this.published.publish(clusterState, {
       hostsVersion: this.hosts.version,
       flowMissVersion: this.#handoff?.version ?? 0,
@@ -434,6 +437,12 @@ export class ControlPlane {
     })
     if (this.published.routing.isBehind) this.#continueSoon()
     this.#endpointVerifier.verifyNext(clusterState.unmet, nowMs)
+  }
+
+  /** A new VIP reaches `lo` before the peers accept it. On Kubernetes, VIPs come often and have no local clients. */
+  #learnAgain(): void {
+    if (this.record.config.kubernetes !== undefined) return
+    this.#learnsUntilMs = Math.max(this.#learnsUntilMs, this.#nowMs() + LEARNING_MS)
   }
 
   /** Runs another round once the event loop has handled its other work. */
@@ -467,12 +476,13 @@ export class ControlPlane {
     attachments = this.record.attachments,
     routes: readonly string[] = [],
   ): void {
+    if (this.#learnsUntilMs === Infinity) this.#learnsUntilMs = this.#nowMs() + LEARNING_MS
+    if (addresses.length > this.record.standing.accepts.length) this.#learnAgain()
     // A link that is down stays in the member record, because it may be up again before peers would receive the update.
     if (attachments !== this.record.attachments) this.#links = ownLinks(this.#routes, attachments)
     this.record.serve(addresses, attachments, routes)
     this.record.followRoutes()
     if (this.#localUdpUntilMs === Infinity) this.#localUdpUntilMs = this.#nowMs() + LOCAL_UDP_MS
-    if (this.#learnsUntilMs === Infinity) this.#learnsUntilMs = this.#nowMs() + LEARNING_MS
     if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = this.#nowMs() + GUESSES_MS
   }
 

@@ -1,13 +1,10 @@
 /** The live cut-over from real keepalived (docs/migrating.md), and the keys that replace its `nopreempt` and `notify`. */
-import type { ChildProcess } from 'node:child_process'
-import { once } from 'node:events'
-import { existsSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { Finding } from '../../node/interfaces/doctor/check.ts'
-import { DebianPrograms } from '../../lab/debian-programs.ts'
 import { recordLoad } from '../fault/load.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -21,12 +18,12 @@ import {
   untilStatus,
   writeConfig,
 } from './hosts.ts'
+import { KEEPALIVED, startKeepalived, stop } from './keepalived.ts'
 import { untilOwner } from './vip-owner.ts'
 
 const NAME = `migrate${process.pid}`
 const HOSTS = ['h1', 'h2']
 const VIP = '10.1.0.101'
-const KEEPALIVED = new DebianPrograms('keepalived-trixie', 'keepalived')
 const directory = temporaryDirectory('migration')
 let lab: Lab
 
@@ -49,25 +46,6 @@ beforeAll(async () => {
 }, 600_000)
 afterAll(() => labDown(NAME))
 
-function startKeepalived(host: string, priority: number): ChildProcess {
-  const base = join(directory, host)
-  const instance = `interface eth0\nvirtual_router_id 51\npriority ${priority}\nvirtual_ipaddress {\n${VIP}/24\n}`
-  writeFileSync(`${base}.conf`, `vrrp_instance VI_1 {\n${instance}\n}\n`, { mode: 0o644 })
-  const options = ['--dont-fork', '--vrrp', '-f', `${base}.conf`, '-p', `${base}.pid`, '-r', `${base}-vrrp.pid`]
-  const [loader, ...args] = KEEPALIVED.command('usr/sbin/keepalived', options)
-  // The process gets the name of the file that is executed.
-  const named = join(directory, 'keepalived')
-  if (!existsSync(named)) symlinkSync(loader!, named)
-  // keepalived reads its build options from /etc/keepalived.
-  const withEtc = ['unshare', '-m', 'sh', '-c', 'mount --bind "$0/etc" /etc && exec "$@"', KEEPALIVED.root]
-  return lab.spawn(host, [...withEtc, named, ...args], ['ignore', 'ignore', 'inherit'])
-}
-
-async function stop(keepalived: ChildProcess): Promise<void> {
-  keepalived.kill('SIGTERM')
-  await once(keepalived, 'exit')
-}
-
 function untilNotified(host: string, lines: readonly string[]): Promise<string> {
   const file = join(directory, `${host}.notified`)
   const read = (): string => (existsSync(file) ? readFileSync(file, 'utf8').trim() : '')
@@ -75,9 +53,9 @@ function untilNotified(host: string, lines: readonly string[]): Promise<string> 
 }
 
 it('starting DPR and then stopping keepalived loses no request', async () => {
-  const master = startKeepalived('h1', 150)
+  const master = startKeepalived(lab, 'h1', VIP, 150)
   await untilAnswerFrom(lab, VIP, 'h1')
-  const backup = startKeepalived('h2', 100)
+  const backup = startKeepalived(lab, 'h2', VIP, 100)
   const load = recordLoad(lab, [
     'open',
     '--url',

@@ -218,6 +218,7 @@ export class BothDeciders {
       existing: random.chance(0.85) ? 'forward' : random.one(['hold', 'reset'] as const),
       eligible: random.chance(0.8),
       generation: random.chance(0.9) ? 1 : 2,
+      ...(random.chance(0.5) && { hasLoopbackHook: true as const }),
     })
     const tunnel = {
       mode: 'ipip' as const,
@@ -228,6 +229,7 @@ export class BothDeciders {
     const addresses = [...this.#addresses(4), ...this.#addresses(6)]
     const blocks = (chance: number) => BLOCKS.filter(() => random.chance(chance))
     return {
+      ...(this.seed % 2 === 0 && { placesAllLocalClients: true }),
       members: [
         member('a', '10.1.0.1', { mode: 'self', eligible: random.chance(0.8) }),
         member('b', '10.1.0.2', health()),
@@ -269,6 +271,7 @@ export class BothDeciders {
       ...(kind === 'affinity' && { affinity: true }),
       ...(kind === 'fixed' && { fixed: slots([SELF, B, C, NOT_FIXED, NOT_FIXED]) }),
       ...(random.chance(0.3) && { isRemote: true }),
+      ...(random.chance(0.3) && { sendsLocalClients: true }),
       fallback: slots([SELF, B, C]),
       ...(random.chance(0.3) && { settled: random.one([Uint16Array.of(C, SELF, SELF), Uint16Array.of(B)]) }),
       refusing: Uint16Array.from([SELF, B, C].filter(() => random.chance(0.15))),
