@@ -155,7 +155,7 @@ export function routedScript(
   const skipped = skippedInterfaces(plan)
   const openings: Chains = {
     closed: skipped,
-    deciding: skipped,
+    deciding: [...forwarded.flatMap((family) => redirectedBackRules(plan, family)), ...skipped],
     routing: ['iif lo accept'],
     translated: ['oif lo accept'],
     programs: [
@@ -206,6 +206,16 @@ function setsOf({ name, type }: Family): string[] {
     `set probed_${name} ${dynamic('iface_index', '1d')}`,
     `map sources_${name} ${dynamic(`${type} : ${type}`, '7d')}`,
   ]
+}
+
+/**
+ * Keeps a connection that a peer has redirected back from the host's DNAT, because a container's replies would not pass
+ * `lo`. Docker's proxy serves the connection instead.
+ */
+function redirectedBackRules({ addresses }: RoutedPlan, { name, has }: Family): string[] {
+  return addresses
+    .filter(({ address, owner }) => owner === 'node-ip' && has(address))
+    .map(({ address }) => `iif lo ${name} daddr ${address} dnat ${name} to ${address}`)
 }
 
 function skippedInterfaces({ interfaces }: RoutedPlan): string[] {

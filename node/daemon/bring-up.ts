@@ -11,6 +11,7 @@ import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import type { Host } from '../host/host.ts'
+import { awaitBackends } from './cut-over.ts'
 import { exportAll, saveDatapath, type SavedDatapath } from './datapath-file.ts'
 import type { HostAttachment, LeftoverAddresses } from '../host/links/host-facts.ts'
 import { RoutedFollower } from '../control/routed-follower.ts'
@@ -78,11 +79,13 @@ export class BringUp {
    * @returns the object that keeps the host configuration in sync with the cluster state
    */
   async run(): Promise<HostFollower> {
+    const { left, parts, asked } = this.#options
+    await awaitBackends(left, () => parts.control.latest(), asked)
     const plan = await this.#prepare()
     await this.#openDatapath()
     await this.#steer(plan)
     const follower = this.#follow(plan)
-    this.#options.asked.throwIfAborted()
+    asked.throwIfAborted()
     await this.#serve(plan)
     return follower
   }

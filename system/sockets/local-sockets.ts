@@ -77,7 +77,7 @@ export class SocketScope {
   /** Local addresses whose sockets may be translated. */
   readonly translated: readonly number[]
   /** Whether a port is a service port at a service address. Undefined if all ports apply at all addresses. */
-  readonly isService: ((address: number, port: number) => boolean) | undefined
+  readonly isService: ((address: number, port: number, isTranslated: boolean) => boolean) | undefined
   readonly #shown: ReadonlySet<number>
   readonly #onWire: ReadonlySet<number>
   /** One bit per port, because a range may have thousands of ports. */
@@ -202,7 +202,8 @@ export class SocketList {
     if (
       published === undefined ||
       !this.scope.hasServicePort(port) ||
-      this.scope.isService?.(published, port) === false
+      this.scope.isService?.(published, port, port !== publishedPort || (wire?.destination ?? address) !== address) ===
+        false
     )
       return
     if (this.#count === this.#arrays.state.length && !this.#grow()) {

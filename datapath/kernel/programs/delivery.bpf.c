@@ -82,6 +82,8 @@ verified_once int deliver_frame(struct __sk_buff *skb, __u32 came)
 	 */
 	if (!packet->has_service)
 		return hand_over(skb, is_own(d, packet) ? clients_link(d, packet, came) : NULL, came);
+	if ((came & CAME_TUNNELLED) && is_alias(packet, SERVER) && is_from_node_ip(d, packet))
+		came |= CAME_BACK;
 	if (deliver(skb, BY_HELPER, d, packet, came, &link) != 0)
 		return TC_ACT_SHOT;
 	meter_request(skb, packet);

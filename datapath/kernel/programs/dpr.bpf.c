@@ -131,7 +131,7 @@ inline_always int refuse(struct __sk_buff *skb, struct per_cpu *per_cpu, struct 
 
 inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)
 {
-	__u32 came = (packet->is_tunnelled & CAME_TUNNELLED) | (packet->from_member & 1) * CAME_FROM_PEER;
+	__u32 came = (packet->is_tunnelled & (CAME_TUNNELLED | CAME_BACK)) | (packet->from_member & 1) * CAME_FROM_PEER;
 	struct delivery *d = active_delivery();
 	const struct link *link = NULL;
 	int result = d ? deliver(skb, IN_PLACE, d, packet, came, &link) : 0, action;
@@ -284,7 +284,7 @@ int dpr_egress(struct __sk_buff *skb)
 	/* 1. Parse. */
 	if (!(packet = this_packet()) || !parse_frame(skb, packet, REPLY))
 		return TC_ACT_UNSPEC;
-	if (skb->ingress_ifindex != 0 && is_routed_client(skb, packet))
+	if (skb->ingress_ifindex > LOOPBACK_IFINDEX && is_routed_client(skb, packet))
 		return divert_routed_client(skb, packet);
 	config = select_config(packet);
 	address = find_address(config, packet->server);

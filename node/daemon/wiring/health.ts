@@ -1,7 +1,5 @@
 /** Wires the health of the local servers: their checks, the delivery of their packets, and their gates. */
-import { formatIpv6, ipNumber } from '../../../system/ip/ip-text.ts'
-import { SocketScope } from '../../../system/sockets/local-sockets.ts'
-import { eachPort } from '../../base/config/ports.ts'
+import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import { HealthWatch } from '../../features/health/checks/health-watch.ts'
 import { ClientEvidence } from '../../features/health/evidence/client-evidence.ts'
@@ -13,10 +11,11 @@ import type { Host } from '../../host/host.ts'
 import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
 import { Memo } from '../../base/memo.ts'
 import { ServiceGates, type ServiceGatesParts } from '../../features/ownership/roles/service-gates.ts'
+import { SessionSockets } from '../../features/ownership/roles/session-sockets.ts'
 import { advertisedOf, writeVerdicts, type Verdict } from '../../features/ownership/roles/verdict-file.ts'
 import { shownBy } from '../../state/claims.ts'
 import type { Service } from '../../state/services/service.ts'
-import { aliasNumbersByNodeIp, arrivingNodeIps } from '../../state/own-record.ts'
+import { arrivingNodeIps } from '../../state/own-record.ts'
 import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
 
@@ -119,25 +118,28 @@ function wireGates(
   }
   undo.add('verdicts', close)
 
-  const scopeOf = (service: Service, addresses: readonly string[]): SocketScope =>
-    new SocketScope(addresses.map(ipNumber), eachPort(service.ports), aliasNumbersByNodeIp(record.config))
+  const sessions = new SessionSockets(
+    wiring.reloader.services.current.table.all,
+    () => record.config,
+    (scope) => {
+      const reader = openSocketReader()
+      return reader.list(scope).finally(() => reader.close())
+    },
+  )
 
   async function countSessions(service: Service, addresses: readonly string[]): Promise<number | undefined> {
-    const reader = openSocketReader()
     try {
-      return (await reader.list(scopeOf(service, addresses))).established
+      return await sessions.count(service, addresses)
     } catch (error) {
       log.warn({ event: 'health', service: service.name, error }, 'failed to count the connections of a service')
       return undefined
-    } finally {
-      reader.close()
     }
   }
 
   async function endSessions(service: Service, addresses: readonly string[], cause: string): Promise<void> {
     try {
-      const sockets = scopeOf(service, addresses)
-      const { ended, left } = await endConnections({ sockets })
+      const { sockets, isSelected } = await sessions.select(service, addresses)
+      const { ended, left } = await endConnections({ sockets, isSelected })
       const failed = left > 0 ? `; ${left} had closed already or could not be reset` : ''
       const why = `${service.name}: this node ${cause}, so ${ended} connections were reset${failed}`
       if (ended + left > 0) eventLog.record({ type: 'health', member: record.config.name, why })

@@ -256,6 +256,16 @@ inline_always int translate_service(struct __sk_buff *skb, enum access access, s
 			 !is_needed || route_at(d, packet->service.slot, packet->is_ipv6, came & CAME_TUNNELLED)->keeps_alias, target);
 }
 
+/* True if the client has the node IP. An IPv6 client elsewhere can choose an address with the same number. */
+inline_always int is_from_node_ip(const struct delivery *d, const struct packet *packet)
+{
+	const __be32 *own = d->families[1].own.in6_u.u6_addr32, *client = packet->addresses[CLIENT].in6_u.u6_addr32;
+
+	if (!packet->is_ipv6)
+		return packet->key.client == d->families[0].own_number;
+	return ((own[0] ^ client[0]) | (own[1] ^ client[1]) | (own[2] ^ client[2]) | (own[3] ^ client[3])) == 0;
+}
+
 /*
  * The delivery stage: translates a packet of a service and selects its interface.
  * @param link set to the argument for `hand_over`
@@ -277,6 +287,12 @@ inline_always int deliver(struct __sk_buff *skb, enum access access, struct deli
 			*link = clients_link(d, packet, came);
 			return 0;
 		}
+	}
+	/* A local source address is a martian on any interface but `lo`. The source MAC makes `dpr_loopback` skip the frame. */
+	if (__builtin_expect(came & CAME_BACK, 0) && (!packet->is_ipv6 || is_from_node_ip(d, packet))) {
+		*link = &d->loopback;
+		packet->scratch[0] = 0x0202020202020202;
+		return bpf_skb_store_bytes(skb, ETH_ALEN, packet->scratch, ETH_ALEN, 0);
 	}
 	next_stage(packet);
 	route = route_at(d, packet->service.slot, packet->is_ipv6, came & CAME_TUNNELLED);

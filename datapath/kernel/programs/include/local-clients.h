@@ -13,6 +13,7 @@
 #include "local-fragments.h"
 #include "local-placement.h"
 #include "local-replies.h"
+#include "redirect-back.h"
 #include "routed-clients.h"
 
 inline_always int reset_local_client(struct __sk_buff *skb, const struct packet *packet)
@@ -193,6 +194,12 @@ inline_always int serve_local_client(struct __sk_buff *skb, const struct deliver
 	__u32 destination;
 	int action;
 
+	if (d->serves_own && !is_routed(skb)) {
+		if (traffic == TO_SERVICE && may_open_flow(packet))
+			forget_redirected_back();
+		else if (traffic != TO_SERVICE && (action = return_to_entry_node(skb)) != TC_ACT_UNSPEC)
+			return action;
+	}
 	if (traffic != TO_SERVICE && !is_routed(skb) &&
 	    (packet->content == ICMP_ERROR || is_target_port(d, packet->key.client_port) || is_target_port(d, packet->key.published_port))) {
 		__be16 port = packet->key.client_port;
