@@ -24,8 +24,10 @@ inline_always const struct local_route *local_route_to(__be32 server)
 	return bpf_map_lookup_elem(&local_routes, &server);
 }
 
+/* The barrier keeps the mask in `member_at`, as in `table_index`. */
 inline_always int is_peer(__u32 destination)
 {
+	asm volatile("" : "+r"(destination));
 	return destination < MEMBERS;
 }
 

@@ -121,8 +121,10 @@ verified_once __u32 inherited_node(__u64 key)
 	wire->now = now(per_cpu);
 	if ((bucket = half_open_bucket(wire->hash)))
 		find_flow(wire, bucket, 0, &flow);
-	/* A wrong peer resets the connection. */
-	return flow.what && is_peer(flow.destination) ? flow.destination : choose_peer();
+	if (flow.what && is_peer(flow.destination))
+		return flow.destination;
+	/* The client retransmits until the flow sync has ended. After that, a wrong peer resets the connection. */
+	return packet->address_flags & ADDRESS_TAKEN_OVER ? LOCAL_TO_OWNER : choose_peer();
 }
 
 /*

@@ -45,6 +45,9 @@ inline_always int tunnel_reply(struct __sk_buff *skb, const struct config *confi
 		return to_worker(per_cpu, PASS_DESTINATION);
 	if (packet->oddity == HAS_OPTIONS || !(ip = header_at(skb, TC, packet, ETH_HLEN, sizeof(struct iphdr))))
 		return to_worker(per_cpu, PASS_OPTIONS);
+	/* A last fragment would overtake the larger ones, and a peer cannot hold it for its own client (local-replies.h). */
+	if (packet->fragment != WHOLE && client_node(config, packet) != NO_NODE && !is_worker_gone(now(per_cpu)))
+		return to_worker(per_cpu, PASS_FRAGMENT);
 	if (!fits_in_tunnel(skb, packet, entry_node))
 		return to_worker(per_cpu, PASS_SIZE);
 	return encapsulate(skb, BY_HELPER, config, per_cpu, packet, entry_node, inherited_from(packet, ip));

@@ -378,7 +378,7 @@ export interface ValidationContext {
   /** Returns a node's current index and generation in the datapath; undefined for an unknown node. */
   indexOf: (id: string) => { index: number; generation: number } | undefined
   isService: (protocol: number, port: number) => boolean
-  /** Whether an address is a service address or a node's own address, and therefore not a valid client address. */
+  /** Whether an address is a service address, and therefore not a valid client address. */
   isOurs: (address: number) => boolean
 }
 

@@ -1,5 +1,4 @@
 /** The view of the cluster state that the flow handoff needs. Pure. */
-import { parseIpv4 } from '../../../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../../system/ip/ip-text.ts'
 import type { Member } from '../../../../gossip/types.ts'
 import { inCandidateOrder, isCandidate } from '../../../state/candidates.ts'
@@ -55,7 +54,7 @@ export interface HandoffView {
   isOwn: (address: string) => boolean
   /** Returns the previous owner of a VIP, if that node is dead. */
   deadVipOwnerOf: (address: string) => PreviousVipOwner | undefined
-  /** Whether an address is a service address or a node's own address, and therefore not a valid client address. */
+  /** Whether an address is a service address, and therefore not a valid client address. */
   isOurs: (address: number) => boolean
   /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
@@ -95,10 +94,6 @@ function handoffView(latest: () => ClusterState): HandoffView {
   const byId = new Map(known.map((one) => [one.id, one]))
   const byIndex = new Map(known.map((one) => [one.index, one]))
   const ours = new Set(addresses.map(({ address }) => ipNumber(address)))
-  for (const { member } of known) {
-    ours.add(parseIpv4(member.record.gossipAddress))
-    for (const { address } of member.record.attachments) ours.add(parseIpv4(address))
-  }
   const rows = new Map(addresses.map((row) => [row.address, row]))
   const others = new Map(
     addresses.map(({ address, vipOwners, isAnycast, receiver }) => [
