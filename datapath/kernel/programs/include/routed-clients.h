@@ -47,4 +47,19 @@ verified_once int is_routed_client_denied(void)
 	return is_denied(config_of(packet), packet);
 }
 
+/*
+ * True at a routed fragment's first pass through `lo`, which it notes in the destination MAC. The kernel has cut the
+ * fragments for the NIC, so a tunnel needs smaller ones, which pass `lo` again. The short last fragment must not overtake
+ * them, because the peer can translate it only after the first.
+ */
+inline_always int begins_fragment_pass(struct __sk_buff *skb, struct packet *packet)
+{
+	const __u8 *mac = linear_at(skb, TC, 0, ETH_ALEN);
+
+	if (packet->fragment == WHOLE || !mac || mac[ETH_ALEN - 1] != 0)
+		return 0;
+	*(__u8 *)packet->scratch = 1;
+	return bpf_skb_store_bytes(skb, ETH_ALEN - 1, packet->scratch, 1, 0) == 0;
+}
+
 #endif
