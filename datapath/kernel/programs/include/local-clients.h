@@ -101,7 +101,7 @@ verified_once int send_local_client(struct __sk_buff *skb, __u32 destination)
 	mtu = local_mtu(config_of(packet), route, destination, is_peer(destination) && is_relayed(packet));
 	if (trim_fragment(skb, packet) != 0)
 		return TC_ACT_SHOT;
-	if (is_udp(packet) && skb->gso_size == 0 && packet->bytes > mtu)
+	if (is_udp(packet) && skb->gso_size == 0 && ((is_routed(skb) && begins_fragment_pass(skb, packet)) || packet->bytes > mtu))
 		return fragment_datagram(skb, mtu);
 	if (set_local_source(skb) != 0 || clamp_to_mtu(skb, packet, mtu) != 0)
 		return TC_ACT_SHOT;
