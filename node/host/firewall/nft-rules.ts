@@ -29,6 +29,7 @@ interface NamedSet {
   family: string
   table: string
   name: string
+  type?: unknown
   flags?: string | string[]
   elem?: unknown[]
 }
@@ -74,11 +75,12 @@ export function nftTables(json: string): FirewallTable[] {
  */
 const ELEMENTS_MAX = 256
 
-/** Returns the elements of a static set, keyed by family, table and `@name`. */
+/** Returns the elements of a set, keyed by family, table and `@name`. A changing set of addresses ends with `@`. */
 function elementsOf(set: NamedSet | undefined): [string, unknown[]][] {
   if (set?.elem === undefined || set.elem.length > ELEMENTS_MAX) return []
-  if ([set.flags ?? []].flat().some((flag) => flag === 'dynamic' || flag === 'timeout')) return []
-  return [[`${set.family} ${set.table} @${set.name}`, set.elem]]
+  const isChanging = [set.flags ?? []].flat().some((flag) => flag === 'dynamic' || flag === 'timeout')
+  if (isChanging && ('map' in set || (set.type !== 'ipv4_addr' && set.type !== 'ipv6_addr'))) return []
+  return [[`${set.family} ${set.table} @${set.name}`, isChanging ? [...set.elem, '@'] : set.elem]]
 }
 
 /** Looks up the elements of a named set. Returns undefined if they are unknown. */

@@ -30,6 +30,8 @@ export interface Translation {
 
 export interface OverridePlan {
   overrides: Pick<Override, 'clients' | 'action'>[]
+  /** Whether a rule for only one of the destinations uses a set that may change by itself. */
+  isUncertain?: boolean
   /** The kind of rule that has no effect despite the overrides. */
   lost?: 'block' | 'allow'
 }
@@ -54,7 +56,8 @@ export async function planOverrides(
   const { kind, service, local } = translation
   const isSamePort = service.port === local.port
   const any = tracesOf(tables, translation)
-  if (any.service.matched.symmetricDifference(any.local.matched).size === 0) return { overrides: [] }
+  const differing = any.service.matched.symmetricDifference(any.local.matched)
+  if (differing.size === 0) return { overrides: [] }
   const groups = clientGroups(any.service.matched.union(any.local.matched), isIpv6Text(service.address))
   // Long ban lists apply at both destinations, so their clients need no entries.
   const isBan = (rule: Rule): boolean =>
@@ -69,7 +72,7 @@ export async function planOverrides(
   const hasAllowList = traces.values().some((one) => one.unnamed.isDropped && !one.service.isDropped)
   const decide = (one: Traces): Decision =>
     kind === 'anchor' ? forAnchor(one) : isSamePort ? forSamePort(one, hasAllowList) : forOtherPort(one)
-  const plan: OverridePlan = { overrides: [] }
+  const plan: OverridePlan = { overrides: [], isUncertain: differing.values().some(usesChangingSet) }
   const actions = new Map<ClientGroup | undefined, OverrideAction>()
   for (const group of groups) {
     const inherited = actions.get(group.parent) ?? 'none'
@@ -139,6 +142,10 @@ function overrules(at: Trace, other: Trace, unnamed: Trace): boolean {
   const tests = at.dropping.flatMap((rule) => rule.tests).filter((test) => test !== 'unclear')
   const namesPort = tests.some(({ field, negated }) => (field === 'dport' || field === 'ctdport') && !negated)
   return !allows(other, unnamed) || tests.some(({ field, negated }) => field === 'saddr' && (namesPort || !negated))
+}
+
+function usesChangingSet({ tests }: Rule): boolean {
+  return tests.some((test) => test !== 'unclear' && test.values.some((value) => value.startsWith('@')))
 }
 
 function isPlainBan({ tests, act }: Rule): boolean {

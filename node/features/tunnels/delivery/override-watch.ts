@@ -21,7 +21,7 @@ import type { ServiceTable } from '../../../state/services/table.ts'
 import { planOverrides, type Translation } from './override-plan.ts'
 
 const POLL_MS = 200
-/** Interval between reads after an error, and with iptables-legacy, which announces no changes. */
+/** Interval between reads if changes may be unannounced, as those of iptables-legacy and of sets with timeouts. */
 const REREAD_MS = 5_000
 /** A refresh is followed by a pause this many times as long, up to REREAD_MS, in case the rules change all the time. */
 const PAUSE_FACTOR = 10
@@ -68,9 +68,9 @@ export class OverrideWatch {
     this.#dueMs = startMs + POLL_MS
     const ruleset = nftGeneration()
     if (isSame && ruleset === applied.ruleset && startMs < applied.untilMs) return undefined
-    this.#running = this.#refresh(watched).then((isDone) => {
+    this.#running = this.#refresh(watched).then((isLasting) => {
       const nowMs = boottimeMs()
-      const mustReread = !isDone || hasLegacyTables('ip') || hasLegacyTables('ip6')
+      const mustReread = !isLasting || hasLegacyTables('ip') || hasLegacyTables('ip6')
       this.#applied = { watched, ruleset, untilMs: mustReread ? nowMs + REREAD_MS : Infinity }
       this.#dueMs = nowMs + Math.min(REREAD_MS, PAUSE_FACTOR * (nowMs - startMs))
       this.#running = undefined
@@ -103,7 +103,10 @@ export class OverrideWatch {
     return found
   }
 
-  /** @returns false after an error, which leaves the earlier overrides in effect */
+  /**
+   * An error leaves the earlier overrides in effect.
+   * @returns whether the result holds until the ruleset changes
+   */
   async #refresh(watched: readonly Watched[]): Promise<boolean> {
     try {
       const listed = watched.length === 0 ? [] : await readFirewall(createCommands())
@@ -123,7 +126,7 @@ export class OverrideWatch {
       this.#anchored = plans.filter(({ overrides }) => overrides.some(({ action }) => action === 'anchor'))
       const found = plans.flatMap((one) => (one.lost === undefined ? [] : conditionOf(one, one.lost)))
       this.conditions = [...new Map(found.map((one) => [one.subject, one])).values()]
-      return true
+      return plans.every(({ isUncertain }) => isUncertain !== true)
     } catch (error) {
       const text = `cannot apply the firewall's rules to translated connections: ${errorLines(error)[0]}`
       this.conditions = [{ code: 'firewall-rule-hidden', text }]
@@ -137,6 +140,6 @@ function conditionOf({ name, kind, service, local }: Watched, lost: 'block' | 'a
   const why =
     kind === 'anchor'
       ? `the firewall has different rules for ${before} and ${after}, but sees each client at only one of them`
-      : `a firewall rule that ${lost}s clients at ${before} has no effect, because the firewall sees them at ${after}`
+      : `a firewall rule that ${lost}s clients at ${before} does not fully apply, because the firewall sees them at ${after}`
   return { code: 'firewall-rule-hidden', subject: name, text: `${name}: ${why}` }
 }

@@ -2,6 +2,7 @@
 import { expect, it } from 'vitest'
 import { planOverrides, type Translation } from '../../../../../node/features/tunnels/delivery/override-plan.ts'
 import { iptablesTables } from '../../../../../node/host/firewall/iptables-rules.ts'
+import { nftTables } from '../../../../../node/host/firewall/nft-rules.ts'
 
 const [VIP, LOCAL, BAD, NET, ALL] = ['203.0.113.10', '10.19.0.5', '192.0.2.0/32', '192.0.2.0/24', '0.0.0.0/0']
 const IPSET = '-m set --match-set some src'
@@ -61,6 +62,23 @@ it.each<[string, Translation, string[], string]>([
   expect(await plan(translation, ['*filter', ':INPUT ACCEPT', ...rules.map((rule) => `-A INPUT ${rule}`)])).toBe(
     expected,
   )
+})
+
+it('blocks the current elements of a set with timeouts', async () => {
+  const table = { family: 'inet', table: 'f' }
+  const match = (field: string, right: string) => ({
+    match: { op: '==', left: { payload: { protocol: 'ip', field } }, right },
+  })
+  const nftables = [
+    { set: { ...table, name: 'bans', type: 'ipv4_addr', flags: ['timeout'], elem: [{ elem: { val: '192.0.2.0' } }] } },
+    { chain: { ...table, name: 'in', hook: 'input' } },
+    { rule: { ...table, chain: 'in', expr: [match('saddr', '@bans'), match('daddr', VIP), { drop: null }] } },
+  ]
+  expect(await planOverrides(nftTables(JSON.stringify({ nftables })), SAME, () => Promise.resolve())).toEqual({
+    overrides: [{ clients: BAD, action: 'keep-blocked' }],
+    isUncertain: true,
+    lost: 'block',
+  })
 })
 
 it.each([
