@@ -1,7 +1,7 @@
 /** Writes the `overrides` map (delivery-layout.h), which selects the address at which the firewall sees a client. */
 import { ipBytes, ipNumber } from '../../system/ip/ip-text.ts'
 import { Entries, HashMap } from '../kernel/loader/bpf-maps.ts'
-import { OVERRIDE_ANCHOR, OVERRIDE_BLOCKED, OVERRIDE_KEEP, OVERRIDE_KEY } from './layout.generated.ts'
+import { OVERRIDE_ANCHOR, OVERRIDE_BLOCKED, OVERRIDE_KEEP, OVERRIDE_KEY, OVERRIDES_MAX } from './layout.generated.ts'
 
 const VALUES = {
   none: 0,
@@ -25,9 +25,11 @@ export interface Override {
 /**
  * Replaces the map's entries, also those of an earlier daemon. Longer prefixes are added first and removed last, so that
  * a client whose action stays the same never gets that of an enclosing prefix.
- * @returns false if the kernel rejected a change
+ * @returns false if the map or the kernel has no space for them
  */
 export function writeOverrides(mapFd: number, overrides: readonly Override[]): boolean {
+  // New entries are added before the old ones are removed.
+  if (overrides.length > OVERRIDES_MAX / 2) return false
   const map = new HashMap(mapFd)
   // The value buffer also receives keys.
   const entry = new Entries(1, OVERRIDE_KEY.bytes, OVERRIDE_KEY.bytes)

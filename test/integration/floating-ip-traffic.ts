@@ -80,8 +80,13 @@ export class Traffic {
   /**
    * Opens the connections, and checks that all nodes serve them and see the client's address.
    * @param nodeIpHosts hosts whose node IPs get connections too
+   * @param isAtAnchors whether the servers must see their anchors instead of the floating IPs
    */
-  static async start(cluster: CloudCluster, nodeIpHosts: readonly string[] = []): Promise<Traffic> {
+  static async start(
+    cluster: CloudCluster,
+    nodeIpHosts: readonly string[] = [],
+    isAtAnchors = false,
+  ): Promise<Traffic> {
     // A node that has just started is eligible before it has accepted every node IP.
     for (const host of nodeIpHosts) {
       const look = () => countNames(cluster.lab, cluster.lab.host(host).address, 2 * cluster.hosts.length)
@@ -97,11 +102,12 @@ export class Traffic {
       const backends = new Set(flows.filter((flow) => flow.address === address).map(({ host }) => host))
       expect([...backends].toSorted(), `the nodes that serve ${address}`).toEqual(cluster.hosts)
     }
-    for (const host of cluster.hosts) await traffic.#expectClientAddresses(host)
+    for (const host of cluster.hosts)
+      await traffic.#expectClientAddresses(host, isAtAnchors ? cluster.cloud.network.anchorOf(host) : undefined)
     return traffic
   }
 
-  async #expectClientAddresses(host: string): Promise<void> {
+  async #expectClientAddresses(host: string, anchor: string | undefined): Promise<void> {
     const sockets = await sh(this.#cluster.lab, host, 'ss -Htn state established sport = :80')
     const pairs = sockets
       .replaceAll(/::ffff:|[[\]]/gu, '')
@@ -112,7 +118,7 @@ export class Traffic {
       .filter((flow) => flow.host === host && flow.kind !== 'udp' && this.#cluster.addresses.includes(flow.address))
       .map(
         ({ address, port }) =>
-          `${address}:80 ${address.includes(':') ? CLIENT_ADDRESS_IPV6 : PUBLIC_CLIENT_ADDRESS}:${port}`,
+          `${anchor ?? address}:80 ${address.includes(':') ? CLIENT_ADDRESS_IPV6 : PUBLIC_CLIENT_ADDRESS}:${port}`,
       )
     expect(pairs, `the sockets of ${host}`).toEqual(expect.arrayContaining(expected))
   }

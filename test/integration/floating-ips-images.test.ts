@@ -64,3 +64,20 @@ it("a custom image at DigitalOcean: a standby's public IP serves its own clients
   await connect('h1')
   await traffic.finish()
 })
+
+it('firewalls that open a port only at the anchor admit direct and redirected clients, also after a move', async () => {
+  const cluster = await cloudCluster({ cloud: 'digitalocean' })
+  const { lab, cloud } = cluster
+  for (const host of cluster.hosts) {
+    const rule = `iif != lo tcp dport 80 ip daddr != ${cloud.network.anchorOf(host)} drop`
+    await sh(lab, host, `nft 'table ip site { chain in { type filter hook input priority 0; ${rule}; }; }'`)
+  }
+  // The ring sends one request to each node. Its SYN is retransmitted until that daemon has read the rules.
+  await sh(lab, 'client', cluster.hosts.map(() => `curl -fsS -m 60 http://${FLOATING_IP}/`).join(' && '))
+  await untilEligible(lab)
+  const traffic = await Traffic.start(cluster, [], true)
+  await startDrain(cluster, 'h1')
+  await untilMoveRequested(cluster)
+  expect(await cluster.untilSettled(FLOATING_IP)).toBe('h2')
+  await traffic.finish()
+})

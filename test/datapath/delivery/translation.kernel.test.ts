@@ -182,6 +182,12 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(direct(request(VIP))).toEqual(request(local))
     })
 
+    it('adopts an older connection to a container that is published on the anchor', () => {
+      delivery.table.setAnchors({ [VIP]: ANCHOR })
+      override('anchor')
+      expect(direct(request(VIP, { flags: 'A' }))).toEqual(request(ANCHOR, { flags: 'A' }))
+    })
+
     it("keeps a peer's connection away from the anchor while no daemon runs", async () => {
       await listen(ANCHOR)
       expect(run('dpr_unjudged', request(VIP, { flags: 'A' }))).toEqual(request(VIP, { flags: 'A' }))

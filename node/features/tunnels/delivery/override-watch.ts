@@ -2,7 +2,6 @@
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import type { Delivery } from '../../../../datapath/delivery/delivery.ts'
-import { OVERRIDES_MAX } from '../../../../datapath/delivery/layout.generated.ts'
 import { writeOverrides, type Override } from '../../../../datapath/delivery/overrides.ts'
 import { isSharedSlot } from '../../../../datapath/delivery/service-slots.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
@@ -43,7 +42,7 @@ export class OverrideWatch {
   #applied: { watched: Watched[]; ruleset: number | undefined; untilMs: number } | undefined
   #anchored: readonly Watched[] = []
   #dueMs = -Infinity
-  #running: Promise<void> | undefined
+  #running: Promise<boolean> | undefined
   conditions: readonly Condition[] = []
 
   constructor(delivery: Delivery) {
@@ -57,25 +56,27 @@ export class OverrideWatch {
 
   /** Refreshes the overrides if the rules or the services have changed. Never rejects. */
   async update(subject: OverrideSubject, nodeIps: readonly string[]): Promise<void> {
-    if (this.#running !== undefined) return this.#running
+    if (this.#running !== undefined) {
+      await this.#running
+      return
+    }
     const { config, services, accepted, interfaces } = subject
     const watched = this.#watched.get([config, services, accepted, interfaces, nodeIps], () =>
       this.#list(subject, nodeIps),
     )
     const [applied, startMs] = [this.#applied, boottimeMs()]
     const isSame = watched === applied?.watched
-    if (isSame && (watched.length === 0 || startMs < this.#dueMs)) return undefined
+    if (isSame && (watched.length === 0 || startMs < this.#dueMs)) return
     this.#dueMs = startMs + POLL_MS
     const ruleset = nftGeneration()
-    if (isSame && ruleset === applied.ruleset && startMs < applied.untilMs) return undefined
-    this.#running = this.#refresh(watched).then((isLasting) => {
-      const nowMs = boottimeMs()
-      const mustReread = !isLasting || hasLegacyTables('ip') || hasLegacyTables('ip6')
-      this.#applied = { watched, ruleset, untilMs: mustReread ? nowMs + REREAD_MS : Infinity }
-      this.#dueMs = nowMs + Math.min(REREAD_MS, PAUSE_FACTOR * (nowMs - startMs))
-      this.#running = undefined
-    })
-    return this.#running
+    if (isSame && ruleset === applied.ruleset && startMs < applied.untilMs) return
+    this.#running = this.#refresh(watched)
+    const isStable = await this.#running
+    const nowMs = boottimeMs()
+    const mustReread = !isStable || hasLegacyTables('ip') || hasLegacyTables('ip6')
+    this.#applied = { watched, ruleset, untilMs: mustReread ? nowMs + REREAD_MS : Infinity }
+    this.#dueMs = nowMs + Math.min(REREAD_MS, PAUSE_FACTOR * (nowMs - startMs))
+    this.#running = undefined
   }
 
   /** A port range is represented by its first port. */
@@ -120,9 +121,7 @@ export class OverrideWatch {
       const entries = plans.flatMap(({ overrides, ifindex, slot, service: { address } }) =>
         overrides.map((one) => ({ ...one, ifindex, slot, address })),
       )
-      // New entries are added before the old ones are removed.
-      if (entries.length > OVERRIDES_MAX / 2) throw new Error('they name too many clients')
-      if (!writeOverrides(this.#delivery.maps.overrides, entries)) throw new Error('the kernel has rejected an entry')
+      if (!writeOverrides(this.#delivery.maps.overrides, entries)) throw new Error('they name too many clients')
       this.#anchored = plans.filter(({ overrides }) => overrides.some(({ action }) => action === 'anchor'))
       const found = plans.flatMap((one) => (one.lost === undefined ? [] : conditionOf(one, one.lost)))
       this.conditions = [...new Map(found.map((one) => [one.subject, one])).values()]
