@@ -62,9 +62,10 @@ const DATAPATH_CONTRACT = /^datapath\/(?:(?:datapath|snapshot|counters|host\/pla
 const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/delivery': ['delivery', 'host', 'linux'],
   'delivery/layout.generated': ['linux'],
+  'delivery/overrides': ['delivery'],
   'delivery/prober': ['delivery'],
   'delivery/routes': ['delivery', 'evidence'],
-  'delivery/service-slots': ['control', 'requests', 'roles', 'routing'],
+  'delivery/service-slots': ['control', 'delivery', 'requests', 'roles', 'routing'],
   'delivery/translation-table': ['daemon', 'linux', 'wiring'],
   'host/dry-run': ['doctor'],
   'host/host-context': ['daemon', 'files'],
