@@ -1,4 +1,4 @@
-/** The host set-up matrix (matrix/suite.ts) in node-IP mode without encryption. */
+/** The host matrix (matrix/suite.ts) in node-IP mode without encryption. */
 import { describeMatrix } from './matrix/suite.ts'
 
-describeMatrix('node-IP, UDP tunnels', 'tun')
+describeMatrix('node-IP, UDP tunnels')

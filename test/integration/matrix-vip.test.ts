@@ -1,5 +1,5 @@
-/** The host set-up matrix (matrix/suite.ts) in floating-VIP mode. */
+/** The host matrix (matrix/suite.ts) in floating-VIP mode. */
 import { describeMatrix } from './matrix/suite.ts'
 
-describeMatrix('floating VIP, by MAC', 'bpf')
-describeMatrix('floating VIP, by tunnel', 'tun')
+describeMatrix('floating VIP, by MAC')
+describeMatrix('floating VIP, by tunnel')

@@ -1,4 +1,4 @@
-/** The host set-up matrix (matrix/suite.ts) in the mode that `dpr init` picks. */
+/** The host matrix (matrix/suite.ts) in the mode that `dpr init` picks. */
 import { describeMatrix } from './matrix/suite.ts'
 
-describeMatrix('node-IP, WireGuard', 'bpf')
+describeMatrix('node-IP, WireGuard')

@@ -8,7 +8,14 @@ import { http3Client } from '../../../lab/server/http3.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../../lab/spec.ts'
 import { BACKEND, endpoint, ENTRY } from './site.ts'
 
-export type Client = (lab: Lab, address: string, port: number) => Promise<string>
+/** Where a client runs: a lab node, and a command that enters a further namespace. */
+export interface Origin {
+  node: string
+  wrapper: readonly string[]
+}
+
+/** @param origin default: outside the cluster */
+export type Client = (lab: Lab, address: string, port: number, origin?: Origin) => Promise<string>
 
 /** Time limit for an answer that never comes. */
 const TIMEOUT_S = 20
@@ -17,17 +24,30 @@ const RUN = { timeoutMs: 120_000 }
 export const clientAddress = (server: string): string => (isIpv6Text(server) ? CLIENT_ADDRESS_IPV6 : CLIENT_ADDRESS)
 
 /** Distinct lines of a command's output. */
-async function output(lab: Lab, node: string, argv: readonly string[]): Promise<string> {
-  const { stdout, stderr } = await lab.exec(node, argv, RUN)
+async function output(lab: Lab, from: Origin | string, argv: readonly string[]): Promise<string> {
+  const { node, wrapper } = typeof from === 'string' ? { node: from, wrapper: [] } : from
+  const { stdout, stderr } = await lab.exec(node, [...wrapper, ...argv], RUN)
   return [...new Set(`${stdout}\n${stderr}`.split('\n').filter(Boolean))].toSorted().join('; ')
 }
 
-const curl = (address: string): string[] => ['curl', '-sS', '--interface', clientAddress(address)]
+const curl = (address: string, origin?: Origin): string[] => [
+  'curl',
+  '-sS',
+  ...(origin ? [] : ['--interface', clientAddress(address)]),
+]
 
 /** Three requests, each on a new connection. */
-export const httpGet: Client = (lab, address, port) => {
+export const httpGet: Client = (lab, address, port, origin) => {
   const url = `http://${endpoint(address, port)}/?[1-3]`
-  return output(lab, 'client', [...curl(address), '-m', `${TIMEOUT_S}`, '--fail-early', '-H', 'Connection: close', url])
+  return output(lab, origin ?? 'client', [
+    ...curl(address, origin),
+    '-m',
+    `${TIMEOUT_S}`,
+    '--fail-early',
+    '-H',
+    'Connection: close',
+    url,
+  ])
 }
 
 /** What a client gets from another source address, on connections that retransmit their SYN twice. Empty: nothing. */
@@ -49,15 +69,15 @@ export async function httpGetFrom(lab: Lab, source: string, address: string, por
 }
 
 /** Downloads a large file, uploads it again, and compares both copies with the original. */
-export const transfer: Client = async (lab, address, port) => {
+export const transfer: Client = async (lab, address, port, origin) => {
   const files = `http://${endpoint(address, port)}/files`
   const name = randomUUID()
   const { work } = lab.paths(BACKEND)
   const [original, downloaded, uploaded] = [join(work, 'large'), join(work, `${name}.down`), join(work, name)]
-  const common = [...curl(address), '-m', `${3 * TIMEOUT_S}`, '-w', '%header{x-answer}\n']
+  const common = [...curl(address, origin), '-m', `${3 * TIMEOUT_S}`, '-w', '%header{x-answer}\n']
   const answers = new Set([
-    await output(lab, 'client', [...common, '-o', downloaded, `${files}/large`]),
-    await output(lab, 'client', [...common, '-T', original, `${files}/${name}`]),
+    await output(lab, origin ?? 'client', [...common, '-o', downloaded, `${files}/large`]),
+    await output(lab, origin ?? 'client', [...common, '-T', original, `${files}/${name}`]),
   ])
   for (const copy of [downloaded, uploaded]) {
     const isIntact = existsSync(copy) && readFileSync(copy).equals(readFileSync(original))
@@ -67,7 +87,13 @@ export const transfer: Client = async (lab, address, port) => {
   return [...answers].join('; ')
 }
 
-export function udpRequest(lab: Lab, node: string, address: string, port: number, request: string): Promise<string> {
+export function udpRequest(
+  lab: Lab,
+  node: Origin | string,
+  address: string,
+  port: number,
+  request: string,
+): Promise<string> {
   const main = join(import.meta.dirname, 'udp-client-main.ts')
   return output(lab, node, [process.execPath, main, address, `${port}`, `${TIMEOUT_S * 1_000}`, request])
 }
@@ -75,7 +101,7 @@ export function udpRequest(lab: Lab, node: string, address: string, port: number
 /** A client whose requests and replies have at least this many bytes. */
 export function udpEcho(bytes: number): Client {
   const request = Array.from({ length: bytes / 5 }, (_, i) => String(i).padStart(5, '.')).join('')
-  return (lab, address, port) => udpRequest(lab, 'client', address, port, request)
+  return (lab, address, port, origin) => udpRequest(lab, origin ?? 'client', address, port, request)
 }
 
 export const http3Get: Client = async (lab, address, port) => {

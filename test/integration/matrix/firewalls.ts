@@ -9,15 +9,17 @@ import { DebianPrograms } from '../../../lab/debian-programs.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { GOSSIP_PORT } from '../../../lab/spec.ts'
 import { untilPasses } from '../../patience.ts'
+import { VPN_PORT } from './interfaces.ts'
 import { runDuringTest } from './site.ts'
 import { sh } from '../hosts.ts'
 
 const WIREGUARD_PORT = 51_820
-/** What docs/network.md tells users to open besides their services. */
+/** What docs/network.md tells users to open besides their services, and the port of the hosts' VPN. */
 export const CLUSTER_PORTS = [
   { protocol: 'tcp', port: GOSSIP_PORT },
   { protocol: 'udp', port: GOSSIP_PORT },
   { protocol: 'udp', port: WIREGUARD_PORT },
+  { protocol: 'udp', port: VPN_PORT },
 ] as const
 
 const programs = new DebianPrograms(
@@ -44,7 +46,7 @@ async function runFirewall(lab: Lab, host: string, script: string, isLoaded: str
 
 /** Enables ufw with its default policies. @param rule arguments of `ufw allow` */
 export function enableUfw(lab: Lab, host: string, rules: readonly string[]): Promise<void> {
-  const allowed = [`${GOSSIP_PORT}`, `${WIREGUARD_PORT}/udp`, ...rules]
+  const allowed = [`${GOSSIP_PORT}`, `${WIREGUARD_PORT}/udp`, `${VPN_PORT}/udp`, ...rules]
   const script = `
     cp /usr/share/ufw/ufw.conf /usr/share/ufw/iptables/*.rules /etc/ufw/
     ${allowed.map((rule) => `ufw allow ${rule}`).join('\n')}

@@ -1,5 +1,5 @@
 /**
- * The rows of the matrix: host set-ups under which a direct client is served. Each has its own port, so that an ejection
+ * The host set-ups of the matrix, under which a direct client is served. Each has its own port, so that an ejection
  * or a delivery fallback in one row cannot affect another. Servers run for the whole life of a lab.
  */
 import { join } from 'node:path'
@@ -7,16 +7,25 @@ import { text } from 'node:stream/consumers'
 import { expect } from 'vitest'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { Lab } from '../../../lab/lab.ts'
-import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, publishedBy, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
+import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
 import { eventually, untilPasses } from '../../patience.ts'
 import { clientAddress, http3Get, httpGet, httpGetFrom, transfer, udpEcho, udpRequest, type Client } from './clients.ts'
 import { CLUSTER_PORTS, enableUfw, startFirewalld } from './firewalls.ts'
+import { PRIVATE_NETWORKS } from './interfaces.ts'
 import { canRunCaddy, nginxCommand, nginxSite, onAllAddresses, onSiteAddresses, startCaddy } from './servers.ts'
 import { BACKEND, change, ENTRY, loadChains, runDuringTest, siteAddresses, startProcess } from './site.ts'
 import { untilConverged, sh } from '../hosts.ts'
 
 /** The port of the row that changes nothing. */
-const PLAIN_PORT = 8_000
+export const PLAIN_PORT = 8_000
+
+export interface Surroundings {
+  /** The addresses that the backend node's administrator would write into rules for the service. */
+  addresses: readonly string[]
+  /** The addresses whose clients arrive at the entry node. */
+  atEntry: readonly string[]
+  daemonWrapper: readonly string[]
+}
 
 export interface SetUp {
   name: string
@@ -26,12 +35,19 @@ export interface SetUp {
   unavailable?: string | undefined
   /** Whether the set-up works for direct clients in node-IP mode only. */
   isNodeIpOnly?: true
+  /**
+   * Whether rows.ts combines it with all client locations and bind addresses. The others prescribe a server or a client,
+   * or mix two set-ups.
+   */
+  isCombined?: true
+  /** Its name in those rows, if `name` mentions a bind address. */
+  combinedName?: string
   /** Its server on a host: nginx `server` blocks, the addresses for udp-server-main.ts, or a process of its own. */
   nginx?: (lab: Lab, host: string, port: number) => string[]
   udp?: (lab: Lab, host: string) => string[]
   start?: (lab: Lab, host: string, port: number) => unknown
   /** Changes the backend node until the end of the test. */
-  apply?: (lab: Lab, port: number) => unknown
+  apply?: (lab: Lab, port: number, surroundings: Surroundings) => unknown
   client: Client
 }
 
@@ -46,6 +62,8 @@ const WEB = {
   nginx: (_lab, host, port) => [nginxSite(onAllAddresses(port), host)],
   client: httpGet,
 } satisfies Partial<SetUp>
+
+const ANY_WEB = { ...WEB, isCombined: true } as const
 
 /** Without IP_PKTINFO a wildcard socket replies from the node address, so no client of a VIP accepts its replies. */
 const WILDCARD_UDP = { protocol: 'udp', isNodeIpOnly: true, udp: () => ['0.0.0.0', '::'] } satisfies Partial<SetUp>
@@ -64,19 +82,20 @@ function dropByDefault(rules: readonly string[]): string {
 const ip = (address: string): string => (isIpv6Text(address) ? 'ip6' : 'ip')
 
 /** Routes replies by their source address. The main table sends traffic for clients to an uplink that loses it. */
-function routeBySource(lab: Lab): Promise<void> {
+function routeBySource(lab: Lab, _port: number, { addresses }: Surroundings): Promise<void> {
   const rules = (verb: string): string =>
-    siteAddresses(lab, BACKEND)
-      .map((address) => `ip -${isIpv6Text(address) ? 6 : 4} rule ${verb} from ${address} lookup 100`)
-      .join('\n')
+    addresses.map((address) => `ip -${isIpv6Text(address) ? 6 : 4} rule ${verb} from ${address} lookup 100`).join('\n')
+  const forIpv6 = `
+    ip route replace default via ${ROUTER_LINK_ADDRESS} dev eth0 table 100
+    ip route add ${CLIENT_ADDRESS_IPV6} dev uplink`
   const apply = `
     ip route replace default via ${lab.host(BACKEND).gateway} dev eth0 table 100
-    ip route replace default via ${ROUTER_LINK_ADDRESS} dev eth0 table 100
+    ip route replace throw ${PRIVATE_NETWORKS} table 100
     ${rules('add')}
     ip link add uplink up type veth peer name uplink-peer
     ip link set uplink-peer up
     ip route add ${CLIENT_ADDRESS} dev uplink
-    ip route add ${CLIENT_ADDRESS_IPV6} dev uplink`
+    ${lab.spec.family === '4' ? '' : forIpv6}`
   return change(lab, BACKEND, apply, `ip link delete uplink\n${rules('delete')}`)
 }
 
@@ -91,23 +110,23 @@ async function banClient(lab: Lab): Promise<void> {
 }
 
 /** Turns on strict rp_filter on both hosts, and restarts their daemons so that they start with it. */
-async function filterStrictly(lab: Lab): Promise<void> {
+async function filterStrictly(lab: Lab, _port: number, { atEntry, daemonWrapper }: Surroundings): Promise<void> {
   const set = (value: number): string => `sysctl -qw net.ipv4.conf.all.rp_filter=${value}`
   for (const host of [ENTRY, BACKEND]) {
     await change(lab, host, set(1), set(0))
-    await lab.restartDaemon(host)
+    await lab.restartDaemon(host, daemonWrapper)
   }
   await untilConverged(lab, [ENTRY, BACKEND])
   // A node that has just started is eligible before it has accepted its peer's IPv6 address.
   const isRedirected = (answer: string): boolean => answer.startsWith(`${BACKEND} `)
-  for (const address of publishedBy(lab.host(ENTRY)))
+  for (const address of atEntry)
     await eventually(`the answers at ${address}`, () => httpGet(lab, address, PLAIN_PORT), isRedirected)
 }
 
 /** Wraps a client. With the eBPF datapath, its packets must not pass through dpr0, in either direction. */
 function inKernel(client: Client): Client {
-  return async (lab, address, port) => {
-    if (lab.spec.datapath !== 'bpf') return client(lab, address, port)
+  return async (lab, address, port, origin) => {
+    if (lab.spec.datapath !== 'bpf' || origin !== undefined) return client(lab, address, port, origin)
     const hosts = [ENTRY, BACKEND]
     const filter = `host ${clientAddress(address)} and port ${port}`
     const sniffers = await Promise.all(hosts.map((host) => sniff(lab, host, filter)))
@@ -132,8 +151,8 @@ async function sniff(lab: Lab, host: string, filter: string): Promise<() => Prom
 }
 
 export const SET_UPS: readonly SetUp[] = [
-  { ...WEB, name: 'a host without any rules', port: PLAIN_PORT },
-  { ...WEB, name: 'a large download and upload', port: 8_001, client: transfer },
+  { ...ANY_WEB, name: 'a host without any rules', port: PLAIN_PORT },
+  { ...ANY_WEB, name: 'a large download and upload', port: 8_001, client: transfer },
   {
     ...WEB,
     name: 'nginx with `listen ADDRESS` beside a default site',
@@ -157,7 +176,14 @@ export const SET_UPS: readonly SetUp[] = [
     start: startCaddy,
     client: http3Get,
   },
-  { ...WILDCARD_UDP, name: 'a UDP server on the wildcard address', port: 5_000, client: udpEcho(100) },
+  {
+    ...WILDCARD_UDP,
+    name: 'a UDP server on the wildcard address',
+    isCombined: true,
+    combinedName: 'UDP',
+    port: 5_000,
+    client: udpEcho(100),
+  },
   {
     ...WILDCARD_UDP,
     name: 'a UDP server on the wildcard address, with fragmented datagrams',
@@ -180,6 +206,8 @@ export const SET_UPS: readonly SetUp[] = [
   {
     name: 'a UDP server bound to its addresses, with fragmented datagrams',
     protocol: 'udp',
+    isCombined: true,
+    combinedName: 'fragmented UDP',
     port: 5_003,
     udp: siteAddresses,
     client: udpEcho(FRAGMENTED_BYTES),
@@ -192,9 +220,9 @@ export const SET_UPS: readonly SetUp[] = [
       startProcess(lab, host, [process.execPath, join(import.meta.dirname, 'pktinfo-server-main.ts'), host, `${port}`]),
     client: udpEcho(100),
   },
-  { ...WEB, name: 'source-based policy routing', port: 8_004, apply: routeBySource },
+  { ...ANY_WEB, name: 'source-based policy routing', port: 8_004, apply: routeBySource },
   {
-    ...WEB,
+    ...ANY_WEB,
     name: 'nft drops the reserved ranges that alias addresses come from',
     port: 8_005,
     apply: (lab) =>
@@ -206,7 +234,7 @@ export const SET_UPS: readonly SetUp[] = [
       ),
   },
   {
-    ...WEB,
+    ...ANY_WEB,
     name: 'nft checks the reverse path',
     port: 8_006,
     apply: (lab) =>
@@ -231,24 +259,22 @@ export const SET_UPS: readonly SetUp[] = [
     },
   },
   {
-    ...WEB,
+    ...ANY_WEB,
     name: 'nft accepts by destination address',
     port: 8_008,
-    apply: (lab, port) => {
-      const rules = siteAddresses(lab, BACKEND).map(
-        (address) => `${ip(address)} daddr ${address} tcp dport ${port} accept`,
-      )
+    apply: (lab, port, { addresses }) => {
+      const rules = addresses.map((address) => `${ip(address)} daddr ${address} tcp dport ${port} accept`)
       return loadChains(lab, BACKEND, dropByDefault(rules))
     },
   },
   {
-    ...WEB,
+    ...ANY_WEB,
     name: 'nft accepts by interface',
     port: 8_009,
     apply: (lab, port) => loadChains(lab, BACKEND, dropByDefault([`iifname eth0 tcp dport ${port} accept`])),
   },
   {
-    ...WEB,
+    ...ANY_WEB,
     name: 'nft exempts the service from conntrack',
     port: 8_010,
     apply: (lab, port) =>
@@ -260,14 +286,14 @@ export const SET_UPS: readonly SetUp[] = [
         ${dropByDefault(['ct state untracked accept'])}`,
       ),
   },
-  { ...WEB, name: 'rp_filter=1', port: 8_020, apply: filterStrictly, client: inKernel(httpGet) },
+  { ...ANY_WEB, name: 'rp_filter=1', port: 8_020, apply: filterStrictly, client: inKernel(httpGet) },
   {
     ...WEB,
     name: 'rp_filter=1 with source-based policy routing',
     port: 8_021,
-    apply: async (lab) => {
-      await routeBySource(lab)
-      await filterStrictly(lab)
+    apply: async (...given) => {
+      await routeBySource(...given)
+      await filterStrictly(...given)
     },
     client: inKernel(httpGet),
   },
@@ -280,12 +306,12 @@ export const SET_UPS: readonly SetUp[] = [
     client: inKernel(udpEcho(100)),
   },
   {
-    ...WEB,
+    ...ANY_WEB,
     name: 'ufw allows the service on eth0',
     port: 8_011,
     apply: (lab, port) => enableUfw(lab, BACKEND, [`in on eth0 to any port ${port} proto tcp`]),
   },
-  { ...WEB, name: 'stock firewalld', port: 8_012, apply: (lab, port) => startFirewalld(lab, BACKEND, port) },
+  { ...ANY_WEB, name: 'stock firewalld', port: 8_012, apply: (lab, port) => startFirewalld(lab, BACKEND, port) },
   {
     ...WEB,
     // Last, because it leaves IP forwarding on. container.sh publishes port 80.

@@ -1,6 +1,6 @@
 /**
- * One column of the matrix: every host set-up (set-ups.ts) in one mode (modes.ts) with one datapath. There is one
- * assertion: a redirected client gets what a direct client gets.
+ * Runs the clusters (clusters.ts) of one mode, with two kinds of tests. In a pairwise row (rows.ts), a client is served
+ * from its location. Under each host set-up (set-ups.ts), a redirected client gets what a direct client gets:
  *
  *     direct       client ───────────────▶ h2      h2 has the set-up, and serves everything locally
  *     redirected   client ──▶ h1 ────────▶ h2      h1 redirects everything
@@ -9,45 +9,86 @@
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../../lab/lab.ts'
-import { publishedBy, type DatapathName } from '../../../lab/spec.ts'
-import { labDown, labUp } from '../../../lab/up.ts'
-import { uniqueName } from '../../lab/labs.ts'
+import { publishedBy } from '../../../lab/spec.ts'
 import { eventually } from '../../patience.ts'
+import { sh, untilConverged } from '../hosts.ts'
 import { repeatAfterStall, unlessStalled } from '../repeat-after-stall.ts'
 import { clientAddress } from './clients.ts'
-import { MODES, type Mode } from './modes.ts'
-import { nginxCommand, UDP_SERVER } from './servers.ts'
-import { PEER_PORT, SET_UPS, type SetUp } from './set-ups.ts'
-import { BACKEND, ENTRY, siteAddresses, startProcess } from './site.ts'
-import { sh } from '../hosts.ts'
+import { CLUSTERS, isNodeIp, type Cluster, type Mode } from './clusters.ts'
+import { chooseRows, type Row } from './rows.ts'
+import { RunningCluster } from './running-cluster.ts'
+import { nginxCommand, nginxSite, UDP_SERVER } from './servers.ts'
+import { PEER_PORT, PLAIN_PORT, SET_UPS, type SetUp, type Surroundings } from './set-ups.ts'
+import { BACKEND, endpoint, ENTRY, startProcess } from './site.ts'
 
-export function describeMatrix(mode: Mode, datapath: DatapathName): void {
-  const isNodeIp = 'network' in MODES[mode]
-  const setUps = SET_UPS.filter(({ isNodeIpOnly }) => isNodeIp || !isNodeIpOnly)
+export function describeMatrix(mode: Mode): void {
+  const rows = chooseRows()
+  for (const cluster of CLUSTERS.filter((one) => one.mode === mode)) {
+    const own = rows.filter((row) => row.cluster === cluster)
+    describe(`${mode}, ${cluster.kind}, ${cluster.datapath} datapath`, () => describeCluster(cluster, own))
+  }
+}
 
-  describe(`${mode}, ${datapath} datapath`, () => {
-    const name = uniqueName()
-    let lab: Lab
-    beforeAll(async () => {
-      const available = setUps.filter(({ unavailable }) => unavailable === undefined)
-      const services = available.map(({ protocol, port }) => ({ protocol, port }))
-      const overrides = {
-        [ENTRY]: { services, policy: { name: 'router' } },
-        [BACKEND]: { services, policy: { name: 'local' } },
-      }
-      lab = await labUp({ ...MODES[mode], name, datapath, family: 'both', servers: false, overrides })
-      await startServers(lab, available)
-    })
-    afterAll(() => labDown(name))
-
-    for (const setUp of setUps) {
-      it(setUp.name, async ({ skip }) => {
-        skip(setUp.unavailable !== undefined, setUp.unavailable)
-        await setUp.apply?.(lab, setUp.port)
-        await repeatAfterStall(lab, () => compareClients(lab, setUp))
-      })
-    }
+function describeCluster(cluster: Cluster, rows: readonly Row[]): void {
+  const setUps = SET_UPS.filter(({ isNodeIpOnly }) => cluster.comparesClients && (isNodeIp(cluster) || !isNodeIpOnly))
+  const running = new RunningCluster(cluster)
+  beforeAll(async () => {
+    const available = SET_UPS.filter((one) => one.port === PLAIN_PORT || (setUps.includes(one) && !one.unavailable))
+    await running.start([
+      ...available.map(({ protocol, port }) => ({ protocol, port })),
+      ...rows.map(({ setUp: { protocol }, port, targetPort }) => ({ protocol, port, targetPort })),
+    ])
+    await startServers(running, available, rows)
   })
+  afterAll(() => running.stop())
+
+  for (const row of rows) {
+    const { setUp, location, ownServer, bind, port } = row
+    it(`row ${port}: ${location}, own server ${ownServer}, bound to ${bind}: ${setUp.combinedName ?? setUp.name}`, async () => {
+      await setUp.apply?.(running.lab, row.targetPort ?? port, surroundingsOf(running, row))
+      await repeatAfterStall(running.lab, () => expectServed(running, row))
+    })
+  }
+
+  for (const setUp of setUps) {
+    it(setUp.name, async ({ skip }) => {
+      skip(setUp.unavailable !== undefined, setUp.unavailable)
+      await setUp.apply?.(running.lab, setUp.port, surroundingsOf(running))
+      await repeatAfterStall(running.lab, () => compareClients(running.lab, setUp))
+    })
+  }
+}
+
+function surroundingsOf(running: RunningCluster, row?: Row): Surroundings {
+  const bound = row === undefined || row.bind === 'wildcard' ? [] : running.bound(BACKEND, row.bind)
+  return {
+    addresses: [...new Set([...running.bound(BACKEND, 'VIP'), ...bound])],
+    atEntry: running.arrivingAt(ENTRY),
+    daemonWrapper: running.daemonWrapper,
+  }
+}
+
+async function expectServed(
+  running: RunningCluster,
+  { cluster, setUp, location, ownServer, port }: Row,
+): Promise<void> {
+  const { lab } = running
+  const { origin, sources } = running.locations[location]
+  await untilEligible(lab, { protocol: setUp.protocol, port }, ownServer)
+  await untilConverged(lab, [ENTRY, BACKEND])
+  // A provider drops the packets of a routed client to another node's IP, with or without DPR.
+  const hosts = isNodeIp(cluster) && location === 'routed client' ? [ENTRY] : [ENTRY, BACKEND]
+  const addresses = hosts.flatMap((host) => running.arrivingAt(host))
+  const answers = await Promise.all(addresses.map((address) => setUp.client(lab, address, port, origin)))
+  const servers = ownServer === 'up' ? [ENTRY, BACKEND] : [BACKEND]
+  // Only the eBPF datapath replaces the VIP as a program's source.
+  const clients = location === 'program' && cluster.datapath === 'tun' ? [...sources, ...addresses] : sources
+  const right = new Set(servers.flatMap((server) => clients.map((client) => `${server} ${client}`)))
+  const wrong = answers.flatMap((answer, i) =>
+    answer.split('; ').every((one) => right.has(one)) ? [] : `${addresses[i]}: ${answer}`,
+  )
+  expect(wrong).toEqual([])
+  if (origin === undefined) unlessStalled(() => expect(answers.join()).not.toContain(`${ENTRY} `))
 }
 
 async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
@@ -62,30 +103,45 @@ async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
   unlessStalled(() => expect(redirected).toEqual(expected))
 }
 
-async function startServers(lab: Lab, setUps: readonly SetUp[]): Promise<void> {
+async function startServers(running: RunningCluster, setUps: readonly SetUp[], rows: readonly Row[]): Promise<void> {
+  const { lab } = running
   startProcess(lab, 'client', [...UDP_SERVER, 'peer', `0.0.0.0/${PEER_PORT}`, `::/${PEER_PORT}`])
   for (const host of [ENTRY, BACKEND]) {
     // Servers can bind to a VIP only after the daemon has added it.
     const isBindable = (listing: string): boolean =>
-      siteAddresses(lab, host).every((one) => listing.includes(` ${one}/`))
+      running.bound(host, 'VIP').every((one) => listing.includes(` ${one}/`))
     await eventually(`addresses of ${host}`, () => sh(lab, host, 'ip -brief address'), isBindable)
     const sites = setUps.flatMap(({ nginx, port }) => nginx?.(lab, host, port) ?? [])
     const sockets = setUps.flatMap(({ udp, port }) => udp?.(lab, host).map((address) => `${address}/${port}`) ?? [])
-    startProcess(lab, host, nginxCommand(lab.paths(host).work, 'nginx', sites))
+    for (const { setUp, bind, ownServer, port, targetPort = port } of rows) {
+      if (host === ENTRY && ownServer === 'stopped') continue
+      const addresses = running.bound(host, bind)
+      if (setUp.protocol === 'udp') sockets.push(...addresses.map((address) => `${address}/${targetPort}`))
+      else sites.push(nginxSite(addresses.map((one) => `listen ${endpoint(one, targetPort)};`).join(' '), host))
+    }
+    // Both servers have the same files.
+    startProcess(lab, host, nginxCommand(lab.paths(BACKEND).work, `nginx-${host}`, sites))
     startProcess(lab, host, [...UDP_SERVER, host, ...sockets])
     for (const { start, port } of setUps) await start?.(lab, host, port)
   }
 }
 
-/** Waits until the entry node may redirect the service to the backend node, and neither has a warning about it. */
-async function untilEligible(lab: Lab, { protocol, port }: SetUp): Promise<void> {
+/** Waits until the entry node may redirect the service to the backend node, and only a stopped server has a warning. */
+async function untilEligible(
+  lab: Lab,
+  { protocol, port }: Pick<SetUp, 'protocol' | 'port'>,
+  ownServer: Row['ownServer'] = 'up',
+): Promise<void> {
   const service = new RegExp(`\\b${protocol}/${port}\\b`, 'u')
   const obstacles = async (): Promise<unknown[]> => {
     const [entry, backend, peers] = await Promise.all([lab.status(ENTRY), lab.status(BACKEND), lab.peers(ENTRY)])
     const peer = peers.find(({ name }) => name === BACKEND)
     const seen = peer?.services.find((one) => one.service === `${protocol}/${port}`)
+    const about = ({ warnings }: typeof entry): string[] => warnings.filter((warning) => service.test(warning))
+    const isStopped = entry.services?.some((one) => one.service === `${protocol}/${port}` && one.health !== 'healthy')
     return [
-      ...[...entry.warnings, ...backend.warnings].filter((warning) => service.test(warning)),
+      ...about(backend),
+      ...(ownServer === 'up' ? about(entry) : isStopped ? [] : [`${ENTRY} considers its server healthy`]),
       ...(peer?.status === 'alive' && seen?.health === 'healthy' ? [] : [peer]),
     ]
   }

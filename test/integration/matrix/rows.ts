@@ -1,0 +1,80 @@
+/**
+ * Chooses the rows that cover the client location and the bind address pairwise with all other dimensions, by the greedy
+ * method. A row tries every address family of its cluster. Pure.
+ */
+import { CLUSTERS, isFloatingIp, isNodeIp, type Cluster } from './clusters.ts'
+import { SET_UPS, type SetUp } from './set-ups.ts'
+
+/** All but the first are on or behind the entry node. */
+export const LOCATIONS = ['outside client', 'program', 'container', 'routed client'] as const
+/** The state of the entry node's server. */
+export const OWN_SERVERS = ['up', 'stopped'] as const
+export const BINDS = ['wildcard', 'VIP', 'node IP', 'anchor'] as const
+
+export interface Combination {
+  cluster: Cluster
+  setUp: SetUp
+  location: (typeof LOCATIONS)[number]
+  ownServer: (typeof OWN_SERVERS)[number]
+  bind: (typeof BINDS)[number]
+}
+
+export interface Row extends Combination {
+  port: number
+  targetPort?: number
+}
+
+const FIRST_PORT = 9_000
+const TARGET_OFFSET = 1_000
+
+function isSupported({ cluster, setUp, location, ownServer, bind }: Combination): boolean {
+  const needsBpf =
+    bind === 'node IP' || (location !== 'outside client' && (ownServer === 'stopped' || bind === 'anchor'))
+  if (needsBpf && cluster.datapath !== 'bpf') return false
+  if (isNodeIp(cluster)) return bind === 'wildcard' || bind === 'node IP'
+  // A wildcard UDP socket would reply from the node IP, with or without DPR.
+  if (cluster.kind === 'VPN' || (setUp.protocol === 'udp' && bind === 'wildcard')) return false
+  return bind !== 'anchor' || isFloatingIp(cluster)
+}
+
+/** Returns all supported combinations in these clusters. */
+export function combinationsIn(clusters: readonly Cluster[]): Combination[] {
+  return clusters
+    .flatMap((cluster) => SET_UPS.flatMap((setUp) => (setUp.isCombined ? { cluster, setUp } : [])))
+    .flatMap((one) => LOCATIONS.map((location) => ({ ...one, location })))
+    .flatMap((one) => OWN_SERVERS.map((ownServer) => ({ ...one, ownServer })))
+    .flatMap((one) => BINDS.map((bind) => ({ ...one, bind })))
+    .filter(isSupported)
+}
+
+/** The location and the server's state count as one dimension, except against the many set-ups. */
+function pairsOf({ cluster: { mode, kind, datapath }, setUp, location, ownServer, bind }: Combination): string[] {
+  const others = [mode, kind, datapath, setUp.protocol]
+  return [
+    ...[...others, bind].map((other) => `${location} ${ownServer} + ${other}`),
+    ...others.map((other) => `${bind} + ${other}`),
+    ...[location, ownServer, bind, kind].map((other) => `${setUp.name} + ${other}`),
+    `${mode} + ${kind} + ${bind}`,
+  ]
+}
+
+export function chooseRows(): Row[] {
+  const candidates = combinationsIn(CLUSTERS).map((combination) => ({
+    combination,
+    open: new Set(pairsOf(combination)),
+  }))
+  const withPair = Map.groupBy(
+    candidates.flatMap(({ open }) => [...open].map((pair) => ({ pair, open }))),
+    ({ pair }) => pair,
+  )
+  const rows: Row[] = []
+  for (;;) {
+    const { combination, open } = candidates.reduce((best, one) => (one.open.size > best.open.size ? one : best))
+    if (open.size === 0) return rows
+    for (const pair of open) for (const other of withPair.get(pair)!) other.open.delete(pair)
+    const port = FIRST_PORT + rows.length
+    // Every other target port is the service port.
+    const targetPort = port + (rows.length % 2) * TARGET_OFFSET
+    rows.push({ ...combination, port, ...(combination.bind === 'node IP' && { targetPort }) })
+  }
+}
