@@ -3,9 +3,11 @@ import { randomUUID } from 'node:crypto'
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { PUBLIC_CLIENT_ADDRESS } from '../../../lab/cloud/rules.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { http3Client } from '../../../lab/server/http3.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../../lab/spec.ts'
+import { FLOATING_IP } from '../cloud-cluster.ts'
 import { BACKEND, endpoint, ENTRY } from './site.ts'
 
 /** Where a client runs: a lab node, and a command that enters a further namespace. */
@@ -21,7 +23,8 @@ export type Client = (lab: Lab, address: string, port: number, origin?: Origin) 
 const TIMEOUT_S = 20
 const RUN = { timeoutMs: 120_000 }
 
-export const clientAddress = (server: string): string => (isIpv6Text(server) ? CLIENT_ADDRESS_IPV6 : CLIENT_ADDRESS)
+export const clientAddress = (server: string): string =>
+  server === FLOATING_IP ? PUBLIC_CLIENT_ADDRESS : isIpv6Text(server) ? CLIENT_ADDRESS_IPV6 : CLIENT_ADDRESS
 
 /** Distinct lines of a command's output. */
 async function output(lab: Lab, from: Origin | string, argv: readonly string[]): Promise<string> {

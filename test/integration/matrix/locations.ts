@@ -1,5 +1,6 @@
 /** The places from which clients connect. Containers are masqueraded as by Docker, and routed clients are not. */
 import { readFileSync } from 'node:fs'
+import { PUBLIC_CLIENT_ADDRESS } from '../../../lab/cloud/rules.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../../lab/spec.ts'
 import { eventually } from '../../patience.ts'
@@ -7,7 +8,7 @@ import { sh } from '../hosts.ts'
 import type { Origin } from './clients.ts'
 import { addressesOn } from './interfaces.ts'
 import type { Row } from './rows.ts'
-import { ENTRY, startProcess } from './site.ts'
+import { ENTRY } from './site.ts'
 
 export interface Location {
   origin?: Origin
@@ -36,7 +37,7 @@ export async function addLocations(lab: Lab): Promise<Record<Row['location'], Lo
     )
   const container = await addClient(lab, 'docker0', CONTAINERS)
   return {
-    'outside client': { sources: [CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6] },
+    'outside client': { sources: [CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, PUBLIC_CLIENT_ADDRESS] },
     program: { origin: { node: ENTRY, wrapper: [] }, sources: ofHost },
     container: { ...container, sources: [...container.sources, ...ofHost] },
     'routed client': await addClient(lab, 'lan0', ROUTED),
@@ -45,11 +46,12 @@ export async function addLocations(lab: Lab): Promise<Record<Row['location'], Lo
 
 /** Adds a network namespace behind a new interface of the entry node. */
 async function addClient(lab: Lab, device: 'docker0' | 'lan0', networks: readonly string[]): Promise<Location> {
-  const { pid } = startProcess(lab, ENTRY, ['unshare', '--net', 'sleep', 'infinity'])
+  // The lab ends only the processes in its own namespaces. `cat` ends with the test process.
+  const { pid } = lab.spawn(ENTRY, ['unshare', '--net', 'cat'], ['pipe', 'ignore', 'ignore'])
   await eventually(
     'the program in the namespace',
     () => readFileSync(`/proc/${pid}/comm`, 'utf8'),
-    (name) => name === 'sleep\n',
+    (name) => name === 'cat\n',
   )
   const wrapper = ['nsenter', '-t', `${pid}`, '-n']
   const inside = wrapper.join(' ')

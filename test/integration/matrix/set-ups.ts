@@ -7,7 +7,7 @@ import { text } from 'node:stream/consumers'
 import { expect } from 'vitest'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { Lab } from '../../../lab/lab.ts'
-import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
+import { CLIENT_ADDRESS_IPV6, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
 import { eventually, untilPasses } from '../../patience.ts'
 import { clientAddress, http3Get, httpGet, httpGetFrom, transfer, udpEcho, udpRequest, type Client } from './clients.ts'
 import { CLUSTER_PORTS, enableUfw, startFirewalld } from './firewalls.ts'
@@ -94,7 +94,7 @@ function routeBySource(lab: Lab, _port: number, { addresses }: Surroundings): Pr
     ${rules('add')}
     ip link add uplink up type veth peer name uplink-peer
     ip link set uplink-peer up
-    ip route add ${CLIENT_ADDRESS} dev uplink
+    ip route add ${clientAddress(addresses[0]!)} dev uplink
     ${lab.spec.family === '4' ? '' : forIpv6}`
   return change(lab, BACKEND, apply, `ip link delete uplink\n${rules('delete')}`)
 }
