@@ -15,6 +15,7 @@ import {
   VERDICT_REPLY,
 } from '../../../datapath/rules/core.ts'
 import { type FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
+import { isBehindPeer } from '../../../datapath/rules/loop-guard.ts'
 import { EXISTING_FORWARD, MODE_IPIP } from '../../../datapath/rules/routing.ts'
 import type { Snapshot, SnapshotTable } from '../../../datapath/snapshot.ts'
 import type { Channel, ChannelParts } from '../../../datapath/tun/packet-worker.ts'
@@ -95,7 +96,8 @@ export class SimulatedPrograms {
     if (routing.flowMissPolicyOf(vip) === undefined) return false
     const table = routing.tables[routing.tableOf(protocol, packet.destinationPort, vip)]
     if (table === undefined) return false
-    const isFromPeer = isTunnelled || (vip === destination && routing.isMemberMac(frame, SOURCE_MAC_AT, nowMs))
+    const isFromPeer =
+      isTunnelled || (vip === destination && routing.isMemberMac(frame, SOURCE_MAC_AT, nowMs) && !isBehindPeer(packet))
     const outcome = exceptionFor(core, packet, vip, table, isFromPeer) ?? this.#run(frame)
     if (outcome === 'done') return true
     if (outcome === 'local' && this.#delivery.admit(packet)) {

@@ -3,7 +3,6 @@
  * sends them through a core with changing snapshots in virtual time. `step` checks the invariants after each packet and
  * throws an error with the seed, the packet number and the bytes. Runs are deterministic for a given seed.
  */
-import { FORWARDS_MAX } from '../../../datapath/rules/loop-guard.ts'
 import * as core from '../../../datapath/rules/core.ts'
 import { COUNTER, DROP_REASONS, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { parseIpv4, put16 } from '../../../system/ip/bytes.ts'
