@@ -106,6 +106,8 @@ const AFTER_SNAT = 110
 const CLIENTS_MAX = 16_384
 /** Longer than a packet needs to pass the host, and shorter than a SYN's retransmission timeout. */
 const IN_FLIGHT = '500ms'
+/** Fits the smallest MTU of IPv6 and of common VPNs, 1,280 bytes. */
+const SAFE_MSS = 1_220
 const SYN = 'tcp flags & (syn | ack) == syn'
 const LEASE_SET = '{ type nf_proto; flags timeout; }'
 const { stays, leaves, isTrial, isProbe, isMasqueraded } = CLIENT_LABELS
@@ -398,8 +400,11 @@ function sourceChains({ rules, addresses, nodeIps: [nodeIp] }: RoutedPlan, famil
       `ct label ${leaves} ${ofFamily} ct state new ct status snat jump learn_${name}`,
       `ct label ${isProbe} ${ofFamily} drop`,
     ],
-    // The replies are first routed to `lo`, so the kernel would not fragment a large IPv6 datagram.
-    masquerading: [`ct label ${isMasqueraded} meta l4proto tcp snat ${name} to ${key} map ${sources}`],
+    // The server's route leads to `lo`, so it learns no path MTU, and would not fragment a large IPv6 datagram.
+    masquerading: [
+      `ct label ${isMasqueraded} tcp option maxseg size > ${SAFE_MSS} tcp option maxseg size set ${SAFE_MSS}`,
+      `ct label ${isMasqueraded} meta l4proto tcp snat ${name} to ${key} map ${sources}`,
+    ],
   }
 }
 
