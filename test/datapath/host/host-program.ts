@@ -54,7 +54,8 @@ const setup = createHostSetup({
   log,
   classifier: bypass,
   // The rules for routed clients need the eBPF datapath, whose program is attached only by `steer`.
-  loopbackProgram: process.env['ROUTES_CLIENTS'] === undefined ? undefined : -1,
+  loopbackProgram:
+    process.env['ROUTES_CLIENTS'] === undefined ? undefined : { fd: -1, setRoutes: () => Promise.resolve() },
   ...(path === undefined ? {} : { path }),
 })
 let tap: Tap | undefined
