@@ -72,6 +72,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'host/host-setup': ['control', 'daemon', 'host', 'linux'],
   'host/interfaces': ['daemon', 'doctor', 'host', 'links', 'linux'],
   'host/nft': ['state'],
+  'host/routed-rules': ['control', 'routing'],
   'host/wireguard': ['doctor', 'state', 'wireguard'],
   'kernel/bypass': ['linux'],
   'kernel/check-cgroup': ['checks', 'schema'],
