@@ -1,6 +1,6 @@
 /** Finds how this host would reach each service address if the VIPs were not on `lo`. Pure. */
 import type { HostPlan } from '../../../datapath/host/plan.ts'
-import type { LocalRoute } from '../../../datapath/kernel/local-routes.ts'
+import type { LocalRoute } from '../../../datapath/delivery/local-routes.ts'
 import { isAliasAddress } from '../../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { addIpv6Addresses, type KernelLink } from '../../../system/linux/links.ts'
@@ -18,7 +18,12 @@ export interface RouteFacts {
 }
 
 export function localRoutesOf(
-  { interfaces, vips, ownAddresses = [] }: Pick<HostPlan, 'interfaces' | 'vips' | 'ownAddresses'>,
+  {
+    interfaces,
+    vips,
+    ownAddresses = [],
+    placesAllLocalClients,
+  }: Pick<HostPlan, 'interfaces' | 'vips' | 'ownAddresses' | 'placesAllLocalClients'>,
   { nodeAddress, nodeAddressIpv6 }: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>,
   { links, ipv6Listing, uplink, ipv6GatewayOf }: RouteFacts,
 ): LocalRoute[] {
@@ -40,12 +45,26 @@ export function localRoutesOf(
   const mtu = Math.min(...nics.map((nic) => nic.mtu))
   return [...vips.filter((vip) => !isAliasAddress(vip)), ...ownAddresses].map((address) => {
     const near = longestMatch(address, nics)?.attachment
+    // The backend node gets the packet on the VIP's interface, where a reverse path filter may drop the node IP.
+    const second = placesAllLocalClients && near?.address !== nodeAddress ? near : undefined
     if (!isIpv6Text(address)) {
       const { ifindex, address: linkIp } = near ?? routed
-      return { address, nodeIp: nodeAddress, linkIp, mtu, ...(!held.has(address) && { toOwner: { ifindex } }) }
+      return {
+        address,
+        nodeIp: second?.address ?? nodeAddress,
+        linkIp,
+        mtu,
+        ...(!held.has(address) && { toOwner: { ifindex } }),
+      }
     }
     const nic = near ?? [routed, ...nics].find(({ gateway }) => gateway !== undefined) ?? routed
     const toOwner = { ifindex: nic.ifindex, ipv6NextHop: near ? address : (nic.gateway ?? address) }
-    return { address, nodeIp: nodeIpv6, linkIp: nic.ipv6 ?? nodeIpv6, mtu, ...(!held.has(address) && { toOwner }) }
+    return {
+      address,
+      nodeIp: second?.ipv6 ?? nodeIpv6,
+      linkIp: nic.ipv6 ?? nodeIpv6,
+      mtu,
+      ...(!held.has(address) && { toOwner }),
+    }
   })
 }

@@ -10,7 +10,7 @@
 
 #define LOOPBACK_IFINDEX 1
 
-/* By the number of a VIP or node IP. Each daemon creates its own map (../../local-routes.ts). */
+/* By the number of a VIP or node IP. Each daemon creates its own map (delivery/local-routes.ts). */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);

@@ -29,3 +29,11 @@ test.each([
   const routes = localRoutesOf({ interfaces, vips: [address, '250.1.0.2'] }, { nodeAddress: '10.1.0.1' }, facts)
   expect(routes).toEqual([{ address, nodeIp, linkIp, mtu: 1_500, toOwner }])
 })
+
+test("with localClients, a VIP in a second interface's subnet gets that interface's address as its source", () => {
+  const plan = { interfaces, vips: ['10.1.0.101', '192.0.2.9', '203.0.113.1'] }
+  const sources = (more: object) =>
+    localRoutesOf({ ...plan, ...more }, { nodeAddress: '10.1.0.1' }, facts).map(({ nodeIp }) => nodeIp)
+  expect(sources({ placesAllLocalClients: true })).toEqual(['10.1.0.1', '192.0.2.1', '10.1.0.1'])
+  expect(sources({})).toEqual(['10.1.0.1', '10.1.0.1', '10.1.0.1'])
+})

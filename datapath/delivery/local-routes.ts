@@ -1,9 +1,9 @@
 /** Writes the eBPF map that tells how local clients reach each service address (`struct local_route`). */
 import { ipBytes, ipNumber } from '../../system/ip/ip-text.ts'
 import { errno } from '../../system/linux/libc.ts'
-import { LOCAL_ROUTE } from '../delivery/layout.generated.ts'
-import { bpfError } from './loader/bpf-errors.ts'
-import { Entries, HashMap } from './loader/bpf-maps.ts'
+import { LOCAL_ROUTE } from './layout.generated.ts'
+import { bpfError } from '../kernel/loader/bpf-errors.ts'
+import { Entries, HashMap } from '../kernel/loader/bpf-maps.ts'
 
 export interface LocalRoute {
   /** A VIP, or in node-IP mode this node's IP. */
