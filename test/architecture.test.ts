@@ -62,6 +62,7 @@ const DATAPATH_CONTRACT = /^datapath\/(?:(?:datapath|snapshot|counters|host\/pla
 const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/delivery': ['delivery', 'host', 'linux'],
   'delivery/layout.generated': ['linux'],
+  'delivery/local-routes': ['links', 'linux'],
   'delivery/overrides': ['delivery'],
   'delivery/prober': ['delivery'],
   'delivery/routes': ['delivery', 'evidence'],
@@ -71,6 +72,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'host/host-context': ['daemon', 'files'],
   'host/host-setup': ['control', 'daemon', 'host', 'linux'],
   'host/interfaces': ['daemon', 'doctor', 'host', 'links', 'linux'],
+  'host/loopback-hook': ['linux'],
   'host/nft': ['state'],
   'host/routed-rules': ['control', 'routing'],
   'host/wireguard': ['doctor', 'state', 'wireguard'],
