@@ -34,7 +34,7 @@ type OwnAddresses = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>
  */
 export class HostTable extends LinkTable {
   readonly #config: OwnAddresses & SourceConfig & PoolConfig
-  /** Whether IPv6 addresses matter: in node-IP mode, and with an IPv6 pool. */
+  /** Whether IPv6 addresses matter: in node-IP mode, and with an IPv6 pool or floating IP. */
   readonly #tracksIpv6: boolean
   /** IPv6 addresses at the last read. */
   #ipv6 = ''
@@ -43,7 +43,9 @@ export class HostTable extends LinkTable {
   constructor(config: OwnAddresses & SourceConfig & PoolConfig) {
     super()
     this.#config = config
-    this.#tracksIpv6 = config.publishNodeAddress === true || config.publishedRanges?.some(isIpv6Text) === true
+    const { publishNodeAddress, publishedRanges = [], floatingIps } = config
+    const vips = [...publishedRanges, ...(floatingIps?.addresses ?? [])]
+    this.#tracksIpv6 = publishNodeAddress === true || vips.some(isIpv6Text)
   }
 
   override read(): KernelLink[] {
