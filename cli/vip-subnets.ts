@@ -3,10 +3,10 @@ import { coveringBlocks, formatIpBlock, isIn, parseIp, type Ip } from '../node/b
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { hostAddress } from '../node/base/config/placeholder.ts'
 import { longestMatch, poolAddresses, withPoolInterfaces } from '../node/host/links/pool-subnets.ts'
-import type { KernelLink } from '../system/linux/links.ts'
 import type { HostNetwork } from './host-guesses.ts'
 
 type Interfaces = HostNetwork['interfaces']
+type Link = Parameters<typeof poolAddresses>[1]
 
 /** Returns the smallest prefix that covers the VIPs of each subnet. VIPs around a host's address get one prefix each. */
 export function coveringRanges(vips: readonly string[], nodes: readonly Ip[], interfaces: Interfaces): string[] {
@@ -48,7 +48,7 @@ export function vipRangeNotes(config: ConfigFile, interfaces: Interfaces): strin
   })
 }
 
-function linksOf(interfaces: Interfaces): KernelLink[] {
+function linksOf(interfaces: Interfaces): Link[] {
   // An address with a label is listed under a name such as `eth1:0`.
   return Object.entries(interfaces).flatMap(([name, entries = []]) => {
     const ofFamily = (wanted: string) =>
