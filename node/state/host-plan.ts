@@ -98,12 +98,7 @@ export function hostPlan(
   const anycast = vips.filter((address) => spread.has(address))
   // On Kubernetes, kube-proxy places the local clients.
   const placesAll = config.localClients === true && config.kubernetes === undefined
-  const unclaimed = new Set(view.addresses.flatMap((vip) => (isClaimed(vip) ? [] : vip.address)))
-  const vipLinks = vipLinksOf(
-    vips.filter((address) => !unclaimed.has(address)),
-    attachments,
-    config,
-  )
+  const vipLinks = vipLinksOf(vips, view.addresses, attachments, config)
   const foreignIpip = leavesIpipToKernel(config) && { hasForeignIpip: true as const }
   return {
     device: datapath.device,
@@ -139,10 +134,21 @@ export function hostPlan(
 }
 
 /** On Kubernetes, packets keep their interface, because the network plugin may handle Services only on some. */
-function vipLinksOf(vips: readonly string[], attachments: readonly HostAttachment[], config: PoolConfig): VipLink[] {
+function vipLinksOf(
+  vips: readonly string[],
+  known: readonly Vip[],
+  attachments: readonly HostAttachment[],
+  config: PoolConfig,
+): VipLink[] {
   if (attachments.length < 2 || config.kubernetes !== undefined) return []
+  const byAddress = new Map(known.map((vip) => [vip.address, vip]))
+  const second = attachments.length === 2 && hasDetectedInterfaces(config) ? attachments[1] : undefined
   return vips.flatMap((address) => {
-    const link = longestMatch(address, attachments)?.attachment
+    const vip = byAddress.get(address)
+    if (vip !== undefined && !isClaimed(vip)) return []
+    // Another segment's VIP that is on a second NIC there belongs to the second NIC here.
+    const isOnSecond = vip?.homes.some(({ record }) => longestMatch(address, record.attachments.slice(1)) !== undefined)
+    const link = longestMatch(address, attachments)?.attachment ?? (isOnSecond === true ? second : undefined)
     return link?.up === true ? { address, ifindex: link.ifindex, hasFallbacks: !hasDetectedInterfaces(config) } : []
   })
 }

@@ -23,7 +23,8 @@ export function localRoutesOf(
     vips,
     ownAddresses = [],
     placesAllLocalClients,
-  }: Pick<HostPlan, 'interfaces' | 'vips' | 'ownAddresses' | 'placesAllLocalClients'>,
+    vipLinks = [],
+  }: Pick<HostPlan, 'interfaces' | 'vips' | 'ownAddresses' | 'placesAllLocalClients' | 'vipLinks'>,
   { nodeAddress, nodeAddressIpv6 }: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>,
   { links, ipv6Listing, uplink, ipv6GatewayOf }: RouteFacts,
 ): LocalRoute[] {
@@ -43,10 +44,12 @@ export function localRoutesOf(
   if (routed === undefined) return []
   const nodeIpv6 = nodeAddressIpv6 ?? nics.find(({ ipv6 }) => ipv6 !== undefined)?.ipv6
   const mtu = Math.min(...nics.map((nic) => nic.mtu))
+  const linkOf = new Map(vipLinks.map(({ address, ifindex }) => [address, nics.find((nic) => nic.ifindex === ifindex)]))
   return [...vips.filter((vip) => !isAliasAddress(vip)), ...ownAddresses].map((address) => {
     const near = longestMatch(address, nics)?.attachment
     // The backend node gets the packet on the VIP's interface, where a reverse path filter may drop the node IP.
-    const second = placesAllLocalClients && near?.address !== nodeAddress ? near : undefined
+    const facing = near ?? linkOf.get(address)
+    const second = placesAllLocalClients && facing?.address !== nodeAddress ? facing : undefined
     if (!isIpv6Text(address)) {
       const { ifindex, address: linkIp } = near ?? routed
       return {
