@@ -270,7 +270,7 @@ function decisionChains(plan: RoutedPlan, family: Family): Chains {
     ],
     deciding: [`${served} goto new_${name}`],
     targeting: rules.some(({ targetPort, anchor }) => (targetPort ?? anchor) !== undefined)
-      ? [`ct label ${stays} meta l4proto { tcp, udp } dnat ${name} to ${name} daddr : th dport`]
+      ? [`ct label ${stays} meta l4proto tcp dnat ${name} to ${name} daddr : tcp dport`]
       : [],
     [`program_${name}`]: leaving.map(
       (rule) => `${matchOf(rule, family)} ${rule.action === 'stay' ? 'accept' : keepDestination}`,
@@ -297,9 +297,17 @@ function actionRules(rule: RoutedRule, { nodeIps: [nodeIp] }: RoutedPlan, family
     ...accessRules(rule, family, 'drop'),
     ...admission,
     ...(allowsNode ? accessRules(unmasqueraded, family, `${name} saddr != @sources_${name} drop`) : []),
-    // The host's DNAT rules see the target, which may be a published port. If none applies, `targeting` does.
-    `${name} daddr set ${server} ${targetPort === undefined ? '' : `${protocol} dport set ${targetPort}`} goto stay_${name}`,
+    targetRule(protocol, server, targetPort, family),
   ]
+}
+
+function targetRule(protocol: string, server: string, port: number | undefined, { name }: Family): string {
+  // The host's DNAT rules see the target, which may be a published port. If none applies, `targeting` does.
+  if (protocol === 'tcp')
+    return `${name} daddr set ${server} ${port === undefined ? '' : `tcp dport set ${port}`} goto stay_${name}`
+  // That stateless rewrite leaves a reassembled IPv6 datagram with a wrong checksum.
+  const target = port === undefined ? server : `${name === 'ip' ? server : `[${server}]`}:${port}`
+  return `meta l4proto udp ct label set ${stays} dnat ${name} to ${target}`
 }
 
 /** Returns the rules that apply a verdict to the clients that are excluded even if the host masquerades them. */
