@@ -85,7 +85,7 @@ export interface HostSetupOptions {
    */
   delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached' | 'maps' | 'table'> | undefined
   /** Absent with the TUN datapath. */
-  loopbackProgram?: LoopbackProgram | undefined
+  loopbackProgram?: Pick<LoopbackProgram, 'fd' | 'setRoutes'> | undefined
   /** Search path for external commands, in PATH format. Defaults to the process's PATH plus the system directories. */
   path?: string
 }
