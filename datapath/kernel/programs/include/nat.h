@@ -11,6 +11,8 @@
 
 /* In place of a target port: a new flow goes to `packet->anchor`. */
 #define TARGET_ANCHOR 0x10000
+/* The start of the default `ip_local_port_range`. */
+#define EPHEMERAL_PORT_MIN 32768
 
 inline_always const struct family *family_of(const struct delivery *d, const struct packet *packet)
 {
@@ -145,6 +147,29 @@ inline_always int is_served_at_alias(struct __sk_buff *skb, const struct deliver
 	return at_alias == SOCKET_CONNECTED || (at_alias == SOCKET_LISTENING && at_own == SOCKET_NONE);
 }
 
+/*
+ * True for a connection that a peer has redirected back (redirect-back.h). The kernel may give its port to a direct
+ * connection too, and conntrack could not tell the two apart.
+ */
+inline_always int must_change_port(const struct delivery *d, const struct packet *packet)
+{
+	return packet->key.client == family_of(d, packet)->own_number && is_alias(packet, SERVER) && !is_udp(packet) &&
+	       bpf_ntohs(packet->key.client_port) >= PORT_MIN;
+}
+
+/* Returns the client port for one try of `choose_port`. With any port range, `connect` usually selects even ports. */
+verified_once __u32 candidate_port(__u32 random, int is_first)
+{
+	const struct delivery *d = delivery_state();
+	const struct packet *packet = this_packet();
+
+	if (!d || !packet)
+		return 0;
+	if (must_change_port(d, packet))
+		return bpf_htons((PORT_MIN + random % (EPHEMERAL_PORT_MIN - PORT_MIN)) | 1);
+	return is_first ? packet->key.client_port : bpf_htons(PORT_MIN + random % (65536 - PORT_MIN));
+}
+
 /* Returns the first free client port among the flow's own and a few random ones, or NO_TUPLE. */
 inline_always int choose_port(struct __sk_buff *skb, const struct delivery *d, const struct packet *packet, __u64 key)
 {
@@ -153,7 +178,7 @@ inline_always int choose_port(struct __sk_buff *skb, const struct delivery *d, c
 
 #pragma unroll
 	for (int i = 0; i <= PORT_TRIES; i++) {
-		__be16 port = i == 0 ? packet->key.client_port : bpf_htons(PORT_MIN + (hash >> 8) % (65536 - PORT_MIN));
+		__be16 port = candidate_port(hash >> 8, i == 0);
 		enum occupancy occupancy = occupancy_of(skb, port);
 
 		if (occupancy == TUPLE_FREE)
@@ -198,7 +223,8 @@ verified_once int open_translation(struct __sk_buff *skb, __u32 target)
 	    bpf_map_update_elem(&aliases, &packet->server, &packet->addresses[SERVER], BPF_ANY) != 0)
 		return UNTRANSLATED;
 	key = client_key(packet, packet->key.client_port);
-	port = is_vacant && !find_main(d, key, protocol_bit(packet)) ? packet->key.client_port : choose_port(skb, d, packet, key);
+	port = is_vacant && !must_change_port(d, packet) && !find_main(d, key, protocol_bit(packet)) ?
+		       packet->key.client_port : choose_port(skb, d, packet, key);
 	if (port == NO_TUPLE)
 		return NO_TUPLE;
 	slot = packet->has_service ? (__u32)packet->service.slot << 16 : 0;
