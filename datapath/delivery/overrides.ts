@@ -22,6 +22,10 @@ export interface Override {
   action: OverrideAction
 }
 
+/** Shared by all calls, because native memory is never freed. The value buffer also receives keys. */
+const entry = new Entries(1, OVERRIDE_KEY.bytes, OVERRIDE_KEY.bytes)
+const map = new HashMap(-1)
+
 /**
  * Replaces the map's entries, also those of an earlier daemon. Longer prefixes are added first and removed last, so that
  * a client whose action stays the same never gets that of an enclosing prefix.
@@ -30,9 +34,9 @@ export interface Override {
 export function writeOverrides(mapFd: number, overrides: readonly Override[]): boolean {
   // New entries are added before the old ones are removed.
   if (overrides.length > OVERRIDES_MAX / 2) return false
-  const map = new HashMap(mapFd)
-  // The value buffer also receives keys.
-  const entry = new Entries(1, OVERRIDE_KEY.bytes, OVERRIDE_KEY.bytes)
+  map.use(mapFd)
+  // No entry has this key, so the listing starts at the first one.
+  entry.keys.bytes.fill(0)
   const stale = new Map<string, Buffer>()
   while (map.findNextKey(entry)) {
     const key = Buffer.from(entry.values.bytes.subarray(0, OVERRIDE_KEY.bytes))
