@@ -25,7 +25,9 @@ export class RoutedClients {
   readonly #context: HostContext
   /** The installed rules; undefined if this process has installed none. */
   #installed: { plan: RoutedPlan; forwarded: readonly Family[]; hooks: string } | undefined
-  #seen: { plan: RoutedPlan | undefined; host: string } | undefined
+  #seen: { plan: RoutedPlan | undefined; families: string; ruleset: number | undefined } | undefined
+  /** Whether the routes and the conntrack entries have yet to follow the installed rules. */
+  #isUnfinished = false
 
   constructor(context: HostContext) {
     this.#context = context
@@ -38,7 +40,9 @@ export class RoutedClients {
 
   /** Whether `follow` would change nothing. Runs no external command. */
   isCurrent(plan: RoutedPlan | undefined): boolean {
-    return this.#seen !== undefined && this.#seen.plan === plan && this.#seen.host === hostState(plan)
+    const seen = this.#seen
+    if (seen === undefined || seen.plan !== plan || seen.families !== familyNames(plan)) return false
+    return this.#installed === undefined || seen.ruleset === nftGeneration()
   }
 
   /**
@@ -46,18 +50,25 @@ export class RoutedClients {
    * @throws HostError E_HOST_COMMAND
    */
   async follow(plan: RoutedPlan | undefined): Promise<void> {
-    const host = hostState(plan)
+    const seen = { plan, families: familyNames(plan), ruleset: nftGeneration() }
     const isInherited = this.#installed === undefined && (await this.#context.journal()).entries.hasRoutedClients
     this.#seen = undefined
     if (plan === undefined) await this.#remove()
     else if (!plan.isStarting) await this.#install(plan)
     else if (!isInherited) await this.#install(await this.#withoutHeldAddresses(plan))
-    this.#seen = { plan, host }
+    this.#seen = seen
   }
 
-  /** Restores the routes, which the kernel removes when their interface goes down. */
+  /**
+   * Restores the routes, which the kernel removes when their interface goes down. Never rejects, because clients from
+   * outside need none of them. After an error, the next `follow` tries again and reports it.
+   */
   async restoreRoutes(): Promise<void> {
-    if (this.#installed !== undefined) await this.#addRoutes(this.#installed.plan, this.#installed.forwarded)
+    if (this.#installed === undefined) return
+    await this.#addRoutes(this.#installed.plan, this.#installed.forwarded).catch(() => {
+      this.#isUnfinished = true
+      this.#seen = undefined
+    })
   }
 
   async #install(plan: RoutedPlan): Promise<void> {
@@ -70,9 +81,11 @@ export class RoutedClients {
       if (before === undefined || before.forwarded.length === 0) await this.#write(plan, [], false)
       throw error
     }
-    if (before?.plan === plan && before.forwarded.length === forwarded.length) return
-    await this.restoreRoutes()
+    this.#isUnfinished ||= before?.plan !== plan || before.forwarded.length !== forwarded.length
+    if (!this.#isUnfinished) return
+    await this.#addRoutes(plan, forwarded)
     if (forwarded.length > 0 && !plan.isStarting) await forgetStaleConnections(plan)
+    this.#isUnfinished = false
   }
 
   async #write(plan: RoutedPlan, forwarded: readonly Family[], hasSocketMatch: boolean): Promise<void> {
@@ -145,8 +158,8 @@ function flagOf({ name }: Family): string {
   return name === 'ip' ? '-4' : '-6'
 }
 
-function hostState(plan: RoutedPlan | undefined): string {
-  return plan === undefined ? '' : [nftGeneration(), ...forwardedFamilies(plan).map(({ name }) => name)].join()
+function familyNames(plan: RoutedPlan | undefined): string {
+  return (plan === undefined ? [] : forwardedFamilies(plan)).map(({ name }) => name).join()
 }
 
 /** Returns the families in which the host can have routed clients. Other hosts must not pay for conntrack. */
