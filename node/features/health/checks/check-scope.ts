@@ -1,11 +1,21 @@
 /** Selects the connections of check programs and deploy commands that stay on this node. Pure. */
 import type { CheckScope } from '../../../../datapath/kernel/check-cgroup.ts'
-import { failsClosed } from '../../../base/config/gates.ts'
+import { failsClosed, hasGate } from '../../../base/config/gates.ts'
+import { hasPort } from '../../../base/config/ports.ts'
 import { runsOn, singlePorts, type Selectable } from '../../../state/services/service.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 
 /** Limits the time to apply a scope, one system call per entry. Further services stay local. */
 const EXCEPTIONS_MAX = 8_192
+
+/** Node-IP mode: whether a check connects to a port that has a gate, whose clients may leave without `localClients`. */
+export function isCheckedAtGate(table: ServiceTable): boolean {
+  return table.all.some((service) => {
+    const { vips, ports, targetPort, check } = service
+    if (vips !== undefined || !hasGate(service)) return false
+    return targetPort === undefined || hasPort(ports, targetPort) || hasPort(ports, check?.port ?? targetPort)
+  })
+}
 
 /**
  * Everything stays, including the ports that are no service. But a program may use a service that this node does not

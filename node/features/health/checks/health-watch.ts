@@ -38,7 +38,7 @@ import { checksRole } from '../../../state/services/role-checks.ts'
 import { runsOn, serviceName, type Health, type OwnService, type Service } from '../../../state/services/service.ts'
 import type { Serving } from '../../../state/services/advertised.ts'
 import type { CheckScope } from '../../../../datapath/kernel/check-cgroup.ts'
-import { checkScopeOf } from './check-scope.ts'
+import { checkScopeOf, isCheckedAtGate } from './check-scope.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
@@ -226,8 +226,7 @@ export class HealthWatch {
 
   /** Returns the connections that check programs and deploy commands must keep local; undefined if they stay anyway. */
   checkScope(user: 'check' | 'deploy'): CheckScope | undefined {
-    // Services with a gate need no key, and in node-IP mode they are checked at a service address.
-    const mayLeave = this.#config.localClients === true || (this.#table.hasGates && this.#own.size > 0)
+    const mayLeave = this.#config.localClients === true || (this.#own.size > 0 && isCheckedAtGate(this.#table))
     if (!this.#canRedirectLocalClients || !mayLeave) return undefined
     return this.#checkScope.get([this.#addressesOf, user], () =>
       checkScopeOf(user, this.#table, this.#config, this.#accepted, [...this.#own.values()]),
