@@ -23,6 +23,8 @@ export async function awaitBackends(
   const held = answered.filter((address) => !served.includes(address))
   if (held.length === 0) return
   let state = latest()
+  // kube-proxy in IPVS mode has every VIP on a device of its own.
+  if (state.config.kubernetes !== undefined) return
   const { redialMaxMs } = state.config.gossip.preset === 'wan' ? wanConfig() : lanConfig()
   const endMs = state.nowMs + redialMaxMs + ACCEPT_MS
   while (state.nowMs < endMs && held.some((address) => lacksBackend(state, address))) {
