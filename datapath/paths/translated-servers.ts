@@ -13,7 +13,7 @@
  */
 import { HostError } from '../../system/errors.ts'
 import { boottimeMs } from '../../system/linux/libc.ts'
-import { formatIpv4 } from '../../system/ip/bytes.ts'
+import { formatIpv4, NO_MAC } from '../../system/ip/bytes.ts'
 import { LinkTable, type KernelLink } from '../../system/linux/links.ts'
 import { routeTo, type KernelRoute } from '../../system/linux/routes.ts'
 
@@ -30,8 +30,6 @@ const ASKED_MAX = 64
 const SERVERS_MAX = 4_096
 /** Time after which a server without connections is forgotten, ms. */
 const KEPT_MS = 120_000
-
-const NO_MAC = '00:00:00:00:00:00'
 
 export interface HostTables {
   links: readonly KernelLink[]
