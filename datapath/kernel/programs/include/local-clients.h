@@ -197,7 +197,7 @@ inline_always int serve_local_client(struct __sk_buff *skb, const struct deliver
 	if (d->serves_own && !is_routed(skb)) {
 		if (traffic == TO_SERVICE && may_open_flow(packet))
 			forget_redirected_back();
-		else if (traffic != TO_SERVICE && (action = return_to_entry_node(skb)) != TC_ACT_UNSPEC)
+		else if ((action = return_to_entry_node(skb)) != TC_ACT_UNSPEC)
 			return action;
 	}
 	if (traffic != TO_SERVICE && !is_routed(skb) &&

@@ -153,7 +153,10 @@ verified_once int keeps_destination(struct __sk_buff *skb, __u32 destination, __
 		return 0;
 	if (!is_udp(packet) || packet->fragment == LATER_FRAGMENT)
 		return 1;
-	if (destination == LOCAL_TO_OWNER || !has_table(config, packet) || is_refusing(config, table, destination))
+	/* Replacing the entry for each datagram would lose the replies that another CPU handles meanwhile. */
+	if (destination == LOCAL_TO_OWNER)
+		return !packet->has_service;
+	if (!has_table(config, packet) || is_refusing(config, table, destination))
 		return 0;
 	if (destination == HERE)
 		return !(table->options & OPTION_SENDS_LOCAL_SESSIONS);
@@ -206,10 +209,25 @@ verified_once int is_port_taken(__u64 key, __u32 kind)
 
 	if (!entry)
 		return 0;
-	if (((entry->flags | kind) & (NAT_FROM_VIP | NAT_SHIFTED)) && is_live(d, entry) && may_open_flow(packet))
+	/* The shifted port is a flow's last choice, and a resolver's finished requests may have all ports. */
+	if (((entry->flags | kind) & (NAT_FROM_VIP | NAT_SHIFTED)) && is_live(d, entry) && may_open_flow(packet) &&
+	    !((kind & NAT_SHIFTED) && is_udp(packet) && idle_seconds(d, entry) >= LOCAL_REQUEST_SECONDS))
 		return 1;
 	free_translation(d, key, entry);
 	return 0;
+}
+
+/*
+ * True if a program's connection to the local server could share its tuple with a routed client's. For a service with a
+ * gate, nftables gives those the node IP too, and neither translation knows the other's ports.
+ */
+inline_always int may_meet_routed_client(const struct packet *packet)
+{
+	const struct delivery *d = delivery_state();
+	const struct gate *gate = d && !d->serves_own ? gate_of(d, packet) : NULL;
+
+	return gate && (gate->flags & GATE_LOCAL_CLIENTS) && is_syn(packet) && is_from_vip(packet) &&
+	       bpf_ntohs(packet->key.client_port) >= EPHEMERAL_PORT_MIN;
 }
 
 /* Stores the flow's entry, and sets `stack_port`. Returns as `place_local_client` does. */
@@ -218,13 +236,15 @@ verified_once __u32 add_local_flow(struct __sk_buff *skb, __u64 key, __u32 flags
 	struct packet *packet = this_packet();
 	const struct local_route *route = packet ? local_route_to(packet->server) : NULL;
 	__u32 failed = destination == HERE ? HERE | LOCAL_UNCHANGED : UNPLACED;
+	__u64 other = with_port(key, shifted(port_of_key(key), -LOCAL_PORT_SHIFT));
 
 	if (!route)
 		return failed;
 	if (!(flags & NAT_SHIFTED) &&
-	    (is_port_taken(key, flags) || ((flags & NAT_FROM_VIP) && is_syn(packet) && has_socket(skb, CLIENT, source_of(route, packet))))) {
+	    ((destination == HERE && may_meet_routed_client(packet) && !is_port_taken(other, flags)) || is_port_taken(key, flags) ||
+	     ((flags & NAT_FROM_VIP) && is_syn(packet) && has_socket(skb, CLIENT, source_of(route, packet))))) {
 		flags |= NAT_SHIFTED;
-		key = with_port(key, shifted(port_of_key(key), -LOCAL_PORT_SHIFT));
+		key = other;
 		if (is_port_taken(key, flags))
 			return failed;
 	}
