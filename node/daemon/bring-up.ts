@@ -67,7 +67,9 @@ export class BringUp {
     this.#placeholder = options.host.forwarding.arpFallback()
     this.#nowMs = options.host.clock.boottimeMs
     const { setup, parts, left, log, warnings } = options
-    this.#routed = new RoutedFollower({ ...parts, host: setup, isFirstStart: left.served.length === 0, log, warnings })
+    // `left` has neither alias addresses nor floating IPs.
+    const isFirstStart = left.served.length === 0 && !parts.isRestart
+    this.#routed = new RoutedFollower({ ...parts, host: setup, isFirstStart, log, warnings })
   }
 
   get steering(): 'on' | 'open' {

@@ -68,6 +68,7 @@ export function makeParts(wiring: Wiring) {
     endConnections,
     localClients: core.localClients,
     localClientUse: core.localClientUse,
+    isRestart: core.isRestart,
     ender: core.ender,
     failover,
     floatingIps,

@@ -107,6 +107,7 @@ export function wireCore(wiring: Wiring) {
     sockets,
     localClients,
     localClientUse,
+    isRestart,
     saved,
     ...wireEnder(wiring, datapath, control),
   }
