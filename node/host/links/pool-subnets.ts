@@ -4,6 +4,7 @@
  * overlap, the longest prefix wins. Pure.
  */
 import { SUBNETS_MAX, type Attachment } from '../../../gossip/types.ts'
+import { NO_MAC } from '../../../system/ip/bytes.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { KernelAddress, KernelLink } from '../../../system/linux/links.ts'
 import {
@@ -19,8 +20,6 @@ import { ATTACHMENTS_MAX, type Config } from '../../base/config/keys.ts'
 import { isPlaceholder } from '../../base/config/placeholder.ts'
 
 export type PoolConfig = Partial<Pick<Config, 'kubernetes' | 'publishedRanges' | 'published' | 'attachments'>>
-
-const NO_MAC = '00:00:00:00:00:00'
 
 /** Whether the only purpose of all interfaces but the first is to face the clients of the VIPs in their subnets. */
 export function hasDetectedInterfaces({ kubernetes, attachments = [] }: PoolConfig): boolean {
