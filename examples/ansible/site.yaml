@@ -73,13 +73,15 @@
   tasks:
     - name: Reload the configuration
       ansible.builtin.command: dpr node reload --json
+      # An older daemon would reject the keys of the new version.
+      when: (status.stdout | from_json).version == installed.stdout.split()[1]
       register: reload
       changed_when: (reload.stdout | from_json).changed != []
       failed_when: reload.rc not in [0, 54] # 54: some changed keys need a restart
 
     - name: Restart the daemon if the configuration or version requires it
       ansible.builtin.systemd: { name: dpr, state: restarted }
-      when: reload.rc == 54 or (status.stdout | from_json).version != installed.stdout.split()[1]
+      when: reload is skipped or reload.rc == 54
 
     - name: Wait until all nodes are alive and the cluster has settled
       ansible.builtin.command: dpr status --wait --nodes {{ groups.dpr | length }} --timeout 2min

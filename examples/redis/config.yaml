@@ -4,6 +4,8 @@ nodeAddress: 10.1.0.1
 publishNodeAddress: true
 publishedRanges: []
 gossip: { seeds: ['10.1.0.1:7600', '10.1.0.2:7600', '10.1.0.3:7600'] }
+# Programs and containers on this node reach the primary too, with the node IP as their source.
+localClients: true
 services:
   # Port 6380 of every node reaches the primary. Replication and Sentinel keep using port 6379.
   - name: redis
