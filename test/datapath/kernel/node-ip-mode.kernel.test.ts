@@ -143,7 +143,7 @@ describe('on the backend node, an outgoing packet', () => {
   })
   afterAll(() => KernelHarness.closeAll())
 
-  const from = { source: ALIAS_OF_B }
+  const from = { source: ALIAS_OF_B, destination: CLIENT }
   test.each<[name: string, packet: Uint8Array]>([
     ['TCP', reply({ ...from, payload: pattern(1_400) })],
     ['UDP without DF', udpPacket({ ...from, dontFragment: false, payload: pattern(100) })],
@@ -163,6 +163,10 @@ describe('on the backend node, an outgoing packet', () => {
     ["from this node's alias address", reply()],
     ["from 240/4, but not a peer's alias", reply({ source: '250.9.9.9' })],
     ['from a VIP', tcpPacket({ source: P1 })],
+    [
+      'a fragment for a client on a peer',
+      ipPacket({ ...from, destination: OWN_OF_B, protocol: 17, fragmentOffset: 800 }, pattern(9)),
+    ],
     ['too large for a tunnel', reply({ ...from, payload: pattern(1_441) })],
     ['with options', reply({ ...from, options: Uint8Array.of(1, 1, 1, 1) })],
   ])('is left unchanged or punted: %s', (_name, packet) => {

@@ -298,14 +298,14 @@ describe('the state needed for a stop', () => {
     const { control, membership } = node()
     const [self, h2] = membership.list
     const served = (): unknown => servedOf(control.latest())
-    expect(served()).toEqual({ ports: [80], shared: [P], anycast: [], drainMs: 30_000 })
+    expect(served()).toEqual({ ports: [80], shared: [P], anycast: [], local: [P], drainMs: 30_000 })
     membership.change([self!, { ...h2!, status: 'dead' }])
-    expect(served()).toEqual({ ports: [80], shared: [P], anycast: [], drainMs: 30_000 })
+    expect(served()).toEqual({ ports: [80], shared: [P], anycast: [], local: [P], drainMs: 30_000 })
     const elsewhere = [{ segment: 'lan-b', address: '10.2.0.1', mac: '02:00:00:00:00:0b', mtu: 1_500 }]
     membership.change([self!, { ...h2!, record: { ...h2!.record, attachments: elsewhere } }])
-    expect(served()).toEqual({ ports: [80], shared: [], anycast: [], drainMs: 30_000 })
+    expect(served()).toEqual({ ports: [80], shared: [], anycast: [], local: [P], drainMs: 30_000 })
     membership.change([self!, { ...h2!, status: 'left' }])
-    expect(served()).toEqual({ ports: [80], shared: [], anycast: [], drainMs: 30_000 })
+    expect(served()).toEqual({ ports: [80], shared: [], anycast: [], local: [P], drainMs: 30_000 })
   })
 
   it('lists the restarting peers that can take over VIPs shortly', () => {
