@@ -15,6 +15,7 @@ const ATTRIBUTES_BYTES = 64
 /** Size of struct __sk_buff, and the place in it of the size of a super-packet's segments. */
 const CONTEXT_BYTES = 192
 const CONTEXT_GSO_SIZE = 176
+const CONTEXT_IFINDEX = 40
 const FRAME_BYTES_MAX = 65_536
 /** Largest size of a key or a value. */
 const ELEMENT_BYTES_MAX = 4_096
@@ -34,9 +35,15 @@ function call(command: number): number {
  * Runs a program on a frame, as if it had arrived on the loopback device of this namespace (MAC of zeros).
  * @param gsoBytes size of the segments if the frame is a super-packet, which has no protocol then: the kernel refuses to change
  *   its length
+ * @param ifindex another device to arrive on
  */
-export function runBpfProgram(fd: number, dataIn: Uint8Array, gsoBytes = 0): { verdict: number; frame: Buffer } {
-  const { verdict, frame } = runRepeatedly(fd, dataIn, 1, gsoBytes)
+export function runBpfProgram(
+  fd: number,
+  dataIn: Uint8Array,
+  gsoBytes = 0,
+  ifindex = 0,
+): { verdict: number; frame: Buffer } {
+  const { verdict, frame } = runRepeatedly(fd, dataIn, 1, gsoBytes, ifindex)
   return { verdict, frame }
 }
 
@@ -46,6 +53,7 @@ export function runRepeatedly(
   dataIn: Uint8Array,
   repeat: number,
   gsoBytes = 0,
+  ifindex = 0,
 ): { verdict: number; frame: Buffer; nanoseconds: number } {
   const { bytes, view } = attributes
   frameIn.bytes.set(dataIn)
@@ -56,7 +64,8 @@ export function runRepeatedly(
   putAddress(view, 16, frameIn.address)
   putAddress(view, 24, frameOut.address)
   view.setUint32(32, repeat, true)
-  if (gsoBytes > 0) {
+  if (gsoBytes > 0 || ifindex > 0) {
+    context.view.setUint32(CONTEXT_IFINDEX, ifindex, true)
     context.view.setUint32(CONTEXT_GSO_SIZE, gsoBytes, true)
     view.setUint32(40, CONTEXT_BYTES, true)
     putAddress(view, 48, context.address)

@@ -1,4 +1,4 @@
-/** Packet-level tests of `dpr_loopback`: flows from one host must not share a tuple at their server. */
+/** Packet-level tests of `dpr_loopback`. */
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
@@ -14,7 +14,9 @@ import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 
 const [OWN, ALIAS, ALIAS_OF_B] = ['10.1.0.1', '250.1.0.1', '250.1.0.2']
 const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: OWN }
+const NIC = { ifindex: 100, mac: '02:02:02:02:02:02' }
 const TC_ACT_REDIRECT = 7
+const RST_ACK = 0x14
 const EPHEMERAL_PORT_MIN = 32_768
 
 function run(program: number, packet: Uint8Array) {
@@ -27,7 +29,7 @@ const request = (source: string, destination: string, sourcePort: number, flags 
 const reply = (source: string, destination: string, destinationPort: number) =>
   tcpPacket({ source, destination, sourcePort: 80, destinationPort, flags: 'SA' })
 
-describe('client ports', { tags: 'long' }, () => {
+describe('local clients', { tags: 'long' }, () => {
   let delivery: Delivery
   let h: KernelHarness
   const onLoopback = (packet: Uint8Array) => run(h.programs.fd('dpr_loopback')!, packet)
@@ -35,6 +37,7 @@ describe('client ports', { tags: 'long' }, () => {
   beforeAll(() => {
     enterOwnNetworkNamespace()
     execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
+    execFileSync('ip', `link add nic index ${NIC.ifindex} address ${NIC.mac} type veth`.split(' '))
     delivery = new Delivery([LOOPBACK.ifindex], 0)
     h = new KernelHarness({}, 1_024, { deliveryMaps: delivery.maps })
   }, 60_000)
@@ -87,6 +90,42 @@ describe('client ports', { tags: 'long' }, () => {
         expect(onLoopback(request(P1, P1, 41_000, flags)).packet).toEqual(request(OWN, P1, port, flags))
       expect(onLoopback(reply(P1, OWN, port)).packet).toEqual(reply(P1, P1, 41_000))
       expect(onLoopback(request(P1, P1, 900)).packet).toEqual(request(OWN, P1, 900))
+    })
+
+    it("a UDP reply from the node IP gets the address of the client's latest request", () => {
+      configure('floating-VIP')
+      h.change({ services: [{ protocol: 17, port: 53, table: 0 }] })
+      const answer = (at: string) => udpPacket({ source: at, destination: at, sourcePort: 53, destinationPort: 43_000 })
+      for (const address of [OWN, P1, P2, P1, OWN, P1]) {
+        onLoopback(udpPacket({ source: address, destination: address, sourcePort: 43_000, destinationPort: 53 }))
+        expect(onLoopback(answer(OWN)), address).toEqual({ isRedirected: address !== OWN, packet: answer(address) })
+      }
+    })
+
+    it.each(['floating-VIP', 'node-IP'] as const)("%s mode leaves the node IP's other ports unchanged", (mode) => {
+      configure(mode)
+      const ends = { source: OWN, destination: OWN, sourcePort: 44_000, destinationPort: 5_000 }
+      for (const packet of [tcpPacket(ends), udpPacket(ends)])
+        expect(onLoopback(packet)).toEqual({ isRedirected: false, packet })
+    })
+
+    it('a new service applies at once to a flow that was no service', () => {
+      configure('node-IP')
+      const syn = tcpPacket({ source: OWN, destination: OWN, sourcePort: 46_000, destinationPort: 81 })
+      const gate = { failsClosed: true, targetPort: undefined }
+      const [slot = 0] = delivery.slots.assign([{ protocol: 'tcp', port: 81, gate }])
+      expect(onLoopback(syn).packet).toEqual(syn)
+      h.change({ services: [{ protocol: 6, port: 81, table: 0, slot }] })
+      expect(onLoopback(syn).packet[family === 4 ? 33 : 53]).toBe(RST_ACK)
+    })
+
+    it("a client's segments leave space for a later tunnel", () => {
+      configure('floating-VIP')
+      onLoopback(tcpPacket({ source: P2, destination: P2, sourcePort: 45_000, destinationPort: 22 }))
+      const ends = { source: P2, destination: OWN, sourcePort: 22, destinationPort: 45_000 }
+      const synAck = tcpPacket({ ...ends, flags: 'SA', tcpOptions: Uint8Array.of(2, 4, 0x05, 0xb4) })
+      const { frame } = runBpfProgram(h.programs.fd('dpr_tc')!, frameOf(synAck).fill(2, 0, 6), 0, NIC.ifindex)
+      expect(frame.readUInt16BE(frame.length - 2)).toBe(family === 4 ? 1_352 : 1_332)
     })
 
     it('a UDP flow whose two ports are taken displaces an idle flow', async () => {

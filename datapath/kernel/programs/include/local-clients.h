@@ -13,6 +13,7 @@
 #include "local-fragments.h"
 #include "local-placement.h"
 #include "local-replies.h"
+#include "local-screening.h"
 #include "redirect-back.h"
 #include "routed-clients.h"
 
@@ -122,6 +123,10 @@ verified_once int deliver_local_client(struct __sk_buff *skb, int keeps_source)
 		return reset_local_client(skb, packet);
 	if (!keeps_source && set_local_source(skb) != 0)
 		return TC_ACT_SHOT;
+	if (is_udp(packet) && packet->has_service) {
+		note_latest_request();
+		forget_host_flow(client_key(packet, packet->key.client_port) >> 32);
+	}
 	return gate && translate_service(skb, BY_HELPER, d, packet, gate, 0) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
@@ -164,7 +169,7 @@ verified_once enum loopback_traffic classify_loopback(struct __sk_buff *skb)
 	return packet->content == ICMP_ERROR || is_vip(find_address(config, packet->key.client)) ? MAYBE_REPLY : OTHER_TRAFFIC;
 }
 
-/* True for traffic between loopback addresses, and for a frame that `to_loopback` or the daemon has sent. Reads no map. */
+/* True for the host's own traffic, and for a frame that `to_loopback` or the daemon has sent. */
 inline_always int skips_loopback_hook(struct __sk_buff *skb)
 {
 	const struct ethhdr *ethernet = linear_at(skb, TC, 0, ETH_HLEN + sizeof(struct iphdr) + sizeof(struct udphdr));
@@ -178,7 +183,7 @@ inline_always int skips_loopback_hook(struct __sk_buff *skb)
 	if (ethernet->h_proto == bpf_htons(ETH_P_IP) ? *(const __u8 *)&ip->saddr == 127 && *(const __u8 *)&ip->daddr == 127 :
 						       (ipv6->saddr.in6_u.u6_addr32[0] | ipv6->daddr.in6_u.u6_addr32[0]) == 0)
 		return 1;
-	return (mac_of(ethernet->h_source) != 0 || skb->priority == INJECTED_PRIORITY) && !is_routed(skb);
+	return !is_routed(skb) && (mac_of(ethernet->h_source) != 0 || skb->priority == INJECTED_PRIORITY || is_host_traffic(skb));
 }
 
 /* Undoes the delivery's NAT in a local server's reply. Returns the tc action. */
@@ -214,9 +219,9 @@ inline_always int serve_local_client(struct __sk_buff *skb, const struct deliver
 			return action != TC_ACT_UNSPEC || (!packet->is_ipv6 && is_no_client(packet->server)) ? action : to_loopback(skb);
 		}
 	}
-	if (traffic == OTHER_TRAFFIC)
+	if (traffic == OTHER_TRAFFIC && (is_routed(skb) || !restore_wildcard_source(skb)))
 		return TC_ACT_UNSPEC;
-	if (traffic == MAYBE_REPLY)
+	if (traffic == OTHER_TRAFFIC || traffic == MAYBE_REPLY)
 		return receive_for_local_client(skb);
 	if (traffic == TO_SERVICE && is_routed(skb) && is_routed_client_denied())
 		return TC_ACT_SHOT;
