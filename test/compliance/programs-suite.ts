@@ -10,6 +10,7 @@ import {
   ARRIVAL_SEQUENCE,
 } from '../../datapath/packet/probes-layout.generated.ts'
 import type { FilteredAddress } from '../../datapath/kernel/floating-filter.ts'
+import { FORWARDS_MAX } from '../../datapath/rules/loop-guard.ts'
 import type { Snapshot, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
 import { B, C, Harness, P1, SELF, tableOf, vip } from '../../lab/harness/core-harness.ts'
 import { frameOf } from '../../lab/harness/kernel-harness.ts'
@@ -161,9 +162,9 @@ function programCases(make: () => TestedPrograms): void {
     it('a packet that its backend node sends back is dropped instead of punted', async () => {
       await useTable(ringOf(B))
       connect()
-      expect(send(ack(), true)).toBe('punted')
+      expect(send(ack({ ttl: FORWARDS_MAX }), true)).toBe('punted')
       await node.crash()
-      expect(send(ack(), true)).toBe('dropped')
+      expect(send(ack({ ttl: FORWARDS_MAX }), true)).toBe('dropped')
     })
 
     it('a connection opens that the next daemon continues', async () => {
@@ -196,7 +197,7 @@ function programCases(make: () => TestedPrograms): void {
     it("that is shut resets a client's SYN and drops a peer's", async () => {
       await gateWith(LOCAL_TABLE)
       expect(send(syn())).toBe(REFUSED)
-      expect(send(syn({ sourcePort: 2 }), true)).toBe('dropped')
+      expect(send(syn({ sourcePort: 2, ttl: FORWARDS_MAX }), true)).toBe('dropped')
       expect(send(fromC(syn({ sourcePort: 3 })))).toBe('dropped')
     })
 

@@ -7,9 +7,6 @@
 
 #include "local-replies.h"
 
-/* With NAT_LOCAL_CLIENT: of the UDP flows with this key, this one has sent the latest request to the local server. */
-#define NAT_LATEST 0x2000
-
 /* Returns the NAT key of a request. `ports` is the first word of its UDP header. */
 inline_always __u64 request_key(__be32 client, __u32 ports)
 {
