@@ -38,3 +38,16 @@ export class LocalPrograms {
     this.#cgroup.close()
   }
 }
+
+/** Creates an empty cgroup for programs and removes it. @returns the reason if that is impossible */
+export function readCgroupError(): string | undefined {
+  const cgroup = new CheckCgroup()
+  try {
+    closeSync(openSync(cgroup.prepare({ addresses: [], except: [], udpPorts: [] }), constants.O_WRONLY))
+    return undefined
+  } catch (error) {
+    return (error as Error).message
+  } finally {
+    cgroup.close()
+  }
+}
