@@ -8,26 +8,33 @@ import { ipNumber } from '../../system/ip/ip-text.ts'
 import { runBatch } from '../../system/linux/command.ts'
 import { readDevice, readInterfaces } from '../../system/linux/ip.ts'
 import { nftGeneration } from '../../system/linux/nft-generation.ts'
-import { selectConnections } from '../../system/sockets/conntrack.ts'
+import { selectConnections, type TrackedConnection } from '../../system/sockets/conntrack.ts'
 import { isLeaving } from '../../system/sockets/routed-connections.ts'
 import { ROUTED_MAC_WORD } from '../kernel/filters-layout.generated.ts'
 import type { HostContext } from './host-context.ts'
-import { BLOCK_SIZE, FAMILIES, leaseScript, ROUTED_TABLE, routedScript } from './routed-rules.ts'
-import type { Family, RoutedPlan } from './routed-rules.ts'
+import { BLOCK_SIZE, FAMILIES, leaseScript, needsFullRules, ROUTED_TABLE, routedScript } from './routed-rules.ts'
+import type { Family, RoutedPlan, RuleLevel } from './routed-rules.ts'
 
 const DELETION = `add table ${ROUTED_TABLE}\ndelete table ${ROUTED_TABLE}\n`
 const GATEWAY_MAC = `${ROUTED_MAC_WORD.toString(16).padStart(8, '0')}0001`.match(/../gu)!.join(':')
 /** Devices without clients: entries of /proc, DPR's own, and the fallback devices of the kernel's tunnel modules. */
 const NO_CLIENTS = /^(?:all|default|lo|(?:probe-)?dpr.*|(?:tunl|sit|ip6tnl|gre|gretap|erspan|ip6gre|ip6?_vti)0)$/u
 const PROTOCOLS = { tcp: 6, udp: 17 }
+/** Interval between conntrack dumps while only open connections need the full rules. */
+const SWEEP_MS = 30_000
 
 export class RoutedClients {
   readonly #context: HostContext
   /** The installed rules; undefined if this process has installed none. */
-  #installed: { plan: RoutedPlan; forwarded: readonly Family[]; hooks: string } | undefined
+  #installed: { plan: RoutedPlan; forwarded: readonly Family[]; level: RuleLevel; hooks: string } | undefined
   #seen: { plan: RoutedPlan | undefined; families: string; ruleset: number | undefined } | undefined
-  /** Whether the routes and the conntrack entries have yet to follow the installed rules. */
+  /** Whether the routes have yet to follow the installed rules. */
   #isUnfinished = false
+  /** Whether connections that have left may still be open; undefined until the previous daemon's rules are known. */
+  #mayHaveLeft: boolean | undefined
+  /** The plan that the conntrack entries follow. */
+  #swept: { plan: RoutedPlan; atMs: number } | undefined
+  #sweeping: Promise<unknown> = Promise.resolve()
 
   constructor(context: HostContext) {
     this.#context = context
@@ -42,7 +49,7 @@ export class RoutedClients {
   isCurrent(plan: RoutedPlan | undefined): boolean {
     const seen = this.#seen
     if (seen === undefined || seen.plan !== plan || seen.families !== familyNames(plan)) return false
-    return this.#installed === undefined || seen.ruleset === nftGeneration()
+    return (this.#installed === undefined && seen.families === '') || seen.ruleset === nftGeneration()
   }
 
   /**
@@ -53,6 +60,7 @@ export class RoutedClients {
     const seen = { plan, families: familyNames(plan), ruleset: nftGeneration() }
     const isInherited = this.#installed === undefined && (await this.#context.journal()).entries.hasRoutedClients
     this.#seen = undefined
+    if (plan === undefined) this.#mayHaveLeft = false
     if (plan === undefined) await this.#remove()
     else if (!plan.isStarting) await this.#install(plan)
     else if (!isInherited) await this.#install(await this.#withoutHeldAddresses(plan))
@@ -64,39 +72,85 @@ export class RoutedClients {
    * outside need none of them. After an error, the next `follow` tries again and reports it.
    */
   async restoreRoutes(): Promise<void> {
-    if (this.#installed === undefined) return
+    if (this.#installed === undefined || this.#installed.level === 'stateless') return
     await this.#addRoutes(this.#installed.plan, this.#installed.forwarded).catch(() => {
       this.#isUnfinished = true
       this.#seen = undefined
     })
   }
 
+  /**
+   * Makes the conntrack entries follow the installed rules. Call it after `follow`, which may run again meanwhile:
+   * a large table takes seconds.
+   * @throws HostError E_SOCKET_TABLE
+   */
+  sweep(): Promise<void> {
+    const done = this.#sweeping.then(() => this.#sweep())
+    this.#sweeping = done.catch(() => undefined)
+    return done
+  }
+
+  async #sweep(): Promise<void> {
+    if (this.#installed?.level !== 'full' || this.#installed.plan.isStarting) return
+    const { plan } = this.#installed
+    const mayShrink = this.#mayHaveLeft === true && !needsFullRules(plan)
+    if (this.#swept?.plan === plan && !(mayShrink && performance.now() - this.#swept.atMs >= SWEEP_MS)) return
+    const isInstalled = () => this.#installed?.plan === plan
+    const hasLeft = await forgetStaleConnections(plan, isInstalled)
+    if (!isInstalled()) return
+    this.#swept = { plan, atMs: performance.now() }
+    if (hasLeft || !mayShrink) return
+    this.#mayHaveLeft = false
+    this.#seen = undefined
+  }
+
+  /** Returns the cheapest rules that serve a plan and the open connections on a forwarding host. */
+  async #levelOf(plan: RoutedPlan): Promise<RuleLevel> {
+    if (needsFullRules(plan) || this.#mayHaveLeft) return 'full'
+    const tables = (await this.#context.commands.run('nft', ['list', 'chains'])).split(/^table /mu)
+    const own = tables.find((table) => table.startsWith(`${ROUTED_TABLE} `))
+    if ((this.#mayHaveLeft ??= own?.includes('chain routing ') === true)) return 'full'
+    const hasNat =
+      tables.some((table) => table !== own && table.includes('type nat ')) ||
+      FAMILIES.some(({ name }) => /^nat$/mu.test(readTextOr(`/proc/net/${name}_tables_names`)))
+    if (!hasNat) return 'stateless'
+    return plan.rules.some(({ failsClosed }) => failsClosed) ? 'full' : 'labels'
+  }
+
   async #install(plan: RoutedPlan): Promise<void> {
     const forwarded = forwardedFamilies(plan)
     const before = this.#installed
+    const level = forwarded.length === 0 ? 'stateless' : await this.#levelOf(plan)
     try {
-      await this.#write(plan, forwarded, true).catch(() => this.#write(plan, forwarded, false))
+      await this.#write(plan, forwarded, level, true).catch(() => this.#write(plan, forwarded, level, false))
     } catch (error) {
       // A kernel without conntrack can still keep clients from a standby.
-      if (before === undefined || before.forwarded.length === 0) await this.#write(plan, [], false)
+      if (before?.level !== 'full') await this.#write(plan, [], 'stateless', false)
       throw error
     }
-    this.#isUnfinished ||= before?.plan !== plan || before.forwarded.length !== forwarded.length
+    if (level === 'stateless') return
+    if (needsFullRules(plan)) this.#mayHaveLeft = true
+    this.#isUnfinished ||=
+      before?.plan !== plan || before.level !== level || before.forwarded.length !== forwarded.length
     if (!this.#isUnfinished) return
     await this.#addRoutes(plan, forwarded)
-    if (forwarded.length > 0 && !plan.isStarting) await forgetStaleConnections(plan)
     this.#isUnfinished = false
   }
 
-  async #write(plan: RoutedPlan, forwarded: readonly Family[], hasSocketMatch: boolean): Promise<void> {
-    const script = routedScript(plan, forwarded, hasSocketMatch)
+  async #write(
+    plan: RoutedPlan,
+    forwarded: readonly Family[],
+    level: RuleLevel,
+    hasSocketMatch: boolean,
+  ): Promise<void> {
+    const script = routedScript(plan, forwarded, level, hasSocketMatch)
     if (script === undefined) return await this.#remove()
     const journal = await this.#context.journal()
     if (!journal.entries.hasRoutedClients)
       await journal.record((draft) => void (draft.hasRoutedClients = draft.hasPortFilter = true))
     const before = script.hooks === this.#installed?.hooks ? '' : DELETION
     await this.#context.tables.write(ROUTED_TABLE, script.text, { before })
-    this.#installed = { plan, forwarded, hooks: script.hooks }
+    this.#installed = { plan, forwarded, level, hooks: script.hooks }
   }
 
   /** Another program, such as keepalived, may still have a VIP on this host. Its clients are at the owner already. */
@@ -178,13 +232,14 @@ function forwardedFamilies({ addresses, interfaces }: RoutedPlan): Family[] {
 /**
  * Deletes the conntrack entries whose decision leads nowhere, so that the next packet is decided again: UDP sessions that
  * have lost their server, and unanswered SYNs for a service that this node has taken over.
+ * @returns whether a connection that has left remains
  */
-async function forgetStaleConnections({ rules }: RoutedPlan): Promise<void> {
+async function forgetStaleConnections({ rules }: RoutedPlan, isInstalled: () => boolean): Promise<boolean> {
   const byAddress = Map.groupBy(
     rules.flatMap((rule) => rule.addresses.map((address) => ({ address, rule }))),
     ({ address }) => ipNumber(address),
   )
-  await selectConnections('delete', (connection) => {
+  const isStale = (connection: TrackedConnection): boolean => {
     const { destination, destinationPort: port, protocol } = connection.original
     const { rule } =
       byAddress
@@ -196,5 +251,12 @@ async function forgetStaleConnections({ rules }: RoutedPlan): Promise<void> {
         ) ?? {}
     if (rule?.protocol === 'udp') return rule.stale === (isLeaving(connection) ? 'leaving' : 'staying')
     return rule?.action === 'stay' && isLeaving(connection) && !connection.isAnswered
+  }
+  let hasLeft = false
+  await selectConnections('delete', (connection) => {
+    if (isInstalled() && isStale(connection)) return true
+    hasLeft ||= isLeaving(connection)
+    return false
   })
+  return hasLeft
 }

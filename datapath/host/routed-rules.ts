@@ -109,6 +109,8 @@ const IN_FLIGHT = '500ms'
 /** Fits the smallest MTU of IPv6 and of common VPNs, 1,280 bytes. */
 const SAFE_MSS = 1_220
 const SYN = 'tcp flags & (syn | ack) == syn'
+const EXPIRED = 'meta nfproto != @lease'
+const UNANSWERED_UNMASQUERADED = 'ct status & (confirmed | snat | seen-reply) == confirmed'
 const LEASE_SET = '{ type nf_proto; flags timeout; }'
 const { stays, leaves, isTrial, isProbe, isMasqueraded } = CLIENT_LABELS
 
@@ -135,6 +137,19 @@ export interface RoutedScript {
 }
 
 /**
+ * The rules that a forwarding host gets. `stateless` needs no conntrack, and only guards fail-closed services. `labels`
+ * is one NAT chain, which sees only a connection's first packet. With `full`, connections can leave or be translated.
+ */
+export type RuleLevel = 'stateless' | 'labels' | 'full'
+
+/** Whether the kernel's own delivery to the local server does not suffice. */
+export function needsFullRules({ rules }: RoutedPlan): boolean {
+  return rules.some(
+    (rule) => rule.action !== 'stay' || (rule.targetPort ?? rule.anchor ?? rule.isMasqueraded) !== undefined,
+  )
+}
+
+/**
  * @param forwarded the families that the host forwards. The others get no rule that needs conntrack.
  * @param hasSocketMatch whether the kernel has the module nft_socket
  * @returns undefined if the host needs no rules
@@ -142,13 +157,20 @@ export interface RoutedScript {
 export function routedScript(
   plan: RoutedPlan,
   forwarded: readonly Family[],
+  level: RuleLevel,
   hasSocketMatch: boolean,
 ): RoutedScript | undefined {
   const parts = FAMILIES.flatMap((family): Chains[] => {
     const own = planOfFamily(plan, family)
-    return forwarded.includes(family)
-      ? [decisionChains(own, family), forwardingChains(own, family, hasSocketMatch), sourceChains(own, family)]
-      : [{ closed: closedRules(own, family) }]
+    if (!forwarded.includes(family)) return [{ closed: closedRules(own, family) }]
+    if (level === 'stateless') return [{ closed: [...closedRules(own, family), ...expiredRules(own, family)] }]
+    if (level === 'labels') return [{ ...decisionChains(own, family), forwarded: [], programs: [] }]
+    return [
+      decisionChains(own, family),
+      forwardingChains(own, family, hasSocketMatch),
+      sourceChains(own, family),
+      udpFallbackChains(own, family),
+    ]
   })
   const names = [...new Set(parts.flatMap((part) => Object.keys(part)))]
   const rulesOf = (name: string) => [...new Set(parts.flatMap((part) => part[name] ?? []))]
@@ -166,14 +188,18 @@ export function routedScript(
   }
   const chain = (name: string, ...head: string[]) => [`chain ${name} {`, ...head, ...rulesOf(name), '}']
   const lines = [
-    `add table ${ROUTED_TABLE}; flush table ${ROUTED_TABLE}; table ${ROUTED_TABLE} {`,
-    `set lease ${LEASE_SET}`,
+    `add table ${ROUTED_TABLE}; flush table ${ROUTED_TABLE}`,
+    // nft 0.9.8 crashes at its exit if the block of a table that the script has already added declares a set.
+    `add set ${ROUTED_TABLE} lease ${LEASE_SET}`,
     ...forwarded.flatMap(setsOf),
+    `table ${ROUTED_TABLE} {`,
     ...names.flatMap((name) => (name in HOOKS ? [] : chain(name))),
     ...hooks.flatMap(([name, hook]) => chain(name, `type ${hook}; policy accept`, ...(openings[name] ?? []))),
     '}',
     // The host's rules may have changed.
-    ...forwarded.flatMap(({ name }) => ['blocked', 'probed'].map((set) => `flush set ${ROUTED_TABLE} ${set}_${name}`)),
+    ...forwarded.flatMap(({ name }) =>
+      ['blocked', 'probed', 'unanswered'].map((set) => `flush set ${ROUTED_TABLE} ${set}_${name}`),
+    ),
     leaseScript(),
   ]
   return { text: lines.join('\n'), hooks: hooks.map(([name]) => name).join() }
@@ -202,11 +228,13 @@ function setsOf({ name, type }: Family): string[] {
     `{ type ${key}; flags dynamic,timeout; timeout ${timeout}; size ${CLIENTS_MAX}; }`
   const client = `${type} . ${type} . inet_proto . inet_service`
   return [
-    `set trying_${name} ${dynamic(client, IN_FLIGHT)}`,
-    `set blocked_${name} ${dynamic(client, '10m')}`,
-    `set probing_${name} ${dynamic('iface_index', IN_FLIGHT)}`,
-    `set probed_${name} ${dynamic('iface_index', '1d')}`,
-    `map sources_${name} ${dynamic(`${type} : ${type}`, '7d')}`,
+    `add set ${ROUTED_TABLE} trying_${name} ${dynamic(client, IN_FLIGHT)}`,
+    `add set ${ROUTED_TABLE} blocked_${name} ${dynamic(client, '10m')}`,
+    `add set ${ROUTED_TABLE} waiting_${name} ${dynamic(type, IN_FLIGHT)}`,
+    `add set ${ROUTED_TABLE} unanswered_${name} ${dynamic(type, '10m')}`,
+    `add set ${ROUTED_TABLE} probing_${name} ${dynamic('iface_index', IN_FLIGHT)}`,
+    `add set ${ROUTED_TABLE} probed_${name} ${dynamic('iface_index', '1d')}`,
+    `add map ${ROUTED_TABLE} sources_${name} ${dynamic(`${type} : ${type}`, '7d')}`,
   ]
 }
 
@@ -236,7 +264,28 @@ function skippedInterfaces({ interfaces }: RoutedPlan): string[] {
 function closedRules({ rules }: RoutedPlan, family: Family): string[] {
   return rules
     .filter(({ failsClosed, action }) => failsClosed && action !== 'stay')
-    .map((rule) => `${matchOf(rule, family)} ${rule.protocol === 'tcp' ? SYN : ''} counter drop`)
+    .map((rule) => dropRule(rule, family))
+}
+
+function expiredRules({ rules }: RoutedPlan, family: Family): string[] {
+  return rules
+    .filter(({ failsClosed, action }) => failsClosed && action === 'stay')
+    .map((rule) => `${EXPIRED} ${dropRule(rule, family)}`)
+}
+
+/** A staying UDP session needs the lease for every datagram. DNAT may have changed its destination. */
+function expiredSessionRules({ rules }: RoutedPlan, { name }: Family): string[] {
+  return rules
+    .filter(({ failsClosed, protocol }) => failsClosed && protocol === 'udp')
+    .flatMap((rule) => {
+      const session = `ct label ${stays} meta l4proto udp ct original ${name} daddr ${list(rule.addresses)}`
+      // nft 1.0.6 lists a set of these ports in a form that it cannot load again.
+      return portsOf(rule).map((ports) => `${EXPIRED} ${session} ct original proto-dst ${ports} drop`)
+    })
+}
+
+function dropRule(rule: RoutedRule, family: Family): string {
+  return `${matchOf(rule, family)} ${rule.protocol === 'tcp' ? SYN : ''} counter drop`
 }
 
 /** The NAT chains, which see only a connection's first packet. */
@@ -284,10 +333,13 @@ function actionRules(rule: RoutedRule, { nodeIps: [nodeIp] }: RoutedPlan, family
   const { action, protocol, targetPort } = rule
   // The eBPF datapath sees only the masqueraded address of a client that leaves.
   if (action === 'leave') return [...accessRules(rule, family, 'drop'), `goto leave_${name}`]
-  if (action === 'try-peer') return [...accessRules(rule, family, `goto stay_${name}`), `goto try_${name}`]
-  const isExpired = 'meta nfproto != @lease'
+  if (action === 'try-peer')
+    return [
+      ...accessRules(rule, family, `goto stay_${name}`),
+      `goto ${hasUdpFallback(rule) ? 'try_udp' : 'try'}_${name}`,
+    ]
   const admission = [
-    ...(rule.failsClosed ? [...accessRules(rule, family, `${isExpired} drop`), `${isExpired} goto leave_${name}`] : []),
+    ...(rule.failsClosed ? [...accessRules(rule, family, `${EXPIRED} drop`), `${EXPIRED} goto leave_${name}`] : []),
     ...(rule.isMasqueraded ? [...accessRules(rule, family, `goto stay_${name}`), `jump source_${name}`] : []),
   ]
   const server = targetPort === undefined ? rule.anchor : nodeIp
@@ -338,7 +390,14 @@ function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: bool
     [`detour_${name}`]: [`${swap('daddr', pairs)} accept`],
     [`request_${name}`]: [
       // The peer has not answered an unmasqueraded SYN, so it has no route to the client.
-      `${SYN} ct label ${isTrial} ct status & (confirmed | snat | seen-reply) == confirmed ct label set ${stays}`,
+      `${SYN} ct label ${isTrial} ${UNANSWERED_UNMASQUERADED} ct label set ${stays}`,
+      ...plan.rules
+        .filter(hasUdpFallback)
+        .map(
+          (rule) =>
+            `${matchOf(rule, family)} ct label ${isTrial} ${UNANSWERED_UNMASQUERADED} ` +
+            `${name} saddr != @waiting_${name} ct label set ${stays}`,
+        ),
       `ct label ${stays} accept`,
       `ct label ${leaves} ct direction original ${detour}`,
       ...skippedInterfaces(plan),
@@ -346,6 +405,7 @@ function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: bool
       'ct status dnat accept',
       ...at('daddr', ['other'], `ct direction original ct status snat ${detour}`),
       ...closedRules(plan, family),
+      ...expiredRules(plan, family),
       ...(hasSocketMatch
         ? [
             'ct state untracked accept',
@@ -366,6 +426,7 @@ function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: bool
       ],
     }),
     routing: [
+      ...expiredSessionRules(plan, family),
       ...at('daddr', all, `iifname != ${interfaces} goto request_${name}`),
       ...(name === 'ip' ? at('saddr', all, 'goto reply_ip') : []),
     ],
@@ -416,13 +477,37 @@ function sourceChains({ rules, addresses, nodeIps: [nodeIp] }: RoutedPlan, famil
   }
 }
 
+/** Only while the local server works, because a one-way protocol gets no reply from a reachable peer either. */
+function hasUdpFallback({ protocol, action, stale }: RoutedRule): boolean {
+  return protocol === 'udp' && action === 'try-peer' && stale !== 'staying'
+}
+
+/** The chains that keep an unmasqueraded UDP client on this node if no peer has answered it, whatever its next port. */
+function udpFallbackChains({ rules }: RoutedPlan, { name }: Family): Chains {
+  if (!rules.some(hasUdpFallback)) return {}
+  const [client, waiting, unanswered] = [`${name} saddr`, `@waiting_${name}`, `@unanswered_${name}`]
+  const forget = `meta nfproto ${name === 'ip' ? 'ipv4' : 'ipv6'} delete ${unanswered} { ct original ${client} }`
+  return {
+    [`try_udp_${name}`]: [
+      `${client} != ${waiting} ${client} ${unanswered} goto stay_${name}`,
+      `${client} != ${unanswered} update ${waiting} { ${client} } add ${unanswered} { ${client} }`,
+      `goto try_${name}`,
+    ],
+    forwarded: [`ct label ${isTrial} ct direction reply meta l4proto udp ${forget}`],
+    translated: [`ct label ${isTrial} ct state new ct status snat ${forget}`],
+  }
+}
+
 function isEveryPort({ ports: [range] }: RoutedRule): boolean {
   return range!.first === 0
 }
 
-function matchOf({ addresses, protocol, ports }: RoutedRule, { name }: Family): string {
-  const ranges = ports.map(({ first, last }) => (first === last ? `${first}` : `${first}-${last}`))
-  return `${name} daddr ${list(addresses)} ${protocol} dport ${list(ranges)}`
+function matchOf(rule: RoutedRule, { name }: Family): string {
+  return `${name} daddr ${list(rule.addresses)} ${rule.protocol} dport ${list(portsOf(rule))}`
+}
+
+function portsOf({ ports }: RoutedRule): string[] {
+  return ports.map(({ first, last }) => (first === last ? `${first}` : `${first}-${last}`))
 }
 
 function list(elements: readonly string[]): string {

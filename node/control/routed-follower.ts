@@ -16,7 +16,8 @@ import type { ControlPlane } from './control-plane.ts'
 
 /** Minimum intervals between checks of an unchanged plan against the host. */
 const CHECK_MS = 500
-const RETRY_MS = 5_000
+/** The delay after a failure doubles, because a kernel that lacks a feature rejects the rules every time. */
+const RETRY_MS = { first: 5_000, max: 300_000 }
 const WARNING = { key: 'routed-clients' }
 
 export interface RoutedFollowerOptions {
@@ -37,6 +38,7 @@ export class RoutedFollower {
   readonly #sending = new Memo<string>()
   #applied: RoutedPlan | undefined
   #dueMs = -Infinity
+  #retryMs = RETRY_MS.first
 
   constructor(options: RoutedFollowerOptions) {
     this.#options = options
@@ -52,10 +54,14 @@ export class RoutedFollower {
     this.#dueMs = Infinity
     try {
       await host.routeClients(plan)
+      // The update for a later plan may have ended first.
+      if (plan !== this.#applied) return
       this.#dueMs = nowMs + CHECK_MS
+      this.#retryMs = RETRY_MS.first
       warnings.clear('host-update-failed', WARNING)
     } catch (error) {
-      this.#dueMs = nowMs + RETRY_MS
+      this.#dueMs = nowMs + this.#retryMs
+      this.#retryMs = Math.min(2 * this.#retryMs, RETRY_MS.max)
       if (warnings.raise('host-update-failed', error, WARNING))
         log.warn({ event: 'host-update-failed', error }, 'failed to update the rules for containers and routed clients')
     }

@@ -117,7 +117,7 @@ function decide(state: ServiceState, { published, awaitsStart }: Address, inputs
   const closed = failsClosed(service) && { failsClosed: true as const }
   const isShut = inputs.shut[isIpv6Text(published) ? 'ipv6' : 'ipv4'].includes(service.name)
   if (awaitsStart || (placesAll ? sendsLocalClients : isRemote) || isShut) {
-    const isStale = protocol === 'udp' && (isRemote === true || health !== 'healthy')
+    const isStale = protocol === 'udp' && (isRemote === true || isShut || health !== 'healthy')
     return { action: needsEnforcement(service) ? 'leave' : 'try-peer', ...closed, ...(isStale && { stale: 'staying' }) }
   }
   const hasPeer = () =>

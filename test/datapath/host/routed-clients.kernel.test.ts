@@ -83,6 +83,31 @@ afterEach(async () => {
 })
 afterAll(() => host.destroy())
 
+// These run first, while conntrack has no connection that has left.
+describe('while every client stays', { tags: 'long' }, () => {
+  const hooks = () => nft('list table inet dpr_ports').match(/\w+ hook \w+/gu)
+  const request = { protocol: 'tcp', address: V4.vip, port: 80 } as const
+
+  it('a host with NAT gets no chain that every packet passes', async () => {
+    await route({ action: 'stay' })
+    expect(hooks()).toEqual(['nat hook prerouting'])
+  })
+
+  it('a stateless router gets no conntrack, and keeps its connections and the lease', async () => {
+    nft('delete table inet site')
+    for (const action of ['stay', 'leave', 'stay', 'stay'] as const) {
+      await route({ action })
+      expect(await box({ ...request, session: 'stateless' })).toBe(`local ${V4.box}`)
+    }
+    expect(nft('list tables')).not.toContain('dpr_ports')
+    await route({ action: 'stay', failsClosed: true })
+    expect(nft('list table inet dpr_ports')).not.toMatch(/\b(?:ct|nat)\b/u)
+    expect(await box(request)).toBe(`local ${V4.box}`)
+    await program.must({ do: 'open', holdResets: false })
+    await untilPasses(async () => expect(await box({ ...request, ...UNANSWERED })).toBe('timeout'))
+  })
+})
+
 describe.each([V4, V6])('a container that connects to $vip', { tags: 'long' }, (family) => {
   const { name, vip, node } = family
   const ask = (more: Partial<EchoRequest> = {}, client = box) =>
@@ -98,6 +123,8 @@ describe.each([V4, V6])('a container that connects to $vip', { tags: 'long' }, (
     expect(await ask(first)).toBe(STAYED)
     await route({ action: 'leave' })
     expect([await ask(first), await ask(second)]).toEqual([STAYED, LEFT])
+    await route({ action: 'stay' })
+    // The second update would remove rules that no connection needs.
     await route({ action: 'stay' })
     expect([await ask(second), await ask({ protocol })]).toEqual([LEFT, STAYED])
   })
@@ -145,6 +172,37 @@ describe.each([V4, V6])('a container that connects to $vip', { tags: 'long' }, (
     expect(await ask()).toBe(STAYED)
     await route({ action: 'leave', failsClosed: true })
     expect(await ask(UNANSWERED)).toMatch(/^(?:timeout|ECONNREFUSED)$/u)
+  })
+
+  it.each([
+    ['has no return route', 'flush chain inet site out'],
+    ['is dropped in FORWARD', 'insert rule inet site forward drop'],
+  ])('repeats a datagram to a working local server if it %s', async (session, rule) => {
+    nft(rule)
+    await route({ action: 'try-peer' })
+    const udp = { protocol: 'udp', ...UNANSWERED } as const
+    expect([await ask({ ...udp, session }), await ask({ ...udp, session }), await ask(udp)]).toEqual([
+      'timeout',
+      STAYED,
+      STAYED,
+    ])
+  })
+
+  it.each([true, false])('keeps sending datagrams to a peer that answers (masqueraded: %s)', async (isMasqueraded) => {
+    if (!isMasqueraded) nft('flush chain inet site out')
+    host.runInClient(`ip route add default via ${node}`)
+    await route({ action: 'try-peer' })
+    expect(await ask({ protocol: 'udp' })).toMatch(/^peer/u)
+    await untilPasses(async () => expect(nft(`list set inet dpr_ports waiting_${name}`)).not.toContain(family.box))
+    expect(await ask({ protocol: 'udp' })).toMatch(/^peer/u)
+  })
+
+  it.each([{}, { targetPort: 5432 }])('loses a fail-closed UDP session with the lease: %o', async (target) => {
+    const udp = { protocol: 'udp', session: `lease ${target.targetPort}`, ...UNANSWERED } as const
+    await route({ action: 'stay', failsClosed: true, ...target })
+    expect(await ask(udp)).toContain(family.box)
+    await program.must({ do: 'open', holdResets: false })
+    await untilPasses(async () => expect(await ask(udp)).toBe('timeout'))
   })
 
   it('reaches a published port only while it stays', async () => {

@@ -9,7 +9,7 @@ import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 const PLAN: RoutedPlan = {
   interfaces: ['eth0'],
   addresses: [{ address: '10.77.0.101', interface: 'eth0', owner: 'other' }],
-  rules: [],
+  rules: [{ addresses: ['10.77.0.101'], protocol: 'tcp', ports: [{ first: 80, last: 80 }], action: 'leave' }],
   nodeIps: [],
   leaseSeconds: 2,
   isStarting: false,
