@@ -501,7 +501,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         const { exitScript } = routed
         await routed.follow(wanted)
         if (steering && routed.exitScript !== exitScript) await armGuard()
-      }),
+      }).then(() => routed.sweep()),
 
     mayHaveChanged: () => untold() !== seen,
 

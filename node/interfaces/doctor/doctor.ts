@@ -25,6 +25,8 @@ import {
   evaluateLoadSource,
   evaluateLocalClients,
 } from './balancing.ts'
+import { readCgroupError } from '../../host/checks/local-program.ts'
+import { evaluateCheckPrograms } from './check-programs.ts'
 import { checkBoot } from './boot.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkEncryption } from './encryption.ts'
@@ -238,7 +240,10 @@ async function examineServices(
   await check('health checks', () => evaluateHealthChecks(config))
   await check('affinity', () => evaluateAffinity(config))
   await check('address probes', () => evaluateAddressProbes(config))
-  await check('local clients', () => evaluateLocalClients(config, subject.engine === 'bpf'))
+  await check('local clients', () => [
+    ...evaluateLocalClients(config, subject.engine === 'bpf'),
+    ...evaluateCheckPrograms(config, subject.engine === 'bpf', readCgroupError),
+  ])
   // On Kubernetes, DNS records usually follow the Service status, for example through ExternalDNS.
   if (config.kubernetes === undefined || config.names !== undefined)
     await check('names', () => checkDnsFailover(config))
