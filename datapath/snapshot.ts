@@ -112,6 +112,11 @@ export interface SnapshotAddress {
   role: 'announcer' | 'former' | 'other'
   /** The only interface on which gratuitous ARP or NDP announces the VIP. Default: all interfaces. */
   announcedOn?: number
+  /**
+   * The MAC of the only interface whose clients may be redirected; empty if this node lacks it. Other clients stay on
+   * this node and on their own interface, where the firewall decides. Default: all interfaces.
+   */
+  clientsMac?: Uint8Array
   /** True for an anycast VIP: routers spread its flows over several nodes and may rehash them at any time. */
   isAnycast?: true
   /**

@@ -157,7 +157,7 @@ export interface Sighting {
 export const UNFIT_ADDRESSES_MAX = 32
 export type AddressSet = 'all' | readonly string[]
 
-/** The addresses that a member could not serve as their entry node. */
+/** The addresses that a member could not serve as their entry node or, for `unrouted`, as a backend node. */
 export interface Unfit {
   /** The clients' network does not reach the member. */
   cutOff: AddressSet
@@ -165,6 +165,8 @@ export interface Unfit {
   lacksBackend: AddressSet
   /** The member is not cut off, but has no reply from its router either. */
   unconfirmed?: AddressSet
+  /** The member's replies would not reach the VIP's subnet. Older versions ignore this field. */
+  unrouted?: AddressSet
 }
 
 /** The metadata that a member gossips about itself. It changes rarely and is signed with the member's identity key. */

@@ -173,6 +173,8 @@ export class AnnouncedAddresses {
 export class ArpResponder {
   readonly #link: ArpResponderLink
   readonly #addresses: AnnouncedAddresses
+  /** Set once another interface's frame has arrived. A reply for that interface's VIPs would then cause ARP flux. */
+  #sharesSegment = false
 
   constructor(link: ArpResponderLink, schedule: AnnounceSchedule) {
     this.#link = link
@@ -223,6 +225,8 @@ export class ArpResponder {
         conflict: { address: sender, mac: senderMac },
       }
     }
+    this.#sharesSegment ||= isOurs && !isOneOf([mac], senderMac)
+    if (this.#sharesSegment && this.#link.isForeign?.(target) === true) return {}
     if (operation === ARP_REQUEST && this.#addresses.has(target)) {
       return { answer: arpReply(mac, target, message) }
     }

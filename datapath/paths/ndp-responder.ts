@@ -35,6 +35,8 @@ export class NdpResponder {
   readonly #link: NdpResponderLink
   readonly #schedule: AnnouncedAddresses
   #addresses: ReadonlyMap<number, Uint8Array> = new Map()
+  /** See `ArpResponder`. */
+  #sharesSegment = false
 
   constructor(link: NdpResponderLink, schedule: AnnounceSchedule) {
     this.#link = link
@@ -82,6 +84,8 @@ export class NdpResponder {
       const conflict = { address, mac: message.mac }
       return { ...(isDefended && { answer: unsolicitedAdvertisement(mac, claimed) }), conflict }
     }
+    this.#sharesSegment ||= claimed !== undefined && !isOneOf([mac], message.mac)
+    if (this.#sharesSegment && this.#link.isForeign?.(ipv6Number(target, 0)) === true) return {}
     const asked = type === SOLICITATION ? this.#announced(target) : undefined
     return asked === undefined ? {} : { answer: advertisementTo(message, mac, asked) }
   }

@@ -94,15 +94,24 @@ export class DestinationChoice {
   }
 
   /**
-   * True if the packet of a client behind a peer is served like a redirected one. Balancing could select the peer itself,
-   * or an older node, which accepts no tunneled packet from a node IP.
+   * True if the packet is served like a redirected one. For a client behind a peer, balancing could select the peer
+   * itself, or an older node, which accepts no tunneled packet from a node IP. A client on another NIC than the VIP's
+   * would bypass the firewall, because a backend node delivers it on the VIP's NIC.
    * @param entry the flow's entry, or −1
    */
-  keepsClientOfPeer(table: SnapshotTable, entry: number, mayOpenFlow: boolean): boolean {
-    if (!this.#packet.isBehindPeer || (entry >= 0 && this.#flows.destination[entry] !== LOCAL)) return false
+  keepsClient(table: SnapshotTable, entry: number, mayOpenFlow: boolean): boolean {
+    if (!this.#packet.isBehindPeer)
+      return mayOpenFlow && this.#routing.clientsMacs.size > 0 && this.#isOnOtherNic(entry)
+    if (entry >= 0 && this.#flows.destination[entry] !== LOCAL) return false
     if (!mayOpenFlow) return entry >= 0
     if (table.isRemote || this.isRefusing(table, LOCAL)) return false
     return !(table.sendsLocalClients && this.#routing.placesAllLocalClients)
+  }
+
+  #isOnOtherNic(entry: number): boolean {
+    const { destination, destinationMac, protocol } = this.#packet
+    if (protocol === PROTOCOL_UDP && entry >= 0 && this.#flows.destination[entry] !== LOCAL) return false
+    return (this.#routing.clientsMacs.get(destination) ?? destinationMac) !== destinationMac
   }
 
   /** True while a flood evicts half-open entries. */

@@ -78,6 +78,8 @@ export class Packet extends IpView {
 
   /** Lower 32 bits of the frame's source MAC. Set by the datapath before each packet. */
   sourceMac = 0
+  /** The `macKey` of the frame's destination. Set before each packet if there are `Routing.clientsMacs`. */
+  destinationMac = 0
   /** True if the frame arrived through WireGuard. Set by the datapath before each packet. */
   isDecrypted = false
   /** Length of the stripped outer header, or 0 if the packet was not encapsulated. */

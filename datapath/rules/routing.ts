@@ -129,6 +129,8 @@ export class Routing {
   rivals: Snapshot['rivals']
   /** `SnapshotAddress.announcedOn` by address. */
   announcedOn: ReadonlyMap<number, number | undefined> = new Map()
+  /** The `macKey` of `SnapshotAddress.clientsMac` by address; −1 if this node lacks the interface. */
+  clientsMacs: ReadonlyMap<number, number> = new Map()
   #announced = new Set<number>()
   /** This node's IPs, keyed by alias address and by node IP. */
   #ownByAlias: ReadonlyMap<number, LocalAliasAddress> = new Map()
@@ -293,6 +295,11 @@ export class Routing {
     this.placesAllLocalClients = snapshot.placesAllLocalClients === true
     this.rivals = snapshot.rivals
     this.announcedOn = new Map(snapshot.addresses.map(({ address, announcedOn }) => [address, announcedOn]))
+    this.clientsMacs = new Map(
+      snapshot.addresses.flatMap(({ address, clientsMac: mac }) =>
+        mac ? [[address, mac.length > 0 ? macKey(mac, 0) : -1]] : [],
+      ),
+    )
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
     this.localUdpUntilMs = snapshot.localUdpUntilMs ?? -Infinity
     const { restores } = snapshot

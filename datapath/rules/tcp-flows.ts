@@ -145,7 +145,7 @@ export class TcpFlows {
     // A peer that connects to the node IP is a client like any other if its flow must be redirected, or has an entry.
     const table = this.#routing.tables[tableIndex]!
     const isClient = isToNodeIp && (table.isRemote || (known >= 0 && !packet.isSyn))
-    const sentByMember = (isFromPeer || this.#choice.keepsClientOfPeer(table, known, packet.isSyn)) && !isClient
+    const sentByMember = (isFromPeer || this.#choice.keepsClient(table, known, packet.isSyn)) && !isClient
     this.#synMember = -1
     const entry = !packet.isSyn && this.#isStray(known, sentByMember) ? NO_ENTRY : known
     if (entry !== known) this.#flows.remove(known)

@@ -86,9 +86,7 @@ export class UdpFlows {
     const entry = this.#active.find(hash, source, destination, ports, PROTOCOL_UDP, nowMs)
     const table = this.#routing.tables[tableIndex]!
     // A peer that sends to the node IP is a client like any other if its flow must be redirected.
-    const sentByMember = isFromPeer
-      ? !(isToNodeIp && table.isRemote)
-      : this.#choice.keepsClientOfPeer(table, entry, true)
+    const sentByMember = isFromPeer ? !(isToNodeIp && table.isRemote) : this.#choice.keepsClient(table, entry, true)
     if (entry >= 0 && this.#stays(tableIndex, entry, sentByMember, nowMs)) {
       const right = sentByMember ? NO_ENTRY : flows.ids.findBetter(entry, bytes, this.#payloadAt, this.#payloadEnd)
       if (right >= 0 && this.#stays(tableIndex, right, false, nowMs)) {

@@ -22,6 +22,7 @@ import {
   VERDICT_RESET,
   VERDICT_WAIT,
 } from '../rules/core.ts'
+import { macKey } from '../rules/routing.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import * as libc from '../../system/linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
@@ -135,6 +136,7 @@ export class PacketLoop {
     }
     const fromMember = core.routing.isMemberMac(slot, FRAME_AT + 6, nowMs)
     packet.sourceMac = u32(slot, FRAME_AT + 8)
+    if (core.routing.clientsMacs.size > 0) packet.destinationMac = macKey(slot, FRAME_AT)
     packet.isDecrypted = core.routing.isForWgIngress(slot, FRAME_AT)
     const checksumKnown = (vnet.vnetFlags(slot, VNET_AT) & (vnet.NEEDS_CSUM | vnet.DATA_VALID)) !== 0
     const verdict = core.verdictOn(slot, IP_AT, frameBytes - ETHERNET_BYTES, fromMember, checksumKnown, nowMs)

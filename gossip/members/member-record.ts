@@ -212,7 +212,9 @@ export function wrongField(
     ...DNS_FIELD_CHECKS,
     floatingIps: (v) => v === undefined || isFloatingIps(v),
     unfit: (v) =>
-      v === undefined || (isRecord(v) && [v['cutOff'], v['lacksBackend'], v['unconfirmed'] ?? []].every(isAddressSet)),
+      v === undefined ||
+      (isRecord(v) &&
+        [v['cutOff'], v['lacksBackend'], v['unconfirmed'] ?? [], v['unrouted'] ?? []].every(isAddressSet)),
     draining: (v) => typeof v === 'boolean',
     restartLeaseMs: (v) => isInteger(v, 0, RESTART_LEASE_MS_MAX),
     capacity: (v) => isNumber(v, Number.MIN_VALUE, 1e6),
@@ -350,6 +352,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
         cutOff: frozenSet(map.unfit.cutOff),
         lacksBackend: frozenSet(map.unfit.lacksBackend),
         ...(map.unfit.unconfirmed && { unconfirmed: frozenSet(map.unfit.unconfirmed) }),
+        ...(map.unfit.unrouted && { unrouted: frozenSet(map.unfit.unrouted) }),
       }),
     }),
     draining: map.draining,

@@ -1,7 +1,7 @@
 /** Read access to the host's interfaces, addresses, routes and neighbor table. */
 import type { NetworkInterfaceInfo } from 'node:os'
 import type { LinkTable } from '../../system/linux/links.ts'
-import type { Ipv6Routes } from '../../system/linux/routes.ts'
+import type { Ipv6Routes, RouteKind } from '../../system/linux/routes.ts'
 import type { Config } from '../base/config/keys.ts'
 import type { AddressReach } from './links/address-reach.ts'
 
@@ -19,6 +19,8 @@ export interface HostRoutes {
   readonly ipv6GatewaysOf: (interfaceName: string) => Uint8Array[]
   /** The IPv6 routers, and whether IPv6 clients are reachable through these interfaces or a default route. */
   readonly ipv6: (interfaces: readonly number[]) => Ipv6Routes
+  /** The route from a local address to a destination; undefined if that is unknown. */
+  readonly routeKind: (destination: string, source: string) => RouteKind | undefined
   /** Index of the interface with the IPv4 default route. */
   readonly defaultInterface: () => number | undefined
   /** Some IPv4 addresses from an interface's neighbor table. */

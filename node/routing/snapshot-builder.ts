@@ -4,7 +4,7 @@ import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
 import type { SnapshotAddress, SnapshotMember, SnapshotCluster } from '../../datapath/snapshot.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import { entryNodeOf, isClaimed, present, type Vip } from '../state/claims.ts'
-import { hasDetectedInterfaces, longestMatch } from '../host/links/pool-subnets.ts'
+import { hasDetectedInterfaces, longestMatch, segmentFinder } from '../host/links/pool-subnets.ts'
 import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
 import { floatingIpOf } from '../state/floating-ips.ts'
 import { restoredAddress } from '../state/host-plan.ts'
@@ -39,6 +39,7 @@ export function buildCluster(
     .map(({ index, generation, firstGeneration }) => ({ index, generation, firstGeneration }))
   const announced = new Set(stale ? [] : clusterState.announced)
   const indices = new Map(known.map(({ id, index }) => [id, index]))
+  const clientsMacOf = clientsMacFinder(clusterState)
   const restores = restoredAddress(config)
   return {
     self: clusterState.self.index,
@@ -51,6 +52,7 @@ export function buildCluster(
       ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
       ...(published.isFloatingIp && floatingIpFieldsOf(published, indices, elsewhereMsOf(published, clusterState))),
       ...(isClaimed(published) && announcedOn(published, clusterState)),
+      ...(isClaimed(published) && clientsMacOf(published)),
       ...aliasFieldsOf(published, clusterState, indices),
       flowMisses: flowMissesOf(published.address),
     })),
@@ -88,6 +90,33 @@ function announcedOn({ address }: Vip, { links, config }: ClusterState): Pick<Sn
   const match =
     links.usable.length > 1 && hasDetectedInterfaces(config) ? longestMatch(address, links.usable) : undefined
   return match === undefined ? {} : { announcedOn: links.ifindexOf.get(match.attachment.address)! }
+}
+
+/** Clients may use any configured interface, for the same reason. NAT mode delivers nothing on a VIP's interface. */
+function clientsMacFinder({
+  config,
+  self,
+  members,
+  announced,
+  claims,
+  links,
+}: ClusterState): (vip: Vip) => Pick<SnapshotAddress, 'clientsMac'> {
+  const multihomed = members.flatMap(({ record: { attachments } }) => (attachments.length > 1 ? attachments : []))
+  if (multihomed.length === 0 || !hasDetectedInterfaces(config) || config.addressing === 'nat') return () => ({})
+  const segmentsOf = segmentFinder(multihomed)
+  const { attachments } = self.member.record
+  return ({ address }) => {
+    const match = longestMatch(address, attachments)
+    if (match !== undefined) {
+      if (attachments.length === 1) return {}
+      const isUp = links.usable.some((link) => link.address === match.attachment.address)
+      return { clientsMac: isUp ? parseMac(match.attachment.mac) : new Uint8Array(0) }
+    }
+    const isEntry = announced.includes(address) || claims.formers.has(address)
+    const segments = segmentsOf(address)
+    const isOffLink = segments.size > 0 && attachments.every(({ segment }) => !segments.has(segment))
+    return isOffLink && !isEntry ? { clientsMac: new Uint8Array(0) } : {}
+  }
 }
 
 /** The owner answers ARP, in case the provider's router asks. */

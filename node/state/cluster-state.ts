@@ -27,6 +27,7 @@ import type { RestartLeases } from './restart-leases.ts'
 import type { IpBlock } from '../base/config/ip.ts'
 import type { Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
+import { isUnrouted } from './fitness.ts'
 import type { ClaimState, EjectionState, RequestState } from './inputs.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
@@ -328,6 +329,7 @@ function basisOf(
     hasIpv6: indices.followIpv6(member, record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text)),
     record,
     missingVips: isPerVip ? missing : [],
+    ...(!self && record.unfit?.unrouted && { unroutedVips: probeTargets.filter((vip) => isUnrouted(record, vip)) }),
     drainingSinceMs: history.drainingSinceMs(record.id),
     able: isLive && !record.draining && acceptsOurs,
     hash: hashes(record.id),

@@ -29,6 +29,10 @@ export function isConnected({ self, status, record }: Member, address: string): 
   return !self && isLive && isTested && fitnessOf(record, address) > FITNESS.cutOff
 }
 
+export function isUnrouted(record: MemberRecord, address: string): boolean {
+  return includes(record.unfit?.unrouted, address)
+}
+
 /** @param some the most important addresses first */
 export function addressSetOf(some: readonly string[], total: number): AddressSet {
   return some.length > UNFIT_ADDRESSES_MAX && some.length === total ? 'all' : some.slice(0, UNFIT_ADDRESSES_MAX)

@@ -34,6 +34,8 @@ export interface ServingNode {
   readonly hasIpv6: boolean
   /** This node's VIPs that the node does not accept yet, if that affects only the services that list them. */
   readonly missingVips: readonly string[]
+  /** The VIPs whose subnet a peer's replies would not reach. */
+  readonly unroutedVips?: readonly string[]
 }
 
 export interface ServiceContext {
@@ -151,12 +153,14 @@ export function deriveService(
   const isRemote = !runsOn(service, context.self, backends) || service.check?.type === 'missing'
   const isSelective = backends !== undefined || service.nodes !== undefined
   const groupOf = (isIpv6: boolean, vip?: string): ServiceGroup => {
-    const health = nodes.map((node, place): Health => {
+    const reported = nodes.map((node, place): Health => {
       const state = states[place]
       const hasFamily = isIpv6 ? node.hasIpv6 : node.hasIpv4 || !context.isIpv4
       if (state === undefined || !hasFamily || (vip !== undefined && state.refusedAt.includes(vip))) return 'refused'
       return isIpv6 ? state.ipv6 : state.health
     })
+    // All VIPs must agree on a single active node.
+    const health = vip === undefined || selection?.isSingle ? reported : withoutUnrouted(reported, nodes, vip)
     // Slow start follows a recovery, which takes health checks. A service that is healthy when first seen has none.
     const changed = backends ? undefined : follow(vip ?? (isIpv6 ? 'IPv6' : 'IPv4'), health, () => 'healthy')
     const members = new Map<number, Backend>()
@@ -196,6 +200,7 @@ export function deriveService(
 
   const refusedAt = new Set<string>()
   for (const state of states) for (const address of state?.refusedAt ?? []) refusedAt.add(address)
+  for (const node of nodes) for (const address of node.unroutedVips ?? []) refusedAt.add(address)
   const byVip = new Map<string, ServiceGroup>()
   for (const vip of refusedAt) {
     if (context.reachable.has(vip) && service.vips?.includes(vip) !== false)
@@ -207,16 +212,24 @@ export function deriveService(
   // A node shows its worst health at this node's VIPs. VIPs at which no node has a server are ignored, because mail and
   // web servers may each listen on a separate VIP.
   const served = [...byVip].filter(([vip, at]) => context.arriving.has(vip) && !isIpv6Text(vip) && at.backends.size > 0)
-  const shown = nodes.map(({ index }, place) =>
-    served.reduce<Health>(
-      (worst, [, at]) => worstOf([worst, at.backends.get(index)?.health ?? 'refused']),
-      states[place]?.health ?? 'refused',
-    ),
+  const shown = nodes.map(({ index, unroutedVips }, place) =>
+    served
+      .filter(([vip]) => unroutedVips?.includes(vip) !== true)
+      .reduce<Health>(
+        (worst, [, at]) => worstOf([worst, at.backends.get(index)?.health ?? 'refused']),
+        states[place]?.health ?? 'refused',
+      ),
   )
   // Most nodes have no pod of a given service, which needs no record.
   const earlier = before?.backends ?? backends
   follow(SHOWN, shown, (place) => (earlier?.has(nodes[place]!.record.name) === false ? 'refused' : 'healthy'))
   return { service, backends, group, ipv6Group, byVip, isPartial: refusedAt.size > 0, changes, staleMs }
+}
+
+/** A node without a route to a VIP's subnet remains the last resort, because it may reach clients elsewhere. */
+function withoutUnrouted(health: Health[], nodes: readonly ServingNode[], vip: string): Health[] {
+  const routed = health.map((own, place) => (nodes[place]!.unroutedVips?.includes(vip) ? 'refused' : own))
+  return routed.includes('healthy') ? routed : health
 }
 
 function selectionOf(service: Service): Selection | undefined {

@@ -123,9 +123,22 @@ function isSameNode(a: ServingNode, b: ServingNode): boolean {
   return isDeepStrictEqual(factsOf(a), factsOf(b))
 }
 
-function factsOf({ id, hasIpv4, hasIpv6, missingVips, record }: ServingNode): unknown[] {
+function factsOf({ id, hasIpv4, hasIpv6, missingVips, unroutedVips, record }: ServingNode): unknown[] {
   const { name, labels, services, unserved, offers, unservedOffers, roles } = record
-  return [id, hasIpv4, hasIpv6, missingVips, name, labels, services, unserved, offers, unservedOffers, roles]
+  return [
+    id,
+    hasIpv4,
+    hasIpv6,
+    missingVips,
+    unroutedVips,
+    name,
+    labels,
+    services,
+    unserved,
+    offers,
+    unservedOffers,
+    roles,
+  ]
 }
 
 /** Whether the change of a node matters to a service. An undefined node has not joined yet, or has been removed. */
@@ -133,5 +146,9 @@ function differs(state: ServiceState, a: ServingNode | undefined, b: ServingNode
   const [before, now] = [a && stateOn(state, a), b && stateOn(state, b)]
   if (!isGossiped(state.service) && before?.runs !== true && now?.runs !== true) return false
   if (a === undefined || b === undefined || a.id !== b.id) return true
-  return a.hasIpv4 !== b.hasIpv4 || a.hasIpv6 !== b.hasIpv6 || !isDeepStrictEqual(before, now)
+  return (
+    a.hasIpv4 !== b.hasIpv4 ||
+    a.hasIpv6 !== b.hasIpv6 ||
+    !isDeepStrictEqual([before, a.unroutedVips], [now, b.unroutedVips])
+  )
 }

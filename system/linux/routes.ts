@@ -10,10 +10,11 @@
  */
 import { readFileSync } from 'node:fs'
 import { formatIpv4, parseMac } from '../ip/bytes.ts'
-import { formatIpv6 } from '../ip/ip-text.ts'
+import { formatIpv6, ipBytes, isIpv6Text } from '../ip/ip-text.ts'
 import * as libc from './libc.ts'
 import {
   eachAttribute,
+  encodeAttribute,
   encodeRequest,
   fixedHeader,
   NLM_F_DUMP,
@@ -37,6 +38,9 @@ const RTA_MULTIPATH = 9
 const RTA_VIA = 18
 const RTA_ENCAP = 22
 const RTN_UNICAST = 1
+const ROUTE_FLAGS_AT = 8
+const RTM_F_FIB_MATCH = 0x2000
+const RTNH_F_LINKDOWN = 16
 const IPV6_BYTES = 16
 /** First ten bits of fe80::/10. */
 const LINK_PREFIX = 0x3fa
@@ -148,6 +152,30 @@ export class NextHops {
 /** Looks up the route to a destination without a source address. Returns undefined if there is no route. */
 export function routeTo(destination: number): KernelRoute | undefined {
   return withRouteSocket((fd) => queryRoutes(fd, (sequence) => requestRoute(sequence, destination, 0), 1))?.[0]
+}
+
+/** A route through an interface without a carrier counts as `none`. */
+export type RouteKind = 'none' | 'default' | 'specific'
+
+/** Looks up the route from a local address, in either family. Returns undefined if the kernel cannot be queried. */
+export function routeKind(destination: string, source: string): RouteKind | undefined {
+  const [family, bits] = isIpv6Text(source) ? [libc.AF_INET6, 128] : [libc.AF_INET, 32]
+  const header = fixedHeader(ROUTE_BYTES, family, bits, bits)
+  header.writeUInt32LE(RTM_F_FIB_MATCH, ROUTE_FLAGS_AT)
+  const ends = [encodeAttribute(RTA_DST, ipBytes(destination)), encodeAttribute(RTA_SRC, ipBytes(source))]
+  const request = (sequence: number) => encodeRequest(RTM_GETROUTE, 0, sequence, header, ...ends)
+  let kind: RouteKind | undefined
+  withRouteSocket((fd) =>
+    query(fd, request, 1, (datagram, bytes, dump) => {
+      kind = 'none'
+      readMessages(datagram, bytes, dump, (type, body, end) => {
+        if (type !== RTM_NEWROUTE || body + ROUTE_BYTES > end || datagram.getUint8(body + 7) !== RTN_UNICAST) return
+        if ((datagram.getUint32(body + ROUTE_FLAGS_AT, true) & RTNH_F_LINKDOWN) !== 0) return
+        kind = datagram.getUint8(body + 1) === 0 ? 'default' : 'specific'
+      })
+    }),
+  )
+  return kind
 }
 
 /** 203.0.113.255, a documentation address (RFC 5737) that stands for any client in route lookups. */

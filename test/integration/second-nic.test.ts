@@ -65,6 +65,21 @@ describe.each([
       return [...new Set(answers.match(/^h\d/gmu))].toSorted()
     }
 
+    async function expectH1ExcludedWithoutRouting(): Promise<void> {
+      await loadChains(
+        lab,
+        'router',
+        'chain forward { type filter hook forward priority filter; oifname "second" drop; }',
+      )
+      for (const vip of ON_SECOND)
+        await eventually(
+          'the servers',
+          () => servers(vip),
+          (found) => found.join() === 'h2',
+          { everyMs: 500 },
+        )
+    }
+
     const expectBalanced = (vips: readonly string[]) =>
       repeatAfterStall(lab, async () => {
         const found: string[][] = []
@@ -97,13 +112,18 @@ describe.each([
       await expectBalanced(VIPS)
     })
 
+    test('a node without the subnet gets none of its clients once the router stops forwarding to it', async () => {
+      await expectH1ExcludedWithoutRouting()
+      await expectBalanced([ON_FIRST])
+    })
+
     test('the VIPs fail back when the NIC appears', async () => {
       await plug('h1', 'eth1')
       await untilOwner('h1', VIPS)
       await expectBalanced(VIPS)
     })
 
-    test("redirected packets reach the firewall on their VIP's NIC, and a client's packets on their own", async () => {
+    test("redirected packets reach the firewall on their VIP's NIC", async () => {
       const chain = `chain input { type filter hook input priority filter
       tcp dport 80 iifname eth0 ip daddr ${ON_FIRST} accept
       tcp dport 80 iifname != br1 counter drop
@@ -111,13 +131,31 @@ describe.each([
       await loadChains(lab, 'h2', chain)
       await expectBalanced(VIPS)
       expect(await sh(lab, 'h2', 'nft list table inet site')).toContain('packets 0 ')
-
-      const route = `${ON_SECOND[0]} via 10.1.0.2`
-      const requests = `curl -s -m 2 -Z --parallel-immediate '${urlOf(ON_SECOND[0])}?[1-6]' || true`
-      expect(await sh(lab, 'router', `ip route add ${route}; ${requests}; ip route delete ${route}`)).not.toContain(
-        'h2',
-      )
     })
+
+    test.for(ON_SECOND)(
+      'a client of %s on the first NIC is served only if the firewall allows it there',
+      async (vip) => {
+        const sendTo = async (host: string) => {
+          const [, mac] = /ether (\S+)/u.exec(await sh(lab, host, 'ip link show eth0'))!
+          await sh(
+            lab,
+            'router',
+            `ip route replace ${vip} dev lan-a; ip neighbour replace ${vip} lladdr ${mac} dev lan-a`,
+          )
+        }
+        await loadChains(
+          lab,
+          'h2',
+          'chain input { type filter hook input priority filter; tcp dport 80 iifname != br1 drop; }',
+        )
+        await sendTo('h2')
+        expect(await sh(lab, 'router', `curl -s -m 2 -Z --parallel-immediate '${urlOf(vip)}?[1-6]' || true`)).toBe('')
+        await sendTo('h1')
+        expect(await servers(vip)).toEqual(['h1'])
+        await sh(lab, 'router', `ip route delete ${vip}; ip neighbour delete ${vip} dev lan-a`)
+      },
+    )
 
     test('a reload adds a VIP, which is announced only in its subnet', async () => {
       const rule = `type filter hook input priority filter; iifname lan-a arp saddr ip ${ADDED} counter`
@@ -145,6 +183,7 @@ describe.each([
       await untilOwner('h2', ON_SECOND)
       await untilOwner('h1', [ON_FIRST])
       for (const vip of VIPS) expect(await servers(vip)).toContain('h2')
+      await expectH1ExcludedWithoutRouting()
     })
   },
 )

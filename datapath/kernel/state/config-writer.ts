@@ -228,12 +228,13 @@ export class ConfigWriter {
     const { view } = this.#shared
     const omitted: number[] = []
     for (const published of snapshot.addresses) {
-      const { address, isAnycast } = published
+      const { address, isAnycast, clientsMac } = published
       const anycast = isAnycast ? at.ADDRESS_ANYCAST : 0
       const left = routing.sentHereUntilMs(address) === Infinity ? 0 : at.ADDRESS_LEFT
       const taken = routing.flowMissPolicyOf(address) === FLOW_MISSES_HOLD ? at.ADDRESS_TAKEN_OVER : 0
       const arrives = published.role === 'announcer' || published.isRouted ? at.ADDRESS_ARRIVES : 0
-      const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken | arrives)
+      const link = clientsMac === undefined ? 0 : clientsMac.length > 0 ? at.ADDRESS_ON_LINK : at.ADDRESS_OFF_LINK
+      const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken | arrives | link)
       if (slot < 0) {
         omitted.push(address)
         continue

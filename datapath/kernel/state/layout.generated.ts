@@ -110,6 +110,8 @@ export const ADDRESS_ALIAS = 64
 export const ADDRESS_HAS_ALIAS = 128
 export const ADDRESS_TAKEN_OVER = 256
 export const ADDRESS_FLOATING_IP = 512
+export const ADDRESS_ON_LINK = 1024
+export const ADDRESS_OFF_LINK = 2048
 export const ADDRESS_ARRIVES = 32768
 export const ADDRESS = {
   address: 0,

@@ -16,7 +16,7 @@ import {
 } from '../../../datapath/rules/core.ts'
 import { type FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
 import { isBehindPeer } from '../../../datapath/rules/loop-guard.ts'
-import { EXISTING_FORWARD, MODE_IPIP } from '../../../datapath/rules/routing.ts'
+import { EXISTING_FORWARD, macKey, MODE_IPIP } from '../../../datapath/rules/routing.ts'
 import type { Snapshot, SnapshotTable } from '../../../datapath/snapshot.ts'
 import type { Channel, ChannelParts } from '../../../datapath/tun/packet-worker.ts'
 import * as transmit from '../../../datapath/tun/transmit.ts'
@@ -133,6 +133,7 @@ export class SimulatedPrograms {
     bytes.fill(0, transmit.VNET_AT, transmit.FRAME_AT).set(frame, transmit.FRAME_AT)
     core.packet.sourceMac = u32(frame, SOURCE_MAC_AT + 2)
     const isFromPeer = core.routing.isMemberMac(frame, SOURCE_MAC_AT, nowMs)
+    core.packet.destinationMac = macKey(frame, 0)
     const verdict = core.verdictOn(bytes, transmit.IP_AT, frame.length - IP_AT, isFromPeer, true, nowMs)
     if (verdict === VERDICT_LOCAL) return 'local'
     if (verdict === VERDICT_MAC) transmitter.mac(bytes, address, frame.length)

@@ -46,6 +46,7 @@ export function simulatedInterfaces(stack: Stack): HostInterfaces {
       gatewaysOf: (name) => stack.gatewaysOf(name),
       ipv6GatewaysOf: () => [],
       ipv6: () => ({ toClients: false, gateways: [] }),
+      routeKind: () => 'default',
       defaultInterface: () => nics[0]!.ifindex,
       neighboursOf: (name, max) =>
         neighbours(name)

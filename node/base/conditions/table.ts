@@ -108,6 +108,11 @@ export const RAISED_CONDITIONS = {
     "check the router, and that node's public interface and switch port",
     { explainedBy: { 'address-failing': ['node'] } },
   ),
+  'vip-route-missing': warning(
+    'node',
+    "The node has no working interface or route to a VIP's subnet",
+    'connect that node to the subnet, or add a route to it',
+  ),
   'service-filtered': critical(
     'service',
     'A port no longer answers probes or clients, although its address does',

@@ -29,6 +29,7 @@ export function wireOwnership(
     clusterState: () => control.clusterState,
     prober,
     routes: evidence.routes,
+    routeKind: host.interfaces.routes.routeKind,
     handshakeMs: (address) => evidence.handshakeMs(address),
     publish: (unfit, yielded) => record.setUnfit(unfit, yielded),
     nowMs: boottimeMs,

@@ -8,6 +8,7 @@ import {
   defaultInterface,
   neighboursOf,
   macsOf,
+  routeKind,
 } from '../../../system/linux/routes.ts'
 import type { HostInterfaces } from '../interfaces.ts'
 import { readAddressReach } from '../links/address-reach.ts'
@@ -20,5 +21,5 @@ export const linuxInterfaces: HostInterfaces = {
   ipv6Listing: readIpv6Addresses,
   reachOf: readAddressReach,
   hasRoutingDaemon,
-  routes: { gatewaysOf, ipv6GatewaysOf, ipv6: readIpv6Routes, defaultInterface, neighboursOf, macsOf },
+  routes: { gatewaysOf, ipv6GatewaysOf, ipv6: readIpv6Routes, defaultInterface, neighboursOf, macsOf, routeKind },
 }

@@ -145,3 +145,12 @@ describe('ARP announcements', () => {
     expect(new ArpResponder(LINK, SCHEDULE).receive(frame, 0)).toEqual({})
   })
 })
+
+it("answers for another interface's VIP only until that interface is seen on the same segment", () => {
+  const responder = new ArpResponder({ ...LINK, isForeign: () => true }, SCHEDULE)
+  responder.update(new Set([parseIpv4('10.2.0.101')]), 0)
+  const request = arp(1, '10.2.0.9', parseMac('02:00:00:00:00:99'), '10.2.0.101')
+  expect(responder.receive(request, 0).answer).toBeDefined()
+  responder.receive(arp(1, '10.2.0.101', OTHER, '10.2.0.101'), 0)
+  expect(responder.receive(request, 0)).toEqual({})
+})

@@ -9,6 +9,7 @@ import { fragmentRules } from './fragments.ts'
 import { handshakeRules } from './handshakes.ts'
 import { limitRules } from './limits.ts'
 import { ownAddressRules } from './node-ip-mode.ts'
+import { otherNicRules } from './other-nics.ts'
 import { peerClientRules } from './peer-clients.ts'
 import { quicRules } from './quic.ts'
 import { retransmittedSynRules } from './retransmitted-syn.ts'
@@ -36,5 +37,6 @@ export const RULES = {
   services: serviceRules,
   'client-filters': clientFilterRules,
   'address-probes': addressProbeRules,
+  'other-nics': otherNicRules,
   'peer-clients': peerClientRules,
 } as const

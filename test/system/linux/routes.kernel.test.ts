@@ -4,7 +4,7 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { interfaceIndex } from '../../../system/linux/libc.ts'
 import { formatIpv4, formatMac, parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
-import { gatewaysOf, NextHops, readIpv6Routes, routeTo } from '../../../system/linux/routes.ts'
+import { gatewaysOf, NextHops, readIpv6Routes, routeKind, routeTo } from '../../../system/linux/routes.ts'
 
 const ip = (...lines: string[]): void => void execFileSync('ip', ['-batch', '-'], { input: lines.join('\n') })
 
@@ -141,4 +141,21 @@ describe('IPv6 clients are reachable', () => {
     ip(line.replace(' add ', ' del ').replace(' nodad', ''))
     if (hasNetwork) ip('address del 2001:db8:1::1/64 dev eth1')
   })
+})
+
+it('tells default, specific and unusable routes apart', async () => {
+  ip(
+    'link add eth9 up type veth peer name far9',
+    'link set far9 up',
+    'address add 10.9.0.1/24 dev eth9',
+    'address add fd09::1/64 dev eth9 nodad',
+    'rule add from 10.9.0.1 to 192.0.2.0/24 lookup 9',
+    'route add default via 10.9.0.254 table 9',
+    'route add unreachable 192.0.2.2 table 9',
+  )
+  const onLink = () => [routeKind('10.9.0.2', '10.9.0.1'), routeKind('fd09::2', 'fd09::1')]
+  await expect.poll(onLink, { timeout: 5_000 }).toEqual(['specific', 'specific'])
+  expect([routeKind('192.0.2.1', '10.9.0.1'), routeKind('192.0.2.2', '10.9.0.1')]).toEqual(['default', 'none'])
+  ip('link set far9 down')
+  await expect.poll(onLink, { timeout: 5_000 }).toEqual(['none', 'none'])
 })

@@ -157,6 +157,8 @@ struct member {
 #define ADDRESS_HAS_ALIAS 128 /* this node's client-facing IP, which has an alias address */
 #define ADDRESS_TAKEN_OVER 256 /* the VIP has just failed over, and its flow sync is in progress */
 #define ADDRESS_FLOATING_IP 512 /* replies leave through the node that receives the VIP from the provider */
+#define ADDRESS_ON_LINK 1024 /* only clients on the VIP's interface are redirected; see `SnapshotAddress.clientsMac` */
+#define ADDRESS_OFF_LINK 2048 /* likewise, but this node has no such interface */
 #define ADDRESS_ARRIVES 0x8000 /* this node announces the address, or routing brings it here */
 
 struct address {

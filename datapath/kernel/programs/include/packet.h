@@ -103,7 +103,7 @@ struct packet {
 	__u16 address_flags;
 	__u16 successor;
 	__u8 image; /* the snapshot that applies to this packet */
-	__u8 from_member;
+	__u8 from_member; /* 0, 1 or FROM_OTHER_NIC */
 	__u8 is_behind_peer; /* see `note_origin`; only valid if the packet may open a flow */
 	__u8 is_early; /* in XDP: `dpr_tc` sees the packet next unless it is forwarded */
 

@@ -2,6 +2,7 @@
 #ifndef DPR_RULES_H
 #define DPR_RULES_H
 
+#include "destination.h"
 #include "forwarding.h"
 #include "tcp-flows.h"
 #include "udp-flows.h"
@@ -58,6 +59,27 @@ inline_always void keep_if_eligible(const struct config *config, struct packet *
 		return;
 	if (!(table->options & OPTION_SENDS_LOCAL_CLIENTS) || !(member_at(config, config->self)->flags & MEMBER_PLACES_ALL))
 		packet->from_member = 1;
+}
+
+/* Value of `from_member` for a flow that stays like a redirected one, but keeps its interface. The low bit is clear. */
+#define FROM_OTHER_NIC 2
+
+verified_once int is_other_nic(__u32 ifindex)
+{
+	const struct delivery *d = delivery_state();
+	struct packet *packet = this_packet();
+	const struct link *link = d && packet ? vip_link(d, packet) : NULL;
+
+	return link && link->ifindex != ifindex;
+}
+
+/* True if a client is not on its VIP's interface. A backend node would deliver its packets there, past the firewall. */
+inline_always int is_from_other_nic(void *context, enum hook hook, const struct packet *packet)
+{
+	if (!(packet->address_flags & (ADDRESS_ON_LINK | ADDRESS_OFF_LINK)) || packet->from_member || packet->is_behind_peer)
+		return 0;
+	return (packet->address_flags & ADDRESS_OFF_LINK) ||
+	       is_other_nic(hook == XDP ? ((struct xdp_md *)context)->ingress_ifindex : ((struct __sk_buff *)context)->ifindex);
 }
 
 /* Applies the client filters and checks the placement table. Packets of known TCP flows need neither. */
@@ -180,6 +202,15 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 	if (!is_udp(packet)) {
 		if (is_syn(packet) || is_address_probe(packet)) {
 			note_origin(context, hook, packet);
+			if (is_syn(packet) && is_from_other_nic(context, hook, packet)) {
+				/* XDP may see a port of the VIP's bond, so `dpr_tc` decides. */
+				if (hook == XDP)
+					return TO_WORKER;
+				/* `admit` applies no client filters to a flow that stays. */
+				if (is_denied(config, packet))
+					return TO_DROP;
+				packet->from_member = FROM_OTHER_NIC;
+			}
 			return begin_tcp();
 		}
 		packet->from_member = !is_from_client(packet);
@@ -199,6 +230,9 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 	next_stage(packet);
 	if (flow.what)
 		return follow_udp(config, per_cpu, packet, &flow, bucket);
+	if (is_from_other_nic(context, hook, packet))
+		packet->from_member = FROM_OTHER_NIC;
+	next_stage(packet);
 	if (is_placed_by_hash(table_of(config, packet), packet) && (verdict = place_stateless()) != UNDECIDED)
 		return verdict;
 	return begin_udp(config, per_cpu, packet);

@@ -16,15 +16,16 @@ import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import { REREAD_MS, type ClientLink, type ClientRoutes } from '../../health/evidence/client-routes.ts'
 import { witnessesOn, type Prober } from '../../health/evidence/prober.ts'
 import { BackendReach } from './backend-reach.ts'
+import { ReturnRoutes, type ReturnRoutesOptions } from './return-routes.ts'
 import { YieldedServices } from './yielded-services.ts'
 import { Uplink, type UplinkFacts } from './uplink.ts'
 
 /** Intervals between tests. ARP requests are broadcast, so a node without a VIP sends fewer in a large cluster. */
 const TEST_MS = { entryNode: 1_000, other: 3_000, perMember: 60 }
 
-export interface FitnessWatchOptions {
+export interface FitnessWatchOptions extends ReturnRoutesOptions {
   clusterState: () => ClusterState
-  prober: Pick<Prober, 'neighbour'>
+  prober: Pick<Prober, 'neighbour' | 'host'>
   routes: Pick<ClientRoutes, 'linkTo'>
   /** When a client last completed a handshake at an address through this node. */
   handshakeMs: (address: string) => number
@@ -43,6 +44,7 @@ export class FitnessWatch {
   readonly #options: FitnessWatchOptions
   readonly #plan = new Memo<void>()
   readonly #reach = new BackendReach()
+  readonly #returns: ReturnRoutes
   readonly #yielded = new YieldedServices()
   /** By interface and router. */
   #watched = new Map<string, Watched>()
@@ -55,6 +57,7 @@ export class FitnessWatch {
 
   constructor(options: FitnessWatchOptions) {
     this.#options = options
+    this.#returns = new ReturnRoutes(options)
   }
 
   /** Call it ten times per second. */
@@ -73,7 +76,10 @@ export class FitnessWatch {
     const unconfirmed = [...this.#watched.values()].flatMap(({ uplink, vips }) =>
       uplink.isCutOff || uplink.isConfirmed ? [] : vips.map(({ address }) => address),
     )
-    const isFit = cutOff.length + this.#lacking.length + unconfirmed.length === 0 && this.#yielded.isEmpty
+    this.#returns.tick(nowMs, sharedIntervalMs(clusterState, TEST_MS.entryNode))
+    const { unrouted } = this.#returns
+    const isFit =
+      cutOff.length + this.#lacking.length + unconfirmed.length + unrouted.length === 0 && this.#yielded.isEmpty
     if (isFit && this.#isAtRest) return
     this.#isAtRest = isFit
     const cut = cutOff.map(({ address }) => address)
@@ -87,6 +93,7 @@ export class FitnessWatch {
             cutOff: addressSetOf(cut, length),
             lacksBackend: addressSetOf(this.#lacking, length),
             ...(unconfirmed.length > 0 && { unconfirmed: addressSetOf(unconfirmed, length) }),
+            ...(unrouted.length > 0 && { unrouted: addressSetOf(unrouted, length) }),
           },
       this.#yielded.update(clusterState, cutOff, waiting, sharedIntervalMs(clusterState, TEST_MS.entryNode), nowMs),
     )
@@ -118,16 +125,27 @@ export class FitnessWatch {
       const text = `a service at ${someOf(this.#lacking)} has healthy nodes, but this node has no path to any of them`
       found.push({ code: 'backends-unreachable', text })
     }
+    const { unrouted } = this.#returns
+    if (unrouted.length > 0) {
+      const text = `no working route to the subnet of ${someOf(unrouted)}: this node gets those clients only if no other node can serve them`
+      found.push({ code: 'vip-route-missing', text })
+    }
     return found
   }
 
   #replan(clusterState: ClusterState): void {
-    const { addresses, members, links } = clusterState
+    const { addresses, members, links, config } = clusterState
     const isEntry = ({ vipOwners }: AnnouncedAddress): boolean => vipOwners.some(({ self }) => self)
     this.#isAtRest = false
     this.#movable = addresses
       .filter(({ own }) => own === undefined && members.length > 1)
       .toSorted((a, b) => Number(isEntry(b)) - Number(isEntry(a)))
+    const accepted = new Set(config.kubernetes === undefined ? clusterState.own.accepts : [])
+    this.#returns.plan(
+      this.#movable.filter((one) => isClaimed(one) && accepted.has(one.address)),
+      members,
+      links.usable,
+    )
     // With several routers, the routing protocol finds those that work.
     const hasOneRouter = clusterState.isAnycast && links.claimLinks.flatMap(({ gateways }) => gateways).length <= 1
     const before = this.#watched
