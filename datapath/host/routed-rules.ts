@@ -189,7 +189,7 @@ export function routedScript(
   const chain = (name: string, ...head: string[]) => [`chain ${name} {`, ...head, ...rulesOf(name), '}']
   const lines = [
     `add table ${ROUTED_TABLE}; flush table ${ROUTED_TABLE}`,
-    // nft 0.9.8 crashes at its exit if the block of a table that the script has already added declares a set.
+    // nft 0.9.8 crashes at its exit if the block of a table that the script has flushed declares a set.
     `add set ${ROUTED_TABLE} lease ${LEASE_SET}`,
     ...forwarded.flatMap(setsOf),
     `table ${ROUTED_TABLE} {`,
