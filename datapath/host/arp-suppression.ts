@@ -94,8 +94,10 @@ export async function installArpSuppression(
 
 function yieldTable(family: Family, addresses: readonly string[], macs: readonly string[]): string {
   const { table, addressType, sender, senderMac, announcement, answer } = family
-  return `table ${table} {
-  set taken { type ${addressType}; flags dynamic,timeout; timeout ${TAKEN_SECONDS}s; }
+  // nft 0.9.8 crashes at its exit if the block of a table that the script has flushed declares a set.
+  return `add table ${table}
+add set ${table} taken { type ${addressType}; flags dynamic,timeout; timeout ${TAKEN_SECONDS}s; }
+table ${table} {
   chain hearing {
     type filter hook input priority 0; policy accept;
     ${announcement}${sender} { ${addresses.join(', ')} } ${senderMac} != { ${macs.join(', ')} } update @taken { ${sender} }
