@@ -113,18 +113,23 @@ export async function waitForConnections(
 export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, busyMs = 0): Promise<boolean> {
   const localClients = linuxSockets.localClients()
   const clients = clientResets(runtimeDirectory, log, localClients)
-  const wasLeft = await whenFree(runtimeDirectory, log, busyMs, async (host) => {
-    const lock = await acquireSingleInstance()
-    try {
-      await clients.send()
-      await host.undo()
-      await clients.endLocalClients()
-      removeLeftoverCgroups()
-      rmSync(join(runtimeDirectory, CONTROL_SOCKET), { force: true })
-    } finally {
-      await lock.release()
-    }
-  }).finally(() => localClients.close())
+  let wasLeft: boolean
+  try {
+    wasLeft = await whenFree(runtimeDirectory, log, busyMs, async (host) => {
+      const lock = await acquireSingleInstance()
+      try {
+        await clients.send()
+        await host.undo()
+        await clients.endLocalClients()
+        removeLeftoverCgroups()
+        rmSync(join(runtimeDirectory, CONTROL_SOCKET), { force: true })
+      } finally {
+        await lock.release()
+      }
+    })
+  } finally {
+    await localClients.close()
+  }
   await clients.forget()
   new DrainedFile(linuxFiles, runtimeDirectory, '').write(undefined)
   removePinnedClients(linuxFiles, runtimeDirectory)

@@ -45,7 +45,13 @@ function serverProbes(stopped: AbortSignal): ServerProbes {
     loopback: probeByLoopback,
     translations: () => readTranslations(commands),
     firewall: () => readFirewall(commands),
-    close: () => programs.close().finally(() => outside.close()),
+    close: async () => {
+      try {
+        await programs.close()
+      } finally {
+        await outside.close()
+      }
+    },
   }
 }
 
