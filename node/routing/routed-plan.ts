@@ -70,7 +70,13 @@ export function routedPlan(inputs: RoutedInputs): RoutedPlan | undefined {
 
 function addressesOf({ cluster, isStarting }: RoutedInputs): Address[] {
   const { plan, config, wanted, announced } = cluster
-  const interfaceOf = (address: string) => (longestMatch(address, wanted)?.attachment ?? wanted[0]!).interface
+  // The interface selects the masqueraded source, which must pass the backend node's reverse path filter.
+  const vipLinks = plan.placesAllLocalClients ? plan.vipLinks : undefined
+  const linkOf = new Map(vipLinks?.map(({ address, ifindex }) => [address, ifindex]))
+  const interfaceOf = (address: string) =>
+    longestMatch(address, wanted)?.attachment.interface ??
+    plan.interfaces.find(({ ifindex }) => ifindex === linkOf.get(address))?.name ??
+    wanted[0]!.interface
   const known = new Map(cluster.addresses.map((one) => [one.address, one]))
   const vips = plan.vips
     .filter((address) => !isAliasAddress(address))
