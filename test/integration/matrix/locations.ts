@@ -1,5 +1,6 @@
 /** The places from which clients connect. Containers are masqueraded as by Docker, and routed clients are not. */
 import { readFileSync } from 'node:fs'
+import { onTestFinished } from 'vitest'
 import { PUBLIC_CLIENT_ADDRESS } from '../../../lab/cloud/rules.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../../lab/spec.ts'
@@ -42,6 +43,22 @@ export async function addLocations(lab: Lab): Promise<Record<Row['location'], Lo
     container: { ...container, sources: [...container.sources, ...ofHost] },
     'routed client': await addClient(lab, 'lan0', ROUTED),
   }
+}
+
+/**
+ * Makes the node IP the preferred source of the routes to the clients behind the entry node, for one test. Otherwise a
+ * wildcard UDP socket replies from the address of the client's gateway, with or without DPR.
+ */
+export async function preferNodeIp(lab: Lab): Promise<void> {
+  const nodeIps = addressesOn('eth0', lab.host(ENTRY))
+  const change = async (verb: 'add' | 'delete'): Promise<void> => {
+    for (const [device, networks] of Object.entries({ docker0: CONTAINERS, lan0: ROUTED })) {
+      const script = perFamily(lab, networks, (net, _, i) => `ip route ${verb} ${net}2 dev ${device} src ${nodeIps[i]}`)
+      await sh(lab, ENTRY, script)
+    }
+  }
+  await change('add')
+  onTestFinished(() => change('delete'))
 }
 
 /** Adds a network namespace behind a new interface of the entry node. */

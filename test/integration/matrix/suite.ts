@@ -15,6 +15,7 @@ import { sh, untilConverged } from '../hosts.ts'
 import { repeatAfterStall, unlessStalled } from '../repeat-after-stall.ts'
 import { clientAddress } from './clients.ts'
 import { CLUSTERS, isNodeIp, type Cluster, type Mode } from './clusters.ts'
+import { preferNodeIp } from './locations.ts'
 import { chooseRows, type Row } from './rows.ts'
 import { RunningCluster } from './running-cluster.ts'
 import { nginxCommand, nginxSite, UDP_SERVER } from './servers.ts'
@@ -45,6 +46,7 @@ function describeCluster(cluster: Cluster, rows: readonly Row[]): void {
   for (const row of rows) {
     const { setUp, location, ownServer, bind, port } = row
     it(`row ${port}: ${location}, own server ${ownServer}, bound to ${bind}: ${setUp.combinedName ?? setUp.name}`, async () => {
+      if (setUp.protocol === 'udp' && bind === 'wildcard' && ownServer === 'up') await preferNodeIp(running.lab)
       await setUp.apply?.(running.lab, row.targetPort ?? port, surroundingsOf(running, row))
       await repeatAfterStall(running.lab, () => expectServed(running, row))
     })
