@@ -9,7 +9,7 @@ import { runBatch } from '../../system/linux/command.ts'
 import { readDevice, readInterfaces } from '../../system/linux/ip.ts'
 import { nftGeneration } from '../../system/linux/nft-generation.ts'
 import { selectConnections, type TrackedConnection } from '../../system/sockets/conntrack.ts'
-import { isLeaving } from '../../system/sockets/routed-connections.ts'
+import { CLIENT_LABELS, isLeaving } from '../../system/sockets/routed-connections.ts'
 import { ROUTED_MAC_WORD } from '../kernel/filters-layout.generated.ts'
 import type { HostContext } from './host-context.ts'
 import { BLOCK_SIZE, FAMILIES, leaseScript, needsFullRules, ROUTED_TABLE, routedScript } from './routed-rules.ts'
@@ -194,6 +194,11 @@ export class RoutedClients {
     this.#installed = undefined
     if (!journal.entries.hasRoutedClients) return
     await tables.write(ROUTED_TABLE, DELETION)
+    // Only a new entry is masqueraded on its way to the VIP's owner. A kernel without conntrack has none to delete.
+    await selectConnections(
+      'delete',
+      ({ original, hasLabel }) => original.protocol === PROTOCOLS.udp && hasLabel(CLIENT_LABELS.stays),
+    ).catch(() => undefined)
     for (const family of FAMILIES) {
       const run = (words: string) => commands.run('ip', [flagOf(family), ...words.split(' ')])
       // An unknown table is an error, and a host without IPv6 has none.

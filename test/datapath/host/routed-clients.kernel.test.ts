@@ -139,6 +139,17 @@ describe.each([V4, V6])('a container that connects to $vip', { tags: 'long' }, (
     expect(await ask(session)).toBe(STAYED)
   })
 
+  it('continues a UDP session with the owner after a stop', async () => {
+    const session = { protocol: 'udp', session: 'stopped' } as const
+    await route({ action: 'stay' })
+    expect(await ask(session)).toBe(STAYED)
+    addVips('delete')
+    await program.must({ do: 'undo' })
+    const answer = await ask(session)
+    addVips()
+    expect(answer).toBe(LEFT)
+  })
+
   it.each([true, false])('keeps connections that are older than the rules (masqueraded: %s)', async (isMasqueraded) => {
     if (!isMasqueraded) nft('flush chain inet site out')
     host.runInClient(`ip route add default via ${node}`)
