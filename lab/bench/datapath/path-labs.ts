@@ -18,6 +18,14 @@ export const BATCH = 40
 /** Four million client addresses. */
 const CLIENTS = { first: '10.64.0.0', bits: 22 }
 
+/** The release refuses the keys that `dpr init` has gained since. */
+const WITHOUT_LATER_KEYS = {
+  load: { source: 'requests' },
+  keepStickyClients: undefined,
+  probeAddresses: undefined,
+  localClients: undefined,
+}
+
 export interface PathLab {
   readonly lab: Lab
   /** Runs a command of path-client.c, and returns its times in ns. */
@@ -49,7 +57,7 @@ export async function pathLab(context: RunContext, { name, mode, client, dpr }: 
   const lab = await benchLab(context, {
     ...TWO_NODES,
     name: `${context.options.lab}-${name}`,
-    overrides: initSettings(mode, { policy: { name: 'router' } }),
+    overrides: initSettings(mode, { policy: { name: 'router' }, ...(dpr !== OWN_DPR && WITHOUT_LATER_KEYS) }),
     daemons: false,
     servers: false,
   })
