@@ -246,7 +246,8 @@ function resetTable(
   const acceptMarked = `${marked} meta mark set meta mark & ${others} accept;`
   const steered = interfaces.map((name) => `"${name}"`).join(', ')
   // Loopback traffic needs no check.
-  const fromElsewhere = steered === '' ? [] : [`iifname != { lo, ${steered} } jump returned;`]
+  const acceptLoopback = 'iif lo accept;'
+  const fromElsewhere = steered === '' ? [] : [`iifname != { ${steered} } jump returned;`]
   const remembers = (type: string) =>
     `{ type ${type}; flags dynamic,timeout; timeout ${ANSWER_SECONDS}s; size ${REMEMBERED_MAX}; };`
   return [
@@ -294,8 +295,13 @@ function resetTable(
     // Behind a bridge, a marked packet may have been tracked before it passed the datapath: `dpr_from_tun` reinjects the
     // TUN worker's packets on the bridge.
     ...(traits.isBridged
-      ? [...fromElsewhere, `${marked} meta iifkind "bridge" jump returned;`, acceptMarked]
-      : [acceptMarked, ...fromElsewhere]),
+      ? [
+          ...fromElsewhere.map((rule) => `iif != lo ${rule}`),
+          `${marked} meta iifkind "bridge" jump returned;`,
+          acceptMarked,
+          acceptLoopback,
+        ]
+      : [acceptMarked, acceptLoopback, ...fromElsewhere]),
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump ${NO_DAEMON_CHAIN};`]),
     ...(steered === '' || own === undefined
       ? []
