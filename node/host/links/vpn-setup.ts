@@ -25,7 +25,9 @@ export function readVpnAddresses(seeds: readonly string[] = []): VpnAddress[] {
   const ips = seeds.map((seed) => splitEndpoint(seed)?.ip).filter((ip) => typeof ip === 'number')
   const links = addIpv6Addresses(new LinkTable().read(), readIpv6Addresses()).filter(({ isVpn }) => isVpn)
   return links.flatMap(({ name, ifindex, addresses, ipv6Addresses = [] }) => {
-    const usable = ipv6Addresses.filter(({ address, isDeprecated }) => /^(?:[23]|f[cd])/u.test(address) && !isDeprecated)
+    const usable = ipv6Addresses.filter(
+      ({ address, isDeprecated }) => /^(?:[23]|f[cd])/u.test(address) && !isDeprecated,
+    )
     return addresses.map(({ address, prefixLength }) => {
       const own = parseIp(address)!
       const block = isIn(SHARED_SPACE, own) ? SHARED_SPACE : ipBlockOf(own, Math.min(prefixLength, PREFIX_LENGTH_MAX))
