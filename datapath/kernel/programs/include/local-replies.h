@@ -8,7 +8,7 @@
 #define TUNNEL_BYTES_MAX 108
 
 /* Like `local_mtu`, with space for a tunnel that the connection may need later. Its client gets no ICMP error then. */
-inline_always __u32 lasting_mtu(const struct config *config, const struct local_route *route, __u32 destination)
+inline_always __u32 safe_mtu(const struct config *config, const struct local_route *route, __u32 destination)
 {
 	__u32 current = local_mtu(config, route, destination, 0), tunnelled = route->mtu - TUNNEL_BYTES_MAX;
 
@@ -92,7 +92,7 @@ verified_once int follow_local_reply(struct __sk_buff *skb)
 		note_packet(d, entry, packet->tcp_flags, NAT_SERVER_FIN);
 		flags |= entry->flags;
 		if (entry->other_port != HERE &&
-		    clamp_to_mtu(skb, packet, lasting_mtu(config_of(packet), route, entry->other_port)) != 0)
+		    clamp_to_mtu(skb, packet, safe_mtu(config_of(packet), route, entry->other_port)) != 0)
 			return TC_ACT_SHOT;
 	}
 	return restore_local_reply(skb, opaque(flags, packet->server), &server);
