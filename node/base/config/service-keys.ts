@@ -35,6 +35,10 @@ const check = a.section({
     otherwise: "the IP address; `web` first tries the names in `names.records` and in the server's certificate",
     is: '`web`, `http`, `https`: Host header and TLS server name (SNI). With `https`, the certificate must match it',
   }),
+  learn: key(a.flag.optional(), {
+    otherwise: '`false`, which only warns; `dpr init` writes `true`',
+    is: '`web`: also fail if the server no longer gives its normal response while a peer still does, or after a deploy',
+  }),
   statuses: key(
     a
       .list('list of 100 to 599', a.integer(100, 599), '[200, 204]')

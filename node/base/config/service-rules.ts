@@ -214,6 +214,7 @@ const CHECK_KEYS = [
   { key: 'halfOpen', types: ['tcp'] },
   { key: 'path', types: ['web', 'http', 'https'] },
   { key: 'host', types: ['web', 'http', 'https'] },
+  { key: 'learn', types: ['web'] },
   { key: 'statuses', types: ['http', 'https'] },
   { key: 'insecure', types: ['https'] },
   { key: 'ca', types: ['https'] },

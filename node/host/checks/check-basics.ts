@@ -4,8 +4,23 @@ import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { errnoOf } from '../../base/errors.ts'
 import { keepLocal } from './local-socket.ts'
 
+/** What a `web` check has observed. Whether that is normal for the site is decided elsewhere. */
+export interface WebResponse {
+  /** The last HTTP status. `closed`: the server closed or reset the connection without a response. */
+  readonly status: number | 'closed' | 'not-http' | 'tls-failed'
+  readonly certificate?: ServerCertificate | undefined
+}
+
+export interface ServerCertificate {
+  /** The reasons for which a client could reject the certificate. */
+  readonly defects: readonly ('expired' | 'wrong-name' | 'untrusted')[]
+  /** The validity period, in Unix time. */
+  readonly validFromMs: number
+  readonly validToMs: number
+}
+
 export type CheckResult =
-  | { outcome: 'passed'; answer?: string }
+  | { outcome: 'passed'; answer?: string; response?: WebResponse }
   /** `isClosed`: nothing listens on a separate check port. */
   | { outcome: 'failed' | 'refused'; why: string; isTimeout?: true; isClosed?: true }
   /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
@@ -20,6 +35,8 @@ export interface CheckSpec {
   readonly path: string
   /** Name for the Host header and, with HTTPS, for certificate verification. Defaults to the address. */
   readonly host?: string | undefined
+  /** Whether a `web` check fails if the response is no longer the normal one. */
+  readonly learn?: boolean | undefined
   /** HTTP status codes that pass. Defaults to 200 to 399. */
   readonly statuses?: readonly number[] | undefined
   readonly intervalMs: number
