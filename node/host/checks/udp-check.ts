@@ -4,9 +4,7 @@ import { isIPv6 } from 'node:net'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
 import { keepUdpLocal } from './local-socket.ts'
-
-/** Maximum number of bytes shown from an unexpected response. */
-const SHOWN_BYTES_MAX = 32
+import { responseText } from './response-text.ts'
 
 /**
  * Each run has its own connected socket. The kernel therefore reports ICMP port unreachable, drops datagrams from other
@@ -53,13 +51,5 @@ export function verdictOnResponse(response: Buffer, { expectHex = '' }: CheckSpe
   if (response.includes(Buffer.from(expectHex, 'hex'))) {
     return { outcome: 'passed', answer: `${response.length}-byte response` }
   }
-  return { outcome: 'failed', why: `unexpected response: ${shown(response)}` }
-}
-
-/** Formats the start of a response as quoted text, or in hex if it is binary. */
-function shown(response: Buffer): string {
-  const start = response.subarray(0, SHOWN_BYTES_MAX)
-  const text = start.toString('latin1')
-  const more = response.length > start.length ? '…' : ''
-  return `${/^[\t\n\r\x20-\x7e]*$/u.test(text) ? JSON.stringify(text) : `hex ${start.toString('hex')}`}${more}`
+  return { outcome: 'failed', why: `unexpected response: ${responseText(response)}` }
 }

@@ -66,8 +66,8 @@ describe('a UDP check', () => {
     ['half bytes', 'sendHex: 0ff0, expectHex: ff', { outcome: 'failed', why: 'unexpected response: hex 3e0ff0' }],
     [
       'a long response',
-      `send: ${'x'.repeat(99)}, expect: y`,
-      { outcome: 'failed', why: `unexpected response: ">${'x'.repeat(31)}"…` },
+      `send: ${'x'.repeat(299)}, expect: y`,
+      { outcome: 'failed', why: `unexpected response: ">${'x'.repeat(199)}"…` },
     ],
   ])('evaluates %s', async (_name, keys, result) => {
     const server = await udpServer((request) => Buffer.concat([Buffer.from('>'), request]))
