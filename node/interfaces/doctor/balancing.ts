@@ -5,7 +5,6 @@
  */
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { localClientsObstacle } from '../../base/config/local-clients.ts'
-import { serviceName } from '../../state/services/service.ts'
 import { WEB_PORTS } from '../../base/config/ports.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
@@ -60,22 +59,30 @@ function obstacleToRequests(
   }
 }
 
-/**
- * Suggests health check type `web` for web ports. With a TCP check or no check, a server that hangs or returns errors
- * stays in service.
- */
+const MYSQL_PORT = 3306
+
+/** Suggests a better health check where the present one misses a failed application, or harms the server. */
 export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name' | 'labels'>): CheckResult[] {
-  return localServices(config, serviceTableOf(config))
-    .filter(
-      ({ protocol, port, check }) => protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp',
-    )
-    .map((service) =>
-      suggestion(
-        `${serviceName(service)} has ${service.check ? 'a tcp check' : 'no check'}: a web server that hangs or ` +
-          'responds with status 5xx counts as healthy',
-        'consider check: { type: web } for this service',
-      ),
-    )
+  return localServices(config, serviceTableOf(config)).flatMap((service) => {
+    const { name, protocol, port, check } = service
+    if (protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp')
+      return suggestion(
+        `${name} has ${check ? 'a tcp check' : 'no check'}: a web server that hangs or responds with status 5xx ` +
+          'counts as healthy',
+        'consider check: { type: web, learn: true } for this service',
+      )
+    if (check?.type === 'web' && check.learn === undefined)
+      return suggestion(
+        `${name} has a web check without learn: a site that starts to answer 404 or fails TLS counts as healthy`,
+        'consider learn: true in this check',
+      )
+    if (check?.type === 'tcp' && check.halfOpen !== true && (check.port ?? port) === MYSQL_PORT)
+      return suggestion(
+        `${name} has a check that connects without a login: MariaDB and MySQL block it after max_connect_errors`,
+        'consider check: { type: tcp, halfOpen: true }, unless the server has skip_name_resolve',
+      )
+    return []
+  })
 }
 
 /** Suggests `keepStickyClients` if a service has client affinity. */

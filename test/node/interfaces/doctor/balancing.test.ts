@@ -57,7 +57,7 @@ test('check type web is suggested only for TCP web ports without an HTTP check',
     '{ protocol: tcp, port: 80 }',
     '{ protocol: tcp, port: 443, check: { type: tcp } }',
     '{ protocol: tcp, port: 8080, check: { type: http } }',
-    '{ protocol: tcp, port: 8443, check: { type: web } }',
+    '{ protocol: tcp, port: 8443, check: { type: web, learn: true } }',
     '{ protocol: udp, port: 443 }',
     '{ protocol: tcp, port: 25 }',
   ]
@@ -66,6 +66,16 @@ test('check type web is suggested only for TCP web ports without an HTTP check',
     'ok tcp/80 has no check',
     'ok tcp/443 has a tcp check',
   ])
+})
+
+test.each([
+  ['port: 80, check: { type: web }', ['consider learn: true']],
+  ['port: 80, check: { type: web, learn: false }', []],
+  ['port: 3307, targetPort: 3306, check: { type: tcp, expect: MariaDB }', ['halfOpen: true']],
+  ['port: 3306, check: { type: tcp, halfOpen: true }', []],
+])('suggestions for %s', (keys, remedies) => {
+  const findings = evaluateHealthChecks(configOf('', `{ protocol: tcp, ${keys} }`))
+  expect(findings.map(({ remedy }) => remedy)).toEqual(remedies.map((text) => expect.stringContaining(text)))
 })
 
 test.each([
