@@ -20,8 +20,11 @@ const WEB_TIMEOUT_MS = 2_000
 
 const PLACEHOLDER_NOTE = '\n# THIS IS A PLACEHOLDER (RFC 5737). Replace it with your VIP range.'
 
-/** @param hasPlaceholder whether the operator still has to fill in `publishedRanges` */
-export function renderConfig(settled: ConfigFile, hasPlaceholder = false): string {
+/**
+ * @param hasPlaceholder whether the operator still has to fill in `publishedRanges`
+ * @param host the site's host name, for the web checks
+ */
+export function renderConfig(settled: ConfigFile, hasPlaceholder = false, host?: string): string {
   const config = withoutPlaceholder(settled)
   const { gossip, policy, load, datapath, log } = config
   return `# Configuration of this DPR node. Reference: docs/reference/config.md
@@ -74,10 +77,11 @@ ${floatingIpsText(config)}
 
 # Ports to load balance. Must be the same on every node. While a health check fails, new connections go to other
 # nodes. Check type tcp only connects; with halfOpen, the server does not see or log that. Type web requests / and
-# fails on a timeout or a 5xx status; add host: www.example.org if the server needs a host name, or path: /healthz to
-# request another page. A service can also have a name, port ranges, its own vips, nodes and policy, affinity: client,
-# and allow and deny lists (docs/services.md).
-services: ${flow(serviceTableOf(config).all.map(checked))}
+# fails on a timeout or a 5xx status; with learn, also if this node no longer gives its normal response. It needs
+# host: www.example.org to reach a virtual host, and path: /healthz requests another page. A service can also have a
+# name, port ranges, its own vips, nodes and policy, affinity: client, allow and deny lists (docs/services.md), and
+# containers (docs/docker.md).
+services: ${flow(serviceTableOf(config).all.map((service) => checked(service, host)))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress and those in the subnets of the VIPs,
 # each with its subnet as the segment name. Nodes on the same L2 segment forward packets without a tunnel.
@@ -157,8 +161,9 @@ function floatingIpsText({ floatingIps }: ConfigFile): string {
 }
 
 /** Adds a health check to a TCP service. UDP services get none, because their request depends on the application. */
-function checked({ protocol, port }: OwnService): object {
-  const check = WEB_PORTS.has(port) ? { type: 'web', timeoutMs: WEB_TIMEOUT_MS } : { type: 'tcp', halfOpen: true }
+function checked({ protocol, port }: OwnService, host: string | undefined): object {
+  const web = { type: 'web', ...(host !== undefined && { host }), learn: true, timeoutMs: WEB_TIMEOUT_MS }
+  const check = WEB_PORTS.has(port) ? web : { type: 'tcp', halfOpen: true }
   return { protocol, port, ...(protocol === 'tcp' && { check }) }
 }
 

@@ -11,7 +11,7 @@ type Sections = Readonly<Record<string, unknown>>
 
 /** A copy, because `lab` may not import `cli`. A test compares it with the output of `dpr init`. */
 export const INIT_SECTIONS: Sections = {
-  services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', timeoutMs: 2_000 } }],
+  services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', learn: true, timeoutMs: 2_000 } }],
   policy: { name: 'above-average', tolerance: 0.05 },
   capacity: 1,
   load: { source: 'requests', countConnections: true },

@@ -28,6 +28,7 @@ import {
 } from '../host-guesses.ts'
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
+import { requireSiteHost, validateSiteHost } from '../site-host.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
@@ -40,6 +41,7 @@ export default class Init extends Command {
     'cluster.key into the directory first. An existing key is validated and kept, even with --force. If an existing ' +
     'configuration matches the flags, nothing changes.'
   static override examples = [
+    '<%= config.bin %> init --services tcp/80,tcp/443 --host www.example.org',
     '<%= config.bin %> init --services tcp/80,tcp/443 --seeds 203.0.113.7',
     '<%= config.bin %> init --services tcp/80,tcp/443 --floating-ip 203.0.113.10 --provider hetzner',
     '<%= config.bin %> init --published 10.1.0.101 --published-ranges 10.1.0.96/28 --seeds 10.1.0.2:7600',
@@ -49,9 +51,10 @@ export default class Init extends Command {
     force: Flags.boolean({ summary: 'overwrite an existing configuration file, but keep the cluster key' }),
     'key-only': Flags.boolean({
       summary: 'generate only the cluster key',
-      exclusive: ['force', ...Object.keys(overrideFlags('init'))],
+      exclusive: ['force', 'host', ...Object.keys(overrideFlags('init'))],
     }),
     ...overrideFlags('init'),
+    host: Flags.string({ summary: "the web site's host name, which the health checks request", helpValue: 'NAME' }),
   }
 
   override async run(): Promise<void> {
@@ -81,12 +84,14 @@ export default class Init extends Command {
       localClients: true,
     } as const
     const config: ConfigFile = { ...given, encryption, ...newKeys }
-    const text = renderConfig(config, hasPlaceholder)
+    if (flags.host !== undefined) validateSiteHost(flags.host, config)
+    const text = renderConfig(config, hasPlaceholder, flags.host)
     // Validate the text with the daemon's parser before writing it.
     parseConfig(text, configFile)
 
     if (!flags.force && existsSync(configFile)) {
       const present = sameAnswers(configFile, answers, given)
+      if (flags.host !== undefined) requireSiteHost(flags.host, configFile, present)
       return this.log(`nothing to do: ${configFile} already exists, for ${present.name} at ${hostAddress(present)}`)
     }
     refuseUnsupportedInterface(config)

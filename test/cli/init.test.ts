@@ -135,9 +135,30 @@ describe('dpr init', () => {
   test('web ports get a web check, other TCP ports a half-open check', async () => {
     await init(...ADDRESS, '--services', 'tcp/443,udp/443,tcp/25')
     expect(readFileSync(config, 'utf8')).toContain(
-      '\nservices: [{ protocol: "tcp", port: 443, check: { type: "web", timeoutMs: 2000 } }, ' +
+      '\nservices: [{ protocol: "tcp", port: 443, check: { type: "web", learn: true, timeoutMs: 2000 } }, ' +
         '{ protocol: "udp", port: 443 }, { protocol: "tcp", port: 25, check: { type: "tcp", halfOpen: true } }]\n',
     )
+  })
+
+  test('--host names the site in the web checks, and is compared in a second run', async () => {
+    const withHost = (host: string) => init(...ADDRESS, '--services', 'tcp/80,tcp/443,tcp/25', '--host', host)
+    await withHost('www.example.org')
+    const { services } = loadConfig({ file: config, env: {}, flags: {} })
+    expect(services.map(({ check }) => check?.host)).toEqual(['www.example.org', 'www.example.org', undefined])
+    expect((await withHost('www.example.org')).stdout).toMatch(/^nothing to do/u)
+    expect((await withHost('shop.example.org')).stderr.join(' ')).toContain('no check has host shop.example.org')
+  })
+
+  test.each([
+    ['https://www.example.net/', 'tcp/80', 'use www.example.net'],
+    ['bücher.example', 'tcp/80', 'use xn--bcher-kva.example'],
+    ['example.org,example.net', 'tcp/80', 'use one name'],
+    ['*.example.org', 'tcp/80', 'use one name'],
+    ['www.example.org', 'tcp/25,udp/443', 'needs a service on a web port'],
+  ])('--host %s is refused for %s', async (host, services, message) => {
+    const { exitCode, stderr } = await init(...ADDRESS, '--services', services, '--host', host)
+    expect(stderr.join(' ')).toContain(message)
+    expect([exitCode, existsSync(dir)]).toEqual([2, false])
   })
 
   test('a second run changes nothing if an earlier version wrote no health checks', async () => {

@@ -118,10 +118,7 @@ test('a web site on rented servers', async () => {
   await joinOthers(await typed(FIRST, onFirst), onOthers)
   expect(await typed(FIRST, page.inline('dpr peers'))).toMatch(/(?: alive [^]*){3}/u)
   expect(await typed(FIRST, page.inline('dpr doctor --cluster'))).toMatch(/^ok +paths /mu)
-  for (const host of HOSTS) {
-    await replaceServices(host, page.blocks('yaml')[0]!)
-    await typed(host, page.inline('dpr node reload'))
-  }
+  for (const host of HOSTS) await untilPrints(host, 'dpr status', /tcp\/443 .*status 200/u)
 
   await typed(FIRST, page.inline('dpr policy set ring'))
   await untilAnsweredBy(requests, HOSTS)

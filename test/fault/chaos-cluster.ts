@@ -32,7 +32,7 @@ const NETWORKS: Readonly<Record<Mode, LabSpecOptions>> = {
 export const MODES = Object.keys(NETWORKS) as Mode[]
 
 const SERVICES = [
-  { protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', timeoutMs: 2_000 } },
+  { protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', learn: true, timeoutMs: 2_000 } },
   { protocol: 'udp', port: SERVICE_PORT },
 ]
 const NODE = [process.execPath, '--disable-warning=ExperimentalWarning']

@@ -636,7 +636,7 @@ export const DERIVED_CONDITIONS = {
   'check-missing': warning(
     'node',
     'A TCP service has no health check',
-    'add `check: { type: tcp, halfOpen: true }` to the service in the configuration, or `check: { type: web }` for a web server',
+    'add `check: { type: tcp, halfOpen: true }` to the service in the configuration, or `check: { type: web, learn: true }` for a web server',
   ),
 }
 
