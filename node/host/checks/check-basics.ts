@@ -9,6 +9,8 @@ export interface WebResponse {
   /** The last HTTP status. `closed`: the server closed or reset the connection without a response. */
   readonly status: number | 'closed' | 'not-http' | 'tls-failed'
   readonly certificate?: ServerCertificate | undefined
+  /** Without a configured name, the requested name from a certificate. Another name may select another virtual host. */
+  readonly guessedName?: string | undefined
 }
 
 export interface ServerCertificate {
@@ -17,12 +19,19 @@ export interface ServerCertificate {
   /** The validity period, in Unix time. */
   readonly validFromMs: number
   readonly validToMs: number
+  readonly isSelfSigned?: boolean
 }
 
 export type CheckResult =
-  | { outcome: 'passed'; answer?: string; response?: WebResponse }
+  | { outcome: 'passed'; answer?: string; response?: WebResponse; certificate?: ServerCertificate | undefined }
   /** `isClosed`: nothing listens on a separate check port. */
-  | { outcome: 'failed' | 'refused'; why: string; isTimeout?: true; isClosed?: true }
+  | {
+      outcome: 'failed' | 'refused'
+      why: string
+      isTimeout?: true
+      isClosed?: true
+      certificate?: ServerCertificate | undefined
+    }
   /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
   | { outcome: 'unknown'; why: string }
 
@@ -53,6 +62,8 @@ export interface CheckSpec {
   /** Absolute path of the check program. */
   readonly command?: string | undefined
   readonly args?: readonly string[] | undefined
+  /** Increases when a check is created or restarted. A run reuses no request that began before its generation. */
+  readonly generation?: number
 }
 
 export const ADDRESS_MISSING: CheckResult = { outcome: 'failed', why: 'the address is not configured on this host' }

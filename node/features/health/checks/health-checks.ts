@@ -69,6 +69,7 @@ interface Check {
   readonly target: OwnService
   readonly address: string
   readonly spec: CheckSpec
+  readonly generation: number
   readonly jitter: Jitter
   state: CheckState
   /** Summary of the latest check result. */
@@ -97,6 +98,7 @@ export class HealthChecks {
   #addressesOf: AddressesOf = () => []
   #dueMs = Infinity
   #nowMs = 0
+  #generation = 0
   /** Service health for IPv4 and IPv6; undefined if a change has outdated it. */
   #health: [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] | undefined
   #results = { passed: 0, failed: 0, refused: 0, unknown: 0 }
@@ -216,6 +218,7 @@ export class HealthChecks {
   }
 
   #adopt(nowMs: number): void {
+    this.#generation++
     const known = this.#checks
     const before = this.#conclude()
     const checked = this.#services.filter(({ check }) => check !== undefined)
@@ -254,6 +257,7 @@ export class HealthChecks {
       target: { name, protocol: service.protocol, port: service.port },
       address,
       spec,
+      generation: this.#generation,
       jitter: new Jitter(hash32(`${this.#seed} ${name} ${address}`)),
       state,
       answer: undefined,
@@ -271,7 +275,7 @@ export class HealthChecks {
   }
 
   async #finish(check: Check, signal: AbortSignal): Promise<void> {
-    const result = await this.#run(check.spec, check.address, check.target, signal)
+    const result = await this.#run({ ...check.spec, generation: check.generation }, check.address, check.target, signal)
     check.running = undefined
     if (signal.aborted) return
     this.#applyResult(check, result)
