@@ -5,6 +5,7 @@
 import { Agent as HttpAgent, request as httpRequest, type IncomingMessage, type RequestOptions } from 'node:http'
 import { Agent as HttpsAgent, request as httpsRequest } from 'node:https'
 import { isIP, isIPv6, type Socket } from 'node:net'
+import type { TLSSocket } from 'node:tls'
 import { keepLocal } from './local-socket.ts'
 
 const HEADER_BYTES_MAX = 16_384
@@ -26,6 +27,8 @@ export interface Get {
   /** Maximum number of body bytes to read. A longer body is truncated, which is not an error. */
   bytesMax: number
   signal: AbortSignal
+  /** Called when the TLS handshake is complete. Sessions are never resumed, so the socket has a certificate. */
+  onSecure?: (socket: TLSSocket) => void
   /** Called when the status and the headers have arrived. */
   onHead?: (head: IncomingMessage) => void
 }
@@ -73,6 +76,15 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
       reject(error)
     }
     request.on('error', fail)
+    request.on('socket', (socket) =>
+      socket.once('secureConnect', () => {
+        try {
+          get.onSecure?.(socket as TLSSocket)
+        } catch (error) {
+          request.destroy(error as Error)
+        }
+      }),
+    )
     request.on('upgrade', (head, socket) => {
       get.onHead?.(head)
       socket.destroy()

@@ -1,14 +1,25 @@
 /**
  * The `web` health check. It needs no site-specific configuration, so it fails only on a refused connection, a timeout
  * or a 5xx status. Any other response passes, even if it is not HTTP. docs/design/placement.md gives the reasons.
+ * A passed result also describes the response, in terms that stay the same while the server does.
  */
 import type { IncomingMessage } from 'node:http'
 import { isIP } from 'node:net'
-import { checkServerIdentity, TLSSocket } from 'node:tls'
+import type { TLSSocket } from 'node:tls'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { WEB_PORTS } from '../../base/config/ports.ts'
-import { httpGet, hostHeader, nameIn } from './http-get.ts'
-import { connectCheck, connectVerdict, timedOut, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { errnoOf } from '../../base/errors.ts'
+import { httpGet, hostHeader, nameIn, type Get } from './http-get.ts'
+import {
+  connectCheck,
+  connectVerdict,
+  timedOut,
+  type CheckSpec,
+  type CheckResult,
+  type ServerCertificate,
+  type WebResponse,
+} from './check-basics.ts'
+import { readCertificate } from './server-certificate.ts'
 
 const REDIRECTS_MAX = 3
 /** 5xx statuses that pass the check, because a working server sends them for a request that it does not support. */
@@ -30,15 +41,28 @@ const REST_MS_MAX = 10_000
  */
 const SHARED_PART = 0.8
 
+const WITHOUT_STATUS = {
+  closed: 'connection closed without a response',
+  'not-http': 'the response is not HTTP/1',
+  'tls-failed': 'TLS handshake failed',
+}
+
 type Scheme = 'http' | 'https'
 
 interface Target {
   readonly way: HairpinAddresses
   readonly port: number
+  /** Host header. Checks of several addresses may share a target, and must not alternate between virtual hosts. */
+  readonly host: string
+  /** Whether `host` is a name rather than an address. */
+  readonly isNamed: boolean
+  generation: number
   responseTimesMs: number[]
-  running: Promise<CheckResult> | undefined
+  running?: Promise<CheckResult> | undefined
   /** Cached result, reused instead of a new request until `untilMs`. */
-  last: { result: CheckResult; untilMs: number } | undefined
+  last?: { result: CheckResult; untilMs: number } | undefined
+  /** The latest response, and the number of consecutive requests that got it. */
+  streak?: { response: string; count: number }
   /** Whether a request that has timed out is still open. */
   hasStraggler: boolean
 }
@@ -57,11 +81,8 @@ export interface WebCheckOptions {
 export class WebCheck {
   readonly #options: Required<WebCheckOptions>
   readonly #targets = new Map<string, Target>()
-  /**
-   * A DNS name from the server's certificate. If no host name is configured, checks on all ports use it to select the
-   * site's virtual host.
-   */
-  #certificateName: string | undefined
+  /** A DNS name from the certificate on each TLS port. It selects the virtual host if no name is configured. */
+  readonly #certificateNames = new Map<number, string>()
 
   constructor(options: WebCheckOptions) {
     this.#options = { now: () => performance.now(), schemeOf, ...options }
@@ -75,7 +96,7 @@ export class WebCheck {
     const target = this.#target(spec, hairpin, port)
     const { last } = target
     if (last === undefined || this.#options.now() >= last.untilMs) {
-      target.running ??= this.#request(spec, target).finally(() => (target.running = undefined))
+      target.running ??= this.#request(spec, target)
       return target.running
     }
     const connected = await connectCheck(spec, hairpin, port, signal)
@@ -85,22 +106,33 @@ export class WebCheck {
   }
 
   #target(spec: CheckSpec, hairpin: HairpinAddresses, port: number): Target {
+    const { generation = 0, host = hostHeader(hairpin.address, port, this.#options.schemeOf(spec, port)) } = spec
+    const isNamed = isIP(nameIn(host)) === 0
     // Several services may check different virtual hosts on one check port.
-    const key = `${hairpin.address} ${port} ${spec.path} ${spec.port === undefined ? '' : spec.host}`
-    const fresh = { way: hairpin, port, responseTimesMs: [], running: undefined, last: undefined, hasStraggler: false }
+    const key = `${hairpin.address} ${port} ${spec.path} ${isNamed || spec.port !== undefined ? host : ''}`
+    const fresh: Target = { way: hairpin, port, host, isNamed, generation, responseTimesMs: [], hasStraggler: false }
     const target = this.#targets.get(key) ?? fresh
+    if (generation > target.generation) Object.assign(target, { generation, running: undefined, last: undefined })
     this.#targets.set(key, target)
     return target
   }
 
   async #request(spec: CheckSpec, target: Target): Promise<CheckResult> {
-    const { now } = this.#options
-    const startedMs = now()
-    const result = await this.#withinTimeout(spec, target)
+    const { generation } = target
+    const startedMs = this.#options.now()
+    const name = this.#guessName(target)
+    let result = await this.#withinTimeout(spec, target)
+    // The request that reveals the site's name may have reached a default site.
+    if (name !== this.#guessName(target)) result = await this.#withinTimeout(spec, target)
+    if (generation !== target.generation) return result
     const { responseTimesMs: times } = target
-    const restMs = result.outcome === 'passed' && times.length > 0 ? REST_FACTOR * Math.min(...times.slice(-2)) : 0
+    // A cached result counts toward `rise` and `fall`, so real requests must first confirm a changed response.
+    const isSettled =
+      result.outcome === 'passed' && countStreak(target, result.response) >= Math.max(spec.rise, spec.fall)
+    const restMs = isSettled && times.length > 0 ? REST_FACTOR * Math.min(...times.slice(-2)) : 0
     const untilMs = startedMs + Math.max(SHARED_PART * spec.intervalMs, Math.min(restMs, REST_MS_MAX))
     target.last = result.outcome === 'passed' || result.outcome === 'failed' ? { result, untilMs } : undefined
+    target.running = undefined
     return result
   }
 
@@ -127,62 +159,74 @@ export class WebCheck {
       : { outcome: 'failed', why: `no response in ${timeoutMs} ms`, isTimeout: true }
   }
 
+  #guessName({ isNamed, port }: Target): string | undefined {
+    const names = this.#certificateNames
+    return isNamed ? undefined : (names.get(port) ?? names.get(Math.min(...names.keys())))
+  }
+
   /** Requests the page, and follows redirects within the site. @returns undefined after a timeout */
   async #follow(spec: CheckSpec, target: Target, timeoutMs: number): Promise<CheckResult | undefined> {
     const { now } = this.#options
-    const { way: hairpin, port } = target
+    const { port, isNamed } = target
     const scheme = this.#options.schemeOf(spec, port)
-    const given = spec.host ?? hostHeader(hairpin.address, port, scheme)
-    const name = isIP(nameIn(given)) === 0 ? undefined : this.#certificateName
-    let page = { host: name === undefined ? given : hostHeader(name, port, scheme), path: spec.path }
+    const guessedName = this.#guessName(target)
+    let page = {
+      host: guessedName === undefined ? target.host : hostHeader(guessedName, port, scheme),
+      path: spec.path,
+    }
+    let certificate: ServerCertificate | undefined
+    let isInHandshake = false
+    const onSecure = (socket: TLSSocket): void => {
+      isInHandshake = false
+      const seen = readCertificate(socket, nameIn(page.host), isNamed)
+      if (seen === undefined) return
+      if (certificate === undefined && !isNamed && seen.otherName) this.#certificateNames.set(port, seen.otherName)
+      // After a redirect to another name, clients depend on both certificates.
+      if (certificate === undefined || (seen.coversName && seen.certificate.validToMs < certificate.validToMs))
+        certificate = seen.certificate
+    }
     const startedMs = now()
     try {
       for (let redirects = 0; ; redirects++) {
-        const head = await this.#head(target, scheme, page, timeoutMs)
+        isInHandshake = scheme === 'https'
+        const head = await this.#head(target, { ...page, scheme, timeoutMs, onSecure })
         if (head === undefined) return undefined
         const next = redirects < REDIRECTS_MAX ? redirectWithinSite(head, scheme, page, port) : undefined
         if (next === undefined) {
           target.responseTimesMs = [...target.responseTimesMs, now() - startedMs].slice(-RESPONSE_TIMES_KEPT)
-          return verdictOnStatus(head.statusCode ?? 0)
+          return verdictOnResponse({ status: head.statusCode ?? 0, certificate, guessedName })
         }
         page = next
       }
     } catch (error) {
-      const needsName = scheme === 'https' && isIP(nameIn(given)) !== 0
-      const advice = needsName ? '; if the server requires SNI, set `host`' : ''
-      return (
-        connectVerdict(error) ?? { outcome: 'passed', answer: `connection accepted, but no HTTP response${advice}` }
-      )
+      // The phase decides, because a TLS alert races with the reset that follows it.
+      const status = isInHandshake ? 'tls-failed' : errnoOf(error)?.startsWith('HPE_') ? 'not-http' : 'closed'
+      const advice = scheme === 'https' && !isNamed ? '; if the server requires SNI, set `host`' : ''
+      return connectVerdict(error) ?? verdictOnResponse({ status, certificate, guessedName }, advice)
     }
   }
 
   /** Resolves with the response headers. The body is still read, so that the server does not see an aborted request. */
   #head(
     { way: hairpin, port }: Target,
-    scheme: Scheme,
-    page: Page,
-    timeoutMs: number,
+    get: Page & Pick<Get, 'scheme' | 'timeoutMs' | 'onSecure'>,
   ): Promise<IncomingMessage | undefined> {
     const { signal } = this.#options
     return new Promise((resolve, reject) => {
-      const onHead = (head: IncomingMessage): void => {
-        if (head.socket instanceof TLSSocket) this.#learnName(head.socket, nameIn(page.host))
-        resolve(head)
-      }
-      const limits = { timeoutMs, bytesMax: BODY_BYTES_MAX, signal }
-      httpGet({ ...hairpin, ...page, ...limits, scheme, port, insecure: true, onHead }).then(
+      httpGet({ ...hairpin, ...get, port, bytesMax: BODY_BYTES_MAX, signal, insecure: true, onHead: resolve }).then(
         () => resolve(undefined),
         reject,
       )
     })
   }
+}
 
-  #learnName(socket: TLSSocket, requested: string): void {
-    const certificate = socket.getPeerCertificate()
-    if (checkServerIdentity(requested, certificate) === undefined) return
-    const names = certificate.subjectaltname?.split(', ') ?? []
-    this.#certificateName = names.find((name) => /^DNS:[a-z\d][a-z\d.-]*$/iu.test(name))?.slice('DNS:'.length)
-  }
+/** Records a response, and returns the length of its streak. The first response is not a change. */
+function countStreak(target: Target, seen: WebResponse | undefined): number {
+  const response = `${seen?.status} ${seen?.certificate?.defects.join()}`
+  const { streak = { response, count: Infinity } } = target
+  target.streak = { response, count: streak.response === response ? streak.count + 1 : 1 }
+  return target.streak.count
 }
 
 interface Page {
@@ -206,8 +250,11 @@ function siteOf(host: string): string {
   return nameIn(host.toLowerCase()).replace(/^www\./u, '')
 }
 
-function verdictOnStatus(status: number): CheckResult {
-  const text = `status ${status}`
-  const isFailure = status >= 500 && status < 600 && !UNSUPPORTED.includes(status)
-  return isFailure ? { outcome: 'failed', why: text } : { outcome: 'passed', answer: text }
+function verdictOnResponse(response: WebResponse, advice = ''): CheckResult {
+  const { status, certificate } = response
+  const text = typeof status === 'number' ? `status ${status}` : WITHOUT_STATUS[status] + advice
+  const isFailure = typeof status === 'number' && status >= 500 && status < 600 && !UNSUPPORTED.includes(status)
+  return isFailure
+    ? { outcome: 'failed', why: text, certificate }
+    : { outcome: 'passed', answer: text, response, certificate }
 }

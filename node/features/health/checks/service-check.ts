@@ -36,7 +36,7 @@ export function serviceCheckRunner({ network, program, shown, destinationsOf }: 
 
 /** Names the check port in the result. A refusal there is only a failure, because the service port may be open. */
 function fromOtherPort(result: CheckResult, port: string): CheckResult {
-  if (result.outcome === 'passed') return { outcome: 'passed', answer: `${port}: ${result.answer ?? 'passed'}` }
+  if (result.outcome === 'passed') return { ...result, answer: `${port}: ${result.answer ?? 'passed'}` }
   const why = `${port}: ${result.why}`
   return result.outcome === 'refused' ? { outcome: 'failed', why, isClosed: true } : { ...result, why }
 }

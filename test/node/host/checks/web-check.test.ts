@@ -69,7 +69,7 @@ function check(port: number, spec: Partial<CheckSpec> = {}) {
 
 it.each([200, 204, 301, 400, 401, 403, 404, 421, 429, 501, 505])('status %s passes', async (status) => {
   const port = await http((_, response) => response.writeHead(status).end())
-  expect(await check(port)).toEqual({ outcome: 'passed', answer: `status ${status}` })
+  expect(await check(port)).toEqual({ outcome: 'passed', answer: `status ${status}`, response: { status } })
 })
 
 it.each([500, 502, 503, 504])('status %s fails', async (status) => {
@@ -100,7 +100,11 @@ it('follows redirects within the site to the application, and no others', async 
   expect(seen.splice(0)).toEqual(['127.0.0.1/', '127.0.0.1/app?a=1', 'example/', `${SITE}/%C3%BC`])
   const others = [`https://${SITE}/`, `http://${SITE}:1/app`, `http://sso.example:${port}/app`, 'http://[', '/']
   for (location of others) {
-    expect(await check(port, { host: SITE }), location).toEqual({ outcome: 'passed', answer: 'status 302' })
+    expect(await check(port, { host: SITE }), location).toEqual({
+      outcome: 'passed',
+      answer: 'status 302',
+      response: { status: 302 },
+    })
   }
   expect(seen).toHaveLength(others.length)
 })
@@ -108,7 +112,7 @@ it('follows redirects within the site to the application, and no others', async 
 it('gives up on endless redirects, and passes', async () => {
   let requests = 0
   const port = await http((_, response) => response.writeHead(302, { location: `/${++requests}` }).end())
-  expect(await check(port)).toEqual({ outcome: 'passed', answer: 'status 302' })
+  expect(await check(port)).toEqual({ outcome: 'passed', answer: 'status 302', response: { status: 302 } })
   expect(requests).toBe(4)
 })
 
@@ -116,8 +120,7 @@ it('finds the virtual host by the name in the certificate, on every port', async
   const site: RequestListener = ({ headers }, response) =>
     response.writeHead(headers.host?.startsWith(`${SITE}:`) === true ? 502 : 200).end()
   const [plain, secure] = [await http(site), await https(identity, site)]
-  expect(await check(secure), 'the default site').toMatchObject({ outcome: 'passed' })
-  expect(await check(secure)).toEqual({ outcome: 'failed', why: 'status 502' })
+  expect(await check(secure)).toMatchObject({ outcome: 'failed', why: 'status 502' })
   expect(await check(plain)).toEqual({ outcome: 'failed', why: 'status 502' })
   expect(await check(secure, { host: 'other.example' }), 'a configured name wins').toMatchObject({ outcome: 'passed' })
 })
@@ -128,8 +131,12 @@ it('passes with advice if TLS needs a name, and sees the application once it has
   const port = await https({ SNICallback }, ({ socket }, response) =>
     response.writeHead((socket as TLSSocket).servername === SITE ? 502 : 200).end(),
   )
-  expect(await check(port)).toEqual({ outcome: 'passed', answer: expect.stringContaining('set `host`') as string })
-  expect(await check(port, { host: SITE })).toEqual({ outcome: 'failed', why: 'status 502' })
+  expect(await check(port)).toEqual({
+    outcome: 'passed',
+    answer: expect.stringContaining('set `host`') as string,
+    response: { status: 'tls-failed' },
+  })
+  expect(await check(port, { host: SITE })).toMatchObject({ outcome: 'failed', why: 'status 502' })
 })
 
 it('a server that hangs fails, and only one request stays open', async () => {
@@ -155,7 +162,7 @@ it('an overloaded server that responds after the timeout gets more time', { tags
   const second = await next()
   await sleep(4 * SHORT.timeoutMs)
   second.end()
-  expect(await result).toEqual({ outcome: 'passed', answer: 'status 200' })
+  expect(await result).toEqual({ outcome: 'passed', answer: 'status 200', response: { status: 200 } })
 })
 
 it('requests an expensive page rarely, but notices a closed port at once', async () => {
