@@ -34,6 +34,7 @@ import { decodeToken } from '../join/token.ts'
 import { sameAnswers } from '../node-config.ts'
 import { paint } from '../output.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
+import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { milliseconds } from '../quantities.ts'
 import { failIfUnfit, renderFindings } from './doctor.ts'
 import { verification, type Verification } from '../join/verification.ts'
@@ -113,6 +114,8 @@ export default class Join extends Command {
       await this.#listAdditions(config, additionsFor(config, token), configFile)
       for (const note of [...floatingIpNotes(config), ...vipRangeNotes(config, networkInterfaces())]) this.log(note)
       if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
+      // A daemon in the background would be killed with this container, and leave its steering filters behind.
+      if (!isRunning && isInOwnContainer()) return this.log(`no daemon was started; ${START_CONTAINER}`)
       const daemon = isRunning ? undefined : await startDaemon(configFile, config.stateDirectory)
       this.log(daemon?.text ?? 'the daemon is already running')
       await this.#waitUntilServing(config, daemon, timeoutMs)

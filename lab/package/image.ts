@@ -13,7 +13,7 @@ import { UnavailableError } from './unavailable.ts'
 const CACHE = join(homedir(), '.cache/dpr/image')
 const BASE_SCRIPT = join(import.meta.dirname, 'image/base.sh')
 const ENTRYPOINT = '/usr/lib/dpr/entrypoint'
-const SCRIPTS = { [ENTRYPOINT]: 'entrypoint.sh', '/usr/sbin/nft': 'nft.sh' }
+const SCRIPTS = { [ENTRYPOINT]: 'entrypoint.sh', '/usr/lib/dpr/guard': 'guard.sh', '/usr/sbin/nft': 'nft.sh' }
 
 /**
  * @param isFast reuses the cached base layer, and does not compress

@@ -7,7 +7,7 @@
  *     npm run package -- [ARTIFACT...] [--machine x64|arm64|all] [--key GPG-KEY] [--fast] [--version V] [--out DIRECTORY]
  *
  * The default is all `ARTIFACTS`; `tar` and `apt` are made from `deb`. `--fast` compresses little, reuses the image's base
- * layer, and makes `deb` the default. `--kubernetes` is the same as the artifact `kubernetes`.
+ * layer, and makes `deb` the default. `--kubernetes` is the same as the artifact `kubernetes`, which includes `image`.
  */
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -25,7 +25,7 @@ import { KEPT_HOME, signingKey } from './signing-key.ts'
 import { buildProgram, MACHINES, writeTree, type Program } from './tree.ts'
 import { UnavailableError } from './unavailable.ts'
 
-const ARTIFACTS = ['deb', 'rpm', 'tar', 'apt', 'kubernetes'] as const
+const ARTIFACTS = ['deb', 'rpm', 'tar', 'apt', 'image', 'kubernetes'] as const
 const OPTIONS = {
   fast: { type: 'boolean', default: false },
   key: { type: 'string' },
@@ -56,7 +56,7 @@ try {
   progress('bundling the program')
   const program = await buildProgram(join(work, 'program'))
   if (wants('deb', 'rpm', 'tar', 'apt')) await packForHosts(program)
-  if (wants('kubernetes')) await packForKubernetes(program)
+  if (wants('image', 'kubernetes')) await packForContainers(program)
 } finally {
   rmSync(work, { recursive: true, force: true })
 }
@@ -115,16 +115,20 @@ async function packForHosts(program: Program): Promise<void> {
 }
 
 /** A missing tool is an error only if the artifact was named, because users without Kubernetes have no Helm. */
-async function packForKubernetes(program: Program): Promise<void> {
+async function packForContainers(program: Program): Promise<void> {
   try {
-    progress('building the Helm chart and the image')
+    progress('building the image')
+    for (const machine of machines) console.log(await packImage(out, program, machine, build, values.fast))
+    if (!wants('kubernetes')) return
+    progress('building the Helm chart')
     const chart = packChart(out, build)
     console.log(chart)
-    for (const machine of machines) console.log(await packImage(out, program, machine, build, values.fast))
     console.log(writeManifest(chart))
   } catch (error) {
     if (!(error instanceof UnavailableError)) throw error
-    console.error(`The Kubernetes artifacts are incomplete: ${error.message}`)
+    console.error(
+      `${wants('kubernetes') ? 'The Kubernetes artifacts are incomplete' : 'No image was built'}: ${error.message}`,
+    )
     if (named.length > 0) process.exitCode = 1
   }
 }

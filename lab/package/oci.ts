@@ -20,14 +20,20 @@ export interface Image {
   config: object
 }
 
+interface Descriptor {
+  mediaType: string
+  digest: string
+  size: number
+}
+
 export function writeOciArchive(target: string, image: Image, isCompressed: boolean): void {
   const { repository, tag, architecture, date, config } = image
   const layout = mkdtempSync(join(tmpdir(), 'dpr-oci-'))
-  const addBlob = (kind: string, bytes: Buffer, digest = digestOf(bytes)): object => {
-    writeInto(join(layout, 'blobs', ...digest.split(':')), bytes)
+  const addBlob = (kind: string, bytes: Buffer, digest = digestOf(bytes)): Descriptor => {
+    writeInto(join(layout, blobPath(digest)), bytes)
     return { mediaType: `${TYPE}.${kind}`, digest, size: bytes.length }
   }
-  const addJson = (kind: string, value: object): object =>
+  const addJson = (kind: string, value: object): Descriptor =>
     addBlob(`${kind}.v1+json`, Buffer.from(JSON.stringify(value)))
   try {
     const layers = image.layers.map((path) => {
@@ -38,10 +44,11 @@ export function writeOciArchive(target: string, image: Image, isCompressed: bool
     })
     const platform = { architecture, os: 'linux' }
     const rootfs = { type: 'layers', diff_ids: layers.map(({ id }) => id) }
+    const configBlob = addJson('config', { created: date.toISOString(), ...platform, config, rootfs })
     const manifest = addJson('manifest', {
       schemaVersion: 2,
       mediaType: `${TYPE}.manifest.v1+json`,
-      config: addJson('config', { created: date.toISOString(), ...platform, config, rootfs }),
+      config: configBlob,
       layers: layers.map(({ blob }) => blob),
     })
     const annotations = { 'io.containerd.image.name': `${repository}:${tag}`, 'org.opencontainers.image.ref.name': tag }
@@ -52,10 +59,21 @@ export function writeOciArchive(target: string, image: Image, isCompressed: bool
     }
     writeInto(join(layout, 'index.json'), JSON.stringify(index))
     writeInto(join(layout, 'oci-layout'), JSON.stringify({ imageLayoutVersion: '1.0.0' }))
+    // Docker's classic image store reads only this file, which `docker save` also adds to the layout.
+    const forDocker = {
+      Config: blobPath(configBlob.digest),
+      RepoTags: [`${repository}:${tag}`],
+      Layers: layers.map(({ blob }) => blobPath(blob.digest)),
+    }
+    writeInto(join(layout, 'manifest.json'), JSON.stringify([forDocker]))
     packDirectory(layout, target, date)
   } finally {
     rmSync(layout, { recursive: true, force: true })
   }
+}
+
+function blobPath(digest: string): string {
+  return `blobs/${digest.replace(':', '/')}`
 }
 
 function digestOf(bytes: Buffer): string {

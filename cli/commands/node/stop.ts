@@ -7,6 +7,7 @@ import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
 import { CONTROL_SOCKET_DEFAULT, controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import { dnsWaitOn, waitForDns } from '../../dns-wait.ts'
+import { isInOwnContainer } from '../../own-container.ts'
 import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { drainText, progressOn } from './drain.ts'
@@ -56,7 +57,8 @@ export default class NodeStop extends Command {
       const isAtBoot =
         flags.socket === CONTROL_SOCKET_DEFAULT &&
         (await import('../../../node/host/boot/systemd-unit.ts')).startsAtBoot()
-      const when = isAtBoot ? 'at the next boot' : 'when its daemon starts again'
+      const start = isInOwnContainer() ? 'its container is restarted, also by a reboot' : 'its daemon starts again'
+      const when = isAtBoot ? 'at the next boot' : `when ${start}`
       if (isAtBoot || stopped.daemonRan)
         this.log(`this node rejoins the cluster ${when}; dpr node remove removes it permanently`)
     }

@@ -7,10 +7,10 @@ umask 022
 root=$1 architecture=$2
 
 # For Node.js and libbpf; for the daemon; for reading the host's firewall; for the shell scripts.
-packages='libstdc++6 libelf1 zlib1g  iproute2 nftables wireguard-tools wireguard-go netbase  iptables  dash busybox base-files'
+packages='libstdc++6 libelf1 zlib1g  iproute2 nftables wireguard-tools wireguard-go netbase  iptables  dash busybox coreutils base-files'
 # The scripts and `dpr doctor` need the first line. The second line is for `kubectl exec`.
-applets='cat dirname grep head readlink sleep stat tr uname
-  cp env id kill less ls mkdir ping ps rm sed tail tar wget'
+applets='cat dirname grep head mkfifo readlink sleep stat tr uname
+  cp id kill less ls mkdir ping ps rm sed tail tar wget'
 
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 [ -f "$keyring" ] || { echo "$keyring is missing: apt install debian-archive-keyring" >&2; exit 1; }
@@ -50,7 +50,11 @@ END
     name=$(dpkg-deb --field "$file" Package)
     # Only maintainer scripts need these.
     case $name in debconf | *awk | libmpfr* | libsigsegv* | libreadline* | readline-common | dpkg | tar | perl-base) continue ;; esac
-    dpkg-deb --extract "$file" "$directory"
+    case $name in
+      # entrypoint.sh needs an option that the env of BusyBox lacks.
+      coreutils) dpkg-deb --fsys-tarfile "$file" | tar -x -C "$directory" ./usr/bin/env ./usr/share/doc/coreutils ;;
+      *) dpkg-deb --extract "$file" "$directory" ;;
+    esac
     dpkg-deb --field "$file" >"$directory/var/lib/dpkg/status.d/$name"
   done
   (
@@ -69,6 +73,7 @@ unpack "$root/opt/nft" trixie nftables
 cd "$root"
 mv usr/sbin/nft usr/sbin/nft-1.0.6
 for applet in $applets; do ln -s busybox "bin/$applet"; done
+ln -s ../usr/bin/env bin/env
 # The maintainer scripts would create the rest.
 rm -rf var/run
 ln -s ../run var/run
