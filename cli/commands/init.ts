@@ -29,6 +29,7 @@ import {
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { requireSiteHost, validateSiteHost } from '../site-host.ts'
+import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
@@ -98,7 +99,8 @@ export default class Init extends Command {
     const isNew = ensureKey(dir, keyFile)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
-    this.log(`${configFile} written: review it, run dpr doctor, then run ${startCommand(configFile)}`)
+    const start = isInOwnContainer() ? START_CONTAINER : `run ${startCommand(configFile)}`
+    this.log(`${configFile} written: review it, run dpr doctor, then ${start}`)
     this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (config.publishNodeAddress === true || config.floatingIps !== undefined) {
       const how = vpn ? `through ${vpn.interface}, which must encrypt it,` : 'unencrypted'
