@@ -77,7 +77,7 @@ package_tools() {
       deb | tar | --fast) named="$named $deb" ;;
       rpm) named="$named $rpm" ;;
       apt) named="$named $repository" ;;
-      kubernetes | --kubernetes) named="$named $deb" ;;
+      image | kubernetes | --kubernetes) named="$named $deb" ;;
       --machine | --key | --version | --out) is_value=1 ;;
       package | --*=*) ;;
       # The build refuses this argument, so it needs no tools.
