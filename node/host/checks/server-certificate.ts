@@ -24,6 +24,7 @@ export function readCertificate(socket: TLSSocket, requested: string, isConfigur
   const issuer = leaf.issuerCertificate
   const first = issuer && issuer.validToDate < leaf.validToDate && leaf.checkIssued(issuer) ? issuer : leaf
   const [validFromMs, validToMs] = [first.validFromDate.getTime(), first.validToDate.getTime()]
+  if (Number.isNaN(validToMs - validFromMs)) return undefined
   const match = isIP(requested) === 0 ? leaf.checkHost(requested.replace(/\.$/u, '')) : leaf.checkIP(requested)
   const error = socket.authorized ? undefined : String(socket.authorizationError)
   const defects: ServerCertificate['defects'][number][] = []

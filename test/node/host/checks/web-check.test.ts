@@ -11,6 +11,7 @@ import { createSecureContext, type TLSSocket } from 'node:tls'
 import { beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import type { CheckSpec } from '../../../../node/host/checks/check-basics.ts'
 import { WebCheck } from '../../../../node/host/checks/web-check.ts'
+import { issue } from '../../../certificates.ts'
 import { temporaryDirectory } from '../../../temporary.ts'
 
 const WAY = { address: '127.0.0.1', localAddress: '127.0.0.1' }
@@ -77,14 +78,14 @@ it.each([500, 502, 503, 504])('status %s fails', async (status) => {
   expect(await check(port)).toEqual({ outcome: 'failed', why: `status ${status}` })
 })
 
-it.each<[string, (socket: Socket) => void]>([
-  ['speaks another protocol', (socket) => socket.end('SSH-2.0-OpenSSH_9.2\r\n')],
-  ['closes without a response', (socket) => socket.once('data', () => socket.end())],
-  ['resets', (socket) => socket.once('data', () => socket.resetAndDestroy())],
-  ['switches protocols', (socket) => socket.write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: a\r\n\r\n')],
-  ['sends headers and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n')],
-])('a server that %s passes', async (_, speak) => {
-  expect(await check(await listening(createServer(speak)))).toMatchObject({ outcome: 'passed' })
+it.each<[string, (socket: Socket) => void, string | number]>([
+  ['speaks another protocol', (socket) => socket.end('SSH-2.0-OpenSSH_9.2\r\n'), 'not-http'],
+  ['closes without a response', (socket) => socket.once('data', () => socket.end()), 'closed'],
+  ['resets', (socket) => socket.once('data', () => socket.resetAndDestroy()), 'closed'],
+  ['switches protocols', (socket) => socket.write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: a\r\n\r\n'), 101],
+  ['sends headers and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n'), 200],
+])('a server that %s passes', async (_, speak, status) => {
+  expect(await check(await listening(createServer(speak)))).toMatchObject({ outcome: 'passed', response: { status } })
 })
 
 it('follows redirects within the site to the application, and no others', async () => {
@@ -204,4 +205,56 @@ it('checks that reach one server by several addresses share a request', async ()
   expect(results.map(({ outcome }) => outcome)).toEqual(['passed', 'passed', 'passed'])
   nowMs += 900
   expect(await checkNow(port)).toMatchObject({ outcome: 'failed' })
+})
+
+it.each([
+  ['TLSv1.2', 'tls-failed'],
+  ['TLSv1.3', 'closed'],
+])('a %s server that requires a client certificate is always %s', async (maxVersion, status) => {
+  const port = await https({ ...identity, maxVersion, requestCert: true }, (_, response) => response.end())
+  for (let i = 0; i < 3; i++) expect(await check(port)).toMatchObject({ outcome: 'passed', response: { status } })
+})
+
+it('TLS ports with different certificates each keep their name', async () => {
+  const identities = [identity, issue(directory, 'other.example', [-1, 1])]
+  const ports = await Promise.all(identities.map((one) => https(one, (_, response) => response.end())))
+  for (const at of [0, 1, 0, 1])
+    expect(await check(ports[at]!)).toMatchObject({ response: { guessedName: [SITE, 'other.example'][at] } })
+})
+
+it('addresses that share a target use one Host header, but a name has its own target', async () => {
+  const seen: unknown[] = []
+  const port = await http(({ headers }, response) => response.end(String(seen.push(headers.host))))
+  for (const host of ['192.0.2.1', '192.0.2.2']) await check(port, { host })
+  await checkNow(port, { host: SITE })
+  expect(seen).toEqual(['192.0.2.1', '192.0.2.1', SITE])
+})
+
+it('a restarted check uses neither a cached result nor an earlier request', async () => {
+  const held = Promise.withResolvers<ServerResponse>()
+  let requests = 0
+  const port = await http((_, response) =>
+    ++requests === 2 ? held.resolve(response) : response.writeHead(requests === 1 ? 200 : 502).end(),
+  )
+  await checkNow(port, { generation: 1 })
+  const earlier = checkNow(port, { generation: 2 })
+  await Promise.race([held.promise, earlier])
+  expect(requests).toBe(2)
+  expect(await checkNow(port, { generation: 3 })).toMatchObject({ outcome: 'failed' })
+  ;(await held.promise).end()
+  await earlier
+  expect(await checkNow(port, { generation: 3 })).toMatchObject({ outcome: 'failed' })
+  expect(requests).toBe(3)
+})
+
+it('one unusual response of an expensive page is not repeated from the cache', async () => {
+  let requests = 0
+  const port = await http((_, response) => {
+    nowMs += 300
+    response.writeHead(++requests === 2 ? 404 : 200).end()
+  })
+  await check(port)
+  expect(await check(port)).toMatchObject({ answer: 'status 404' })
+  nowMs += 700
+  expect(await checkNow(port)).toMatchObject({ answer: 'status 200' })
 })
