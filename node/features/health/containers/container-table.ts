@@ -1,0 +1,138 @@
+/**
+ * The state of the containers that services select. Pure. An event can only take a container out of service and mark it
+ * as stale. Only an inspection puts it into service, so the order of lists and events does not matter.
+ *
+ *     stopped ── start ──▶ starting ──▶ ready ◀──▶ unhealthy, paused
+ *        ▲                              │   ▲
+ *        │                  stop signal ▼   │ still running after its stop timeout
+ *        └──────────── die ─────────── stopping
+ */
+import { labelKey } from '../../../base/config/container-keys.ts'
+import type { Container, ContainerEvent, ListedContainer } from '../../../host/containers/engine.ts'
+
+/** Each selected container costs one request per list. */
+export const CONTAINERS_MAX = 2_048
+const [SIGKILL, SIGTERM] = [9, 15]
+/** Docker's default, and the limit for a container whose stop never times out. */
+const STOP_TIMEOUT_MS = 10_000
+const STOP_TIMEOUT_MS_MAX = 3_600_000
+/** Time for the SIGKILL that follows the stop timeout. */
+const KILL_MS = 2_000
+/** `docker compose run` copies the service's labels to a container that does not serve. */
+const ONE_OFF = 'com.docker.compose.oneoff=True'
+/** In an event, these attributes replace the labels with the same key. */
+const ATTRIBUTES = new Set(['name', 'image'])
+const STATUS_AFTER = new Map([
+  ['start', 'starting'],
+  ['die', 'exited'],
+  ['pause', 'paused'],
+])
+
+/** Best first. */
+const PHASES = ['ready', 'unhealthy', 'stopping', 'starting', 'paused', 'restarting', 'stopped'] as const
+export type Phase = (typeof PHASES)[number]
+
+/** The labels that a container must all have. */
+export type Selector = readonly string[]
+
+export interface ContainerState {
+  id: string
+  name: string
+  phase: Phase
+}
+
+interface Entry {
+  container: Container
+  /** When each signal was last sent since the start. The stop signal may not be known yet. */
+  readonly signals: Map<number | undefined, number>
+}
+
+export class ContainerTable {
+  selectors: readonly Selector[] = []
+  /** The ids of the containers to inspect. */
+  readonly stale = new Set<string>()
+  /** Set when a container was ignored because of `CONTAINERS_MAX`. */
+  hasOverflowed = false
+  readonly #entries = new Map<string, Entry>()
+
+  /** Call it before a new list. Inspections then find the containers that are gone. */
+  invalidate(): void {
+    this.hasOverflowed = false
+    for (const id of this.#entries.keys()) this.stale.add(id)
+  }
+
+  listed({ id, labels }: ListedContainer): void {
+    if (this.#selecting(labels).length > 0) this.#add(id)
+  }
+
+  /** @returns whether the event is about a selected container */
+  observe({ id, labels, action, signal }: ContainerEvent, nowMs: number): boolean {
+    if (action === 'destroy') return this.#remove(id)
+    const mayHave = (label: string): boolean => labels.includes(label) || ATTRIBUTES.has(labelKey(label))
+    if (this.selectors.some((selector) => selector.every(mayHave))) this.#add(id)
+    const entry = this.#entries.get(id)
+    if (entry === undefined) return false
+    if (action === 'kill' && signal !== undefined) entry.signals.set(signal, nowMs)
+    else this.stale.add(id)
+    if (action === 'start') entry.signals.clear()
+    const status = STATUS_AFTER.get(action)
+    if (status !== undefined) entry.container = { ...entry.container, status, startedAt: undefined }
+    return true
+  }
+
+  /** Begins an inspection. @returns a function that applies the result, unless an event has overtaken it */
+  inspecting(id: string): (found: Container | undefined) => void {
+    this.stale.delete(id)
+    const before = this.#entries.get(id)?.container
+    return (found) => {
+      const entry = this.#entries.get(id)
+      if (entry === undefined || entry.container !== before) return
+      const labels = this.#selecting(found?.labels ?? []).flat()
+      if (found === undefined || labels.length === 0) return void this.#remove(id)
+      if (before.startedAt !== undefined && before.startedAt !== found.startedAt) entry.signals.clear()
+      entry.container = { ...found, labels }
+    }
+  }
+
+  /** Returns the selected container that is closest to serving. */
+  best(selector: Selector, nowMs: number): ContainerState | undefined {
+    let best: ContainerState | undefined
+    for (const [id, entry] of this.#entries) {
+      const { name, labels } = entry.container
+      if (!selector.every((label) => labels.includes(label))) continue
+      const phase = phaseOf(entry, nowMs)
+      if (best === undefined || PHASES.indexOf(phase) <= PHASES.indexOf(best.phase)) best = { id, name, phase }
+      if (phase === 'ready') break
+    }
+    return best
+  }
+
+  /** Forgets the stops that only an inspection has shown, because they have no timeout. */
+  disconnected(): void {
+    for (const [id, { container }] of this.#entries) if (container.status === 'stopping') this.#remove(id)
+  }
+
+  #selecting(labels: readonly string[]): Selector[] {
+    return labels.includes(ONE_OFF) ? [] : this.selectors.filter((all) => all.every((one) => labels.includes(one)))
+  }
+
+  #add(id: string): void {
+    if (this.#entries.has(id)) return
+    if (this.#entries.size >= CONTAINERS_MAX) return void (this.hasOverflowed = true)
+    this.#entries.set(id, { container: { id, name: id, labels: [], status: 'created' }, signals: new Map() })
+    this.stale.add(id)
+  }
+
+  #remove(id: string): boolean {
+    this.stale.delete(id)
+    return this.#entries.delete(id)
+  }
+}
+
+function phaseOf({ container, signals }: Entry, nowMs: number): Phase {
+  const { status, health, stopSignal, stopTimeoutMs = STOP_TIMEOUT_MS } = container
+  if (status !== 'running') return PHASES.find((phase) => phase === status) ?? 'stopped'
+  const signalledMs = Math.max(...[stopSignal, SIGTERM, SIGKILL].map((signal) => signals.get(signal) ?? -Infinity))
+  if (nowMs < signalledMs + Math.min(stopTimeoutMs, STOP_TIMEOUT_MS_MAX) + KILL_MS) return 'stopping'
+  return health === 'starting' || health === 'unhealthy' ? health : 'ready'
+}

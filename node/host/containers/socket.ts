@@ -1,0 +1,22 @@
+/** Finds the socket of the container engine, and detects when a connection to it would start Docker. */
+import { execFile } from 'node:child_process'
+import { existsSync } from 'node:fs'
+
+const DOCKER = '/var/run/docker.sock'
+const PODMAN = '/run/podman/podman.sock'
+const SYSTEMCTL_TIMEOUT_MS = 2_000
+
+export function defaultSocket(env: NodeJS.ProcessEnv, exists: (path: string) => boolean = existsSync): string {
+  return /^unix:\/\/(\/.+)$/u.exec(env['DOCKER_HOST'] ?? '')?.[1] ?? [DOCKER, PODMAN].find(exists) ?? DOCKER
+}
+
+/** Whether systemd holds the socket for a stopped dockerd. Podman is exempt, because it is meant to start on demand. */
+export async function wouldStartDocker(socket: string): Promise<boolean> {
+  if (![socket, `/var${socket}`].includes(DOCKER) || !existsSync('/run/systemd/system')) return false
+  const { promise, resolve } = Promise.withResolvers<string>()
+  const args = ['is-active', 'docker.socket', 'docker.service']
+  // systemctl would send its exit status to the daemon's NOTIFY_SOCKET.
+  const options = { timeout: SYSTEMCTL_TIMEOUT_MS, env: { PATH: process.env['PATH'] } }
+  execFile('systemctl', args, options, (_error, output) => resolve(output))
+  return /^active\n(?:inactive|deactivating|failed)\n/u.test(await promise)
+}
