@@ -38,6 +38,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   clusterKeyFile: false,
   published: false,
   kubernetes: false,
+  docker: false,
   attachments: false,
   capacity: false,
   datapath: false,
@@ -65,6 +66,7 @@ const TO_ADD: Readonly<Record<string, string>> = {
   'gossip.otherClusterKeyFiles': 'a key rotation is in progress; copy the other keys, or this node will be locked out',
   'load.url': 'set load.source: http with a URL for this host; until then, this node counts flows',
   attachments: "list this host's interfaces, with the same segment names",
+  'docker.socket': "set it if this host's Docker or Podman socket is not at the usual path",
   'metrics.listen': 'set it if Prometheus should scrape this node',
 }
 

@@ -6,6 +6,7 @@ import type { ZlibOptions } from 'node:zlib'
 import type { SeedOutcome } from '../../gossip/links/seeds.ts'
 import type { MemberNetworkOptions, MemberNetwork } from '../../gossip/network.ts'
 import type { FloatingIpSettings } from '../base/config/keys.ts'
+import type { OpenContainerEngine } from './containers/engine.ts'
 import type { NamesSettings } from './dns/open.ts'
 import type { DnsProvider } from './dns/provider.ts'
 import type { Files, StateDirectories } from './files.ts'
@@ -74,6 +75,7 @@ export interface Host extends EarlyHost {
   readonly gossip: HostGossip
   readonly probes: HostProbes
   readonly runProgram: RunProgram
+  readonly openContainerEngine: OpenContainerEngine
   readonly providers: HostProviders
   readonly servers: HostServers
   readonly resources: HostResources

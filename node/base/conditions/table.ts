@@ -308,6 +308,23 @@ export const RAISED_CONDITIONS = {
     'run `dpr doctor` on that node',
     { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
   ),
+  'container-unhealthy': warning(
+    'node',
+    "A service's container fails its HEALTHCHECK",
+    'run `docker inspect` on that node',
+    { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
+  ),
+  'container-unmatched': warning(
+    'node',
+    "No container on the node has the labels in a service's `containers`",
+    'start the container, or correct the labels',
+    { textAdvises: true, hasDoctorCheck: true },
+  ),
+  'docker-unavailable': warning(
+    'node',
+    'The daemon cannot read Docker or Podman, so `containers` has no effect',
+    "check that the engine responds, and that `docker.socket` is its socket and is writable for the daemon's user or group",
+  ),
   'servers-omitted': warning(
     'node',
     'More backend servers refuse connections than the status lists',

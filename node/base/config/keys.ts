@@ -11,6 +11,7 @@ import { namesSchema } from './dns-keys.ts'
 import { floatingIpsSchema } from './floating-ip-keys.ts'
 import { key, NOTES, type KeyNotes } from './key-notes.ts'
 import { kubernetesSchema } from './kubernetes-keys.ts'
+import { dockerSchema } from './container-keys.ts'
 import { servicesSchema } from './service-keys.ts'
 import * as a from './values.ts'
 import { defaultWireguardDevice } from './wireguard-device.ts'
@@ -260,6 +261,7 @@ export const configSchema = a.section({
   /** If the section is set, the node serves VIPs that a provider's API moves. */
   floatingIps: floatingIpsSchema.optional(),
   services: servicesSchema,
+  docker: dockerSchema.optional(),
   /** If the section is set, the services and VIPs come from the Kubernetes API. */
   kubernetes: kubernetesSchema.optional(),
   attachments: key(

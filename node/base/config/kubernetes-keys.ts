@@ -112,6 +112,7 @@ export const kubernetesFits: Rule = (sections) => {
   return [
     ...poolProblems(kubernetes),
     ...surplus.map(([name]) => ({ path: [name], because, remedy: 'remove the key, and create Services instead' })),
+    ...(sections.docker ? [{ path: ['docker'], because, remedy: 'remove it, and use readiness probes' }] : []),
     ...(addressing === 'nat' ? [{ path: ['addressing'], because, remedy: 'use another addressing mode' }] : []),
     ...(hasBothModes
       ? [{ path: ['publishNodeAddress'], because: `${because} with a pool`, remedy: 'use either node IPs or a pool' }]

@@ -1,5 +1,6 @@
 /** Defines the keys of `services`. Rules that involve several keys are in service-rules.ts. */
 import { POLICY_NAMES } from '../../../policy/types.ts'
+import { containersSchema } from './container-keys.ts'
 import { key } from './key-notes.ts'
 import * as a from './values.ts'
 
@@ -165,6 +166,7 @@ const service = a.service({
     otherwise: 'none',
     is: 'clients that may not connect, even if `allow` lists them',
   }),
+  containers: containersSchema,
   check: check.optional(),
 })
 

@@ -149,6 +149,8 @@ export interface ServiceSettingsJson {
   /** Sizes of the access lists; absent without such a list. */
   allowEntries?: number
   denyEntries?: number
+  /** The labels of the service's containers on the responding node. */
+  containers?: string[]
   mode?: 'single-primary' | 'active-passive'
   /** The node names and labels in the `backups` key. */
   backups?: string[]

@@ -20,6 +20,7 @@ export function linuxHost(early: EarlyHost): Host {
     gossip: { network: createLibp2pNetwork, probeSeeds, lookup: lookupName, mdns: (options) => new Mdns(options) },
     probes: linuxProbes,
     runProgram,
+    openContainerEngine: async (socket) => new (await import('../containers/client.ts')).EngineClient({ socket }),
     providers: { floatingIps: openFloatingIps, dns: openDns },
     servers: { control: createControlServer, metrics: createMetricsServer, console: createConsoleListener },
     resources: linuxResources,

@@ -114,6 +114,7 @@ export function serviceFacts(service: ServiceStatusJson, policy: string): [name:
     ...(service.backups ? [['backups', service.backups.join(', ')] as [string, string]] : []),
     ['policy', policyText(service, policy)],
     ...(optionsText(service) ? [['options', optionsText(service)] as [string, string]] : []),
+    ...(service.containers ? [['containers', service.containers.join(', ')] as [string, string]] : []),
     ['access', accessText(service) || 'all clients'],
   ]
 }

@@ -92,9 +92,11 @@ interface Runner {
   fault: string | undefined
 }
 
+const FAULT_CODES = new Set(['server-refusing', 'container-unhealthy', 'container-unmatched'])
+
 function runnersOn(host: KnownHost): Runner[] {
   const reports = new Map(host.own?.services.map((one) => [one.service, one]))
-  const refusing = (host.own ? reportedConditions(host, host.own) : []).filter(({ code }) => code === 'server-refusing')
+  const refusing = (host.own ? reportedConditions(host, host.own) : []).filter(({ code }) => FAULT_CODES.has(code))
   const faults = new Map(refusing.toReversed().map(({ related, reason }) => [related?.service?.[0], reason]))
   return servicesRunBy(host).map((state) => ({
     host,

@@ -72,6 +72,7 @@ import {
 } from './check.ts'
 import { evaluateVipInterfaces } from './vip-interfaces.ts'
 import { checkConditions } from './conditions.ts'
+import { checkContainers } from './containers.ts'
 import { evaluateVpn } from './vpn.ts'
 
 const DEVICE_USUAL = 'dpr0'
@@ -238,6 +239,7 @@ async function examineServices(
   const withoutEgress = subject.attachments.filter((own) => own.hasIngressQdisc === true).map((own) => own.interface)
   await check('load source', () => evaluateLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
   await check('health checks', () => evaluateHealthChecks(config))
+  await check('containers', () => checkContainers(config))
   await check('affinity', () => evaluateAffinity(config))
   await check('address probes', () => evaluateAddressProbes(config))
   await check('local clients', () => [

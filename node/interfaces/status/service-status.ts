@@ -2,6 +2,7 @@
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { shownAddress } from '../../state/claims.ts'
 import type { ServiceJson, ServiceSettingsJson } from '../../base/schema/control-api.ts'
+import { containerLabels } from '../../base/config/container-keys.ts'
 import { failsClosed, shutsDownSessions } from '../../base/config/gates.ts'
 import { formatPortRange } from '../../base/config/ports.ts'
 import { roleOn } from '../../features/ownership/roles/roles.ts'
@@ -33,6 +34,7 @@ export function serviceSettingsJson(table: ServiceTable): ServiceSettingsJson[] 
       ...(affinity && { affinity }),
       ...(allow && { allowEntries: allow.length }),
       ...(deny && { denyEntries: deny.length }),
+      ...(service.containers !== undefined && { containers: [...containerLabels(service.containers)] }),
       ...(mode && { mode }),
       ...(backups && { backups: [...backups] }),
       ...(failback !== undefined && { failback }),

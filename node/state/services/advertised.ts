@@ -108,11 +108,11 @@ function withoutName({ name: _name, ...unserved }: Serving['unserved'][number]):
 
 const hashes = new WeakMap<Service, Pick<Offer, 'id' | 'digest'>>()
 
-/** Returns the hashes of a service's name and definition. Health checks may differ between nodes and are left out. */
+/** Returns the hashes of a service's name and definition. `check` and `containers` may differ, and are left out. */
 export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
   const known = hashes.get(service)
   if (known !== undefined) return known
-  const { name, port: _port, ports, check: _check, ...keys } = service
+  const { name, port: _port, ports, check: _check, containers: _containers, ...keys } = service
   const isOrdered = (key: string): boolean => service.mode !== undefined && (key === 'nodes' || key === 'backups')
   const sorted = Object.entries(keys)
     .filter(([, value]) => value !== undefined)

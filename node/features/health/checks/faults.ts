@@ -3,7 +3,7 @@
  * Peers then stop redirecting that service to this node, this node redirects its own new connections, and `dpr status`
  * warns. Failed health checks (health-checks.ts) have the same effect.
  *
- * A fault takes a node out of service, so it must be based on an observed refusal or on the configuration. Problems
+ * A fault takes a node out of service, so it must be based on an observation or on the configuration. Problems
  * that are only predicted are reported by `dpr doctor` instead.
  */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
@@ -24,6 +24,8 @@ export interface Fault {
   why: string
   /** Advice for the operator, in complete sentences. */
   remedy: string
+  /** Set if the fault may be mistaken, so panic mode applies. Such a fault has no address and raises no condition. */
+  health?: 'failing'
 }
 
 /** A service whose check is missing counts as refused, not as failing, so that panic mode does not use it either. */
@@ -101,7 +103,7 @@ function familyOf(
   faults: readonly Fault[],
 ): Family {
   const found = checks.filter(({ address }) => accepted.has(address))
-  const places = new Set(faults.map(({ address }) => address))
+  const places = new Set(faults.filter(isRefusal).map(({ address }) => address))
   for (const check of found) if (check.health === 'refused') places.add(check.address)
   const refused = [...places].filter((address): address is string => address !== undefined && accepted.has(address))
   const others = found.filter(({ address }) => !places.has(address)).map(({ health }) => health)
@@ -111,8 +113,12 @@ function familyOf(
   if (isDead || (refused.length > 0 && refused.length === accepted.size)) {
     return { worst: 'refused', refused: [], elsewhere: 'refused' }
   }
-  const elsewhere = worstOf(others)
+  const elsewhere = worstOf([...others, ...faults.flatMap(({ health }) => health ?? [])])
   return { worst: refused.length > 0 ? 'refused' : elsewhere, refused, elsewhere }
+}
+
+function isRefusal({ health }: Fault): boolean {
+  return health === undefined
 }
 
 /** Maximum number of addresses listed in one message. */
@@ -128,7 +134,7 @@ const AS_STANDBY = ' If another server has become the primary, start this one on
  * @param singlePrimary names of the single-primary services
  */
 export function faultConditions(faults: readonly Fault[], singlePrimary: readonly string[] = []): Condition[] {
-  const warnings = together(faults).map(({ service, at, why, remedy }): Condition => ({
+  const warnings = together(faults.filter(isRefusal)).map(({ service, at, why, remedy }): Condition => ({
     code: 'server-refusing',
     key: service,
     related: { service: [service] },
@@ -171,7 +177,7 @@ export function faultChanges(before: readonly Fault[], now: readonly Fault[]): F
 
 export function changeTexts({ begun, ended }: FaultChanges<Fault>): FaultChanges<string> {
   return {
-    begun: together(begun).map(({ service, at, why }) => `${service} is refused${at}: ${why}`),
+    begun: together(begun).map(({ service, at, why, health = 'refused' }) => `${service} is ${health}${at}: ${why}`),
     ended: together(ended).map(({ service, at }) => `${service} is healthy${at}`),
   }
 }
@@ -185,7 +191,7 @@ function reasonKey(fault: Fault): string {
 }
 
 /** Groups faults by service and reason, and merges their addresses. */
-function together(faults: readonly Fault[]): { service: string; at: string; why: string; remedy: string }[] {
+function together(faults: readonly Fault[]): (Fault & { at: string })[] {
   const groups = new Map<string, [Fault, ...Fault[]]>()
   for (const fault of faults) {
     const key = JSON.stringify([fault.service, fault.why, fault.remedy])
@@ -194,9 +200,8 @@ function together(faults: readonly Fault[]): { service: string; at: string; why:
     else group.push(fault)
   }
   return [...groups.values()].map((group) => {
-    const [{ service, why, remedy }] = group
     const addresses = group.flatMap(({ address }) => address ?? [])
     const isEverywhere = addresses.length < group.length
-    return { service, at: isEverywhere ? '' : ` at ${someOf(addresses, NAMED_MAX)}`, why, remedy }
+    return { ...group[0], at: isEverywhere ? '' : ` at ${someOf(addresses, NAMED_MAX)}` }
   })
 }

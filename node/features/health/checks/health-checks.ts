@@ -118,6 +118,17 @@ export class HealthChecks {
     this.#adopt(this.#nowMs)
   }
 
+  /** Runs a service's checks again at the next tick. Their results then apply immediately. */
+  restart(name: string): void {
+    this.#generation++
+    for (const [key, { service, target, spec, address, state, running }] of this.#checks) {
+      if (service !== name) continue
+      running?.abort()
+      this.#checks.set(key, this.#newCheck(target, spec, address, { ...untested(state.sinceMs), health: state.health }))
+    }
+    this.#planNext()
+  }
+
   /**
    * Starts the checks that are due. Cheap enough to call often.
    * @param announced service addresses that this node announces

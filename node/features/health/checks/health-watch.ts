@@ -16,6 +16,7 @@ import type { CheckJson } from '../../../base/schema/control-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import type { Logger } from '../../../base/log.ts'
+import { ContainerWatch } from '../containers/container-watch.ts'
 import { ephemeralPortConflicts } from './ephemeral-ports.ts'
 import {
   changeTexts,
@@ -48,7 +49,7 @@ const FIRST_MS = 1_000
 const FIRST_POLL_MS = 10
 
 export interface HealthWatchOptions {
-  host: Pick<Host, 'clock' | 'files' | 'sockets' | 'probes' | 'runProgram'>
+  host: Pick<Host, 'clock' | 'files' | 'sockets' | 'probes' | 'runProgram' | 'openContainerEngine'>
   config: Config
   services: ServiceTable
   control: { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
@@ -110,6 +111,7 @@ export class HealthWatch {
   readonly #checkScope = new Memo<CheckScope>(isDeepStrictEqual)
   readonly #listeners: ListenerWatch
   readonly #hung: HungServers
+  readonly #containers: ContainerWatch
   #config: Config
   #table: ServiceTable
   /** The services that this node runs, and their ports that need a listener. */
@@ -165,6 +167,17 @@ export class HealthWatch {
           'cannot scan listening sockets; only health checks will detect a stopped server',
         ),
     })
+    this.#containers = new ContainerWatch({
+      open: host.openContainerEngine,
+      nowMs: this.#nowMs,
+      recheck: (service) => {
+        this.#checks.restart(service)
+        this.#listeners.restart(service)
+      },
+      isTested: (service) => this.#checks.isTested(service) && this.#listeners.isTested(service),
+      report: (faults) => this.setFaults('containers', faults),
+    })
+    this.#containers.update(this.#services, config.docker?.socket)
     this.#hung = new HungServers({
       activity: host.sockets.activity,
       failing: () => this.#failingServers(),
@@ -203,12 +216,15 @@ export class HealthWatch {
     // A check program gets only one address, which depends on the listeners if there is an anchor.
     if (this.#usesAnchor === undefined) check()
     this.#listen()
-    await Promise.race([this.#listeners.scanned(), sleep(FIRST_MS)])
+    const timeout = sleep(FIRST_MS)
+    const listed = this.#containers.first()
+    await Promise.race([this.#listeners.scanned(), timeout])
     if (this.#usesAnchor !== undefined) check()
     while (!this.#checks.allTested() && this.#nowMs() < endMs) {
       await sleep(FIRST_POLL_MS)
       check()
     }
+    await Promise.race([listed, timeout])
     this.#advertise()
   }
 
@@ -218,6 +234,7 @@ export class HealthWatch {
     if (own.accepts !== this.#advertisedAccepts && own.accepts.join() !== this.#accepted.join())
       this.#accept(own.accepts)
     this.#advertisedAccepts = own.accepts
+    this.#containers.tick()
     this.#checks.tick(this.#nowMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
     this.#listen()
     this.#hung.tick()
@@ -362,6 +379,7 @@ export class HealthWatch {
     this.#ports = listeningPorts(this.#services)
     this.#accept(this.#accepted)
     this.#checks.update(checked, this.#addressesOf.accepted)
+    this.#containers.update(this.#services, config.docker?.socket)
     this.#advertise()
   }
 
@@ -408,8 +426,14 @@ export class HealthWatch {
     return [
       ...faultConditions(this.#shown(this.#allFaults()), singlePrimary),
       ...this.#listeners.conditions,
+      ...this.#containers.conditions,
       ...withCode('ephemeral-ports-overlap', conflicts),
     ]
+  }
+
+  /** Returns why a service's containers keep it out of service. */
+  containerFault(name: string): string | undefined {
+    return this.#faults.get('containers')?.find(({ service }) => service === name)?.why
   }
 
   /** The services whose health may be about to change. */
@@ -419,6 +443,7 @@ export class HealthWatch {
 
   async stop(): Promise<void> {
     this.#checks.stop()
+    this.#containers.stop()
     this.#stopped.abort()
     await this.#listeners.close()
     await this.#probes.close()
@@ -442,8 +467,12 @@ export class HealthWatch {
   /** Returns the faults of the services that this node runs. */
   #allFaults(): Fault[] {
     const names = new Set(this.#services.map(serviceName))
+    const stopped = new Set(this.#faults.get('containers')?.flatMap(({ service, health }) => (health ? [] : service)))
     const reported = [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
-    return [...missingCheckFaults(this.#services), ...reported]
+    // A stopped container explains the closed port.
+    const isExplained = (fault: Fault): boolean =>
+      stopped.has(fault.service) && this.#faults.get('listeners')?.includes(fault) === true
+    return [...missingCheckFaults(this.#services), ...reported.filter((fault) => !isExplained(fault))]
   }
 
   #advertise(): void {

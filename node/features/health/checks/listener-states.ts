@@ -154,6 +154,20 @@ export class ListenerStates {
     return this.#ports.values().every((families) => families.every(isCovered))
   }
 
+  /** Forgets a service's probe results, so that the next ones apply immediately. */
+  restart(name: string): void {
+    for (const port of this.#portsOf(name)) Object.assign(port, { scanned: [], tracked: new Map(), traffic: undefined })
+  }
+
+  /** Whether each tracked address of a service has a result. */
+  isTested(name: string): boolean {
+    return this.#portsOf(name).every(({ tracked }) => tracked.values().every(({ state }) => state.tested))
+  }
+
+  #portsOf(name: string): Port[] {
+    return [...this.#ports.values()].flat().filter(({ service }) => serviceName(service) === name)
+  }
+
   /** Whether the server of a port has ever had a socket on that port. */
   hadSocket({ protocol, port }: OwnService): boolean {
     return this.#seenBy.entries().some(([key, by]) => by === 'socket' && key.endsWith(` ${protocol}/${port}`))

@@ -30,6 +30,9 @@ export class ListenerWatch {
   readonly #options: ListenerWatchOptions
   readonly #rules: NatRules
   readonly #states = new ListenerStates()
+  /** The services that the next scan restarts, and those that the current scan has restarted. */
+  readonly #toRestart: string[] = []
+  #restarted: string[] = []
   #dueMs = -Infinity
   #running: Promise<void> | undefined
   #isClosed = false
@@ -49,6 +52,8 @@ export class ListenerWatch {
   /** Starts a scan. Call it only if `isDue` is true. */
   scan(what: Omit<ListenerScan, 'listeners'>, nowMs: number): void {
     this.#dueMs = nowMs + SCAN_MS
+    this.#restarted = this.#toRestart.splice(0)
+    for (const name of this.#restarted) this.#states.restart(name)
     this.#running = this.#scan(what)
       .catch(this.#options.failed)
       .finally(() => (this.#running = undefined))
@@ -57,6 +62,18 @@ export class ListenerWatch {
   /** Whether the last scan found a socket for this address and port. */
   has({ protocol, port, address }: Endpoint): boolean {
     return this.#listeners?.has(protocol, port, address) === true
+  }
+
+  /** Makes a scan due, whose results for this service apply immediately. */
+  restart(name: string): void {
+    this.#toRestart.push(name)
+    this.#dueMs = -Infinity
+  }
+
+  /** Whether the results that `restart` has requested have been reported. */
+  isTested(name: string): boolean {
+    const isScanning = this.#running !== undefined && this.#restarted.includes(name)
+    return !isScanning && !this.#toRestart.includes(name) && this.#states.isTested(name)
   }
 
   /** Resolves when the current scan has ended. */

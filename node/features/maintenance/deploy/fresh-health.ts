@@ -32,7 +32,7 @@ const STEP_MS_MAX = 500
 export interface FreshHealthParts {
   clusterState: () => Pick<ClusterState, 'config' | 'own' | 'addresses' | 'services'>
   self: () => ServingNode
-  watch: Pick<HealthWatch, 'update' | 'status'>
+  watch: Pick<HealthWatch, 'update' | 'status' | 'containerFault'>
   readListeners: () => Promise<Pick<Listeners, 'has'>>
   nowMs: () => number
 }
@@ -86,7 +86,7 @@ export class FreshHealth {
       this.#healthyMs.set(name, healthyMs)
       if (healthyMs >= (probed.includes(local) ? probedMs : STABLE_MS)) return []
       if (isHealthy) return name
-      const why = results.find((result) => result.why !== null)?.why
+      const why = watch.containerFault(name) ?? results.find((result) => result.why !== null)?.why
       return `${name} (${why ?? (results.length > 0 ? 'no result yet' : 'connections are refused')})`
     })
   }
