@@ -5,10 +5,13 @@
 import { Agent as HttpAgent, request as httpRequest, type IncomingMessage, type RequestOptions } from 'node:http'
 import { Agent as HttpsAgent, request as httpsRequest } from 'node:https'
 import { isIP, isIPv6, type Socket } from 'node:net'
-import type { TLSSocket } from 'node:tls'
+import { createSecureContext, type SecureContext, type TLSSocket } from 'node:tls'
 import { keepLocal } from './local-socket.ts'
 
 const HEADER_BYTES_MAX = 16_384
+const CONTEXTS_MAX = 64
+/** TLS contexts by CA certificate. Creating one costs about half a millisecond. */
+const contexts = new Map<string | undefined, SecureContext>()
 
 export interface Get {
   scheme: 'http' | 'https'
@@ -27,7 +30,10 @@ export interface Get {
   /** Maximum number of body bytes to read. A longer body is truncated, which is not an error. */
   bytesMax: number
   signal: AbortSignal
-  /** Called when the TLS handshake is complete. Sessions are never resumed, so the socket has a certificate. */
+  /**
+   * Called when the TLS handshake is complete. Sessions are never resumed, so the socket has a certificate.
+   * An exception fails the request.
+   */
   onSecure?: (socket: TLSSocket) => void
   /** Called when the status and the headers have arrived. */
   onHead?: (head: IncomingMessage) => void
@@ -60,7 +66,7 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
   const name = host === undefined ? undefined : nameIn(host)
   const tls = {
     rejectUnauthorized: !get.insecure,
-    ...(get.authority !== undefined && { ca: get.authority }),
+    ...(scheme === 'https' && { secureContext: contextFor(get.authority) }),
     ...(name !== undefined && isIP(name) === 0 && { servername: name }),
   }
   return new Promise((resolve, reject) => {
@@ -105,6 +111,12 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
     })
     request.end()
   })
+}
+
+function contextFor(ca: string | undefined): SecureContext {
+  if (contexts.size > CONTEXTS_MAX) contexts.clear()
+  if (!contexts.has(ca)) contexts.set(ca, createSecureContext({ ca }))
+  return contexts.get(ca)!
 }
 
 /** Returns an agent for one request, which no peer answers in place of this host. */

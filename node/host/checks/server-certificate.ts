@@ -1,7 +1,4 @@
-/**
- * Reads the certificate that a server presents to a health check. `X509Certificate` decodes only the fields that are
- * used, which costs a fraction of `getPeerCertificate`.
- */
+/** Reads the certificate that a server presents to a health check, and finds its defects. */
 import { isIP } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import type { ServerCertificate } from './check-basics.ts'

@@ -189,7 +189,7 @@ export class WebCheck {
     try {
       for (let redirects = 0; ; redirects++) {
         isInHandshake = scheme === 'https'
-        const head = await this.#head(target, { ...page, scheme, timeoutMs, onSecure })
+        const head = await this.#head(target, { ...page, scheme, timeoutMs, authority: spec.authority, onSecure })
         if (head === undefined) return undefined
         const next = redirects < REDIRECTS_MAX ? redirectWithinSite(head, scheme, page, port) : undefined
         if (next === undefined) {
@@ -209,7 +209,7 @@ export class WebCheck {
   /** Resolves with the response headers. The body is still read, so that the server does not see an aborted request. */
   #head(
     { way: hairpin, port }: Target,
-    get: Page & Pick<Get, 'scheme' | 'timeoutMs' | 'onSecure'>,
+    get: Page & Pick<Get, 'scheme' | 'timeoutMs' | 'authority' | 'onSecure'>,
   ): Promise<IncomingMessage | undefined> {
     const { signal } = this.#options
     return new Promise((resolve, reject) => {
