@@ -194,7 +194,7 @@ function nodeOf(runner: Runner, vips: readonly (string | undefined)[]): ServiceN
   if (state.selected === true) node.selected = true
   if (state.backup === true) node.backup = true
   if (report !== undefined) node.checked = report.checked
-  const reason = report?.answer ?? (health === 'healthy' ? undefined : runner.fault)
+  const reason = (health === 'healthy' ? undefined : runner.fault) ?? report?.answer
   if (reason !== undefined) node.reason = reason
   return node
 }

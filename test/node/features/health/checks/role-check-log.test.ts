@@ -23,7 +23,12 @@ it.each([
   const { config, own } = clusterStateOf({ members: [memberOf('h1', {}, { self: true })] })
   const seen: unknown[] = []
   const watch = new HealthWatch({
-    host: { ...earlyLinuxHost(), probes: linuxProbes, runProgram },
+    host: {
+      openContainerEngine: () => Promise.reject(new Error('no service has containers')),
+      ...earlyLinuxHost(),
+      probes: linuxProbes,
+      runProgram,
+    },
     config,
     services,
     control: { clusterState: { own: { ...own, accepts: [A] }, announced: [A] } },

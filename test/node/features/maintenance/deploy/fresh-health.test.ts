@@ -41,6 +41,7 @@ async function afterCommand(service: string, state: NodeState = {}) {
     clusterState: () => ({ ...base, config, own: { ...base.own, accepts: ADDRESSES } }),
     self: () => base.self,
     watch: {
+      containerFault: () => undefined,
       update: (changed, table) => checks.update(checkedServices(linuxFiles, changed, table), addressesOf),
       status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
     },
