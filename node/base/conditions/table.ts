@@ -366,6 +366,16 @@ export const RAISED_CONDITIONS = {
     'A firewall rule names an address or port that `targetPort` or an anchor hides, and DPR cannot apply it',
     "write the rule for the server's port, without a destination address",
   ),
+  'certificate-expiring': warning(
+    'node',
+    "A local server's TLS certificate, or that of its issuer, expires soon",
+    'renew the certificate and reload the server',
+  ),
+  'certificate-expired': warning(
+    'node',
+    "A local server's TLS certificate, or one in its chain, has expired or is not yet valid",
+    "renew the certificate and its chain and reload the server, or correct the host's clock",
+  ),
   'ephemeral-ports-overlap': warning(
     'node',
     'A port range overlaps the ephemeral ports of the host',

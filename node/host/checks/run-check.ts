@@ -4,12 +4,22 @@
  * outside, because DNAT rules for incoming packets may send clients to a container. The returned promise always
  * resolves.
  */
-import { isIPv6 } from 'node:net'
+import { isIP, isIPv6 } from 'node:net'
+import type { TLSSocket } from 'node:tls'
 import type { HairpinAddresses, HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
 import { isAddressMissing } from '../../../system/linux/local-address.ts'
-import { httpGet, hostHeader } from './http-get.ts'
-import { ADDRESS_MISSING, connectCheck, timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { httpGet, hostHeader, nameIn } from './http-get.ts'
+import {
+  ADDRESS_MISSING,
+  connectCheck,
+  timedOut,
+  verdictOn,
+  type CheckSpec,
+  type CheckResult,
+  type ServerCertificate,
+} from './check-basics.ts'
 import { halfOpenCheck } from './half-open-check.ts'
+import { readCertificate } from './server-certificate.ts'
 import { tcpExchangeCheck } from './tcp-exchange-check.ts'
 import { udpCheck } from './udp-check.ts'
 import { schemeOf, type WebCheck } from './web-check.ts'
@@ -66,21 +76,22 @@ async function checkHttp(
   signal: AbortSignal,
 ): Promise<CheckResult> {
   const { path, host, timeoutMs, insecure, authority } = spec
-  const answer = await httpGet({
-    scheme,
-    address,
-    port,
-    path,
-    localAddress,
-    host,
-    insecure,
-    authority,
-    timeoutMs,
-    bytesMax: ANSWER_BYTES_MAX,
-    signal,
-  })
-  if (answer === undefined) return timedOut(spec)
-  const { status } = answer
+  const name = host === undefined ? address : nameIn(host)
+  const seen: { certificate?: ServerCertificate | undefined } = {}
+  // Node.js would close the socket before a rejected certificate can be read, so the check rejects it itself.
+  const onSecure = (socket: TLSSocket): void => {
+    seen.certificate = readCertificate(socket, name, isIP(name) === 0)?.certificate
+    if (!insecure && !socket.authorized) throw new Error(String(socket.authorizationError))
+  }
+  const get = { scheme, address, port, path, localAddress, host, authority, timeoutMs, signal, onSecure }
+  const result = await httpGet({ ...get, insecure: true, bytesMax: ANSWER_BYTES_MAX }).then(
+    (answer) => (answer === undefined ? timedOut(spec) : verdictOnStatus(spec, answer.status)),
+    verdictOn,
+  )
+  return { ...result, ...seen }
+}
+
+function verdictOnStatus(spec: CheckSpec, status: number): CheckResult {
   const isRight = spec.statuses === undefined ? status >= 200 && status < 400 : spec.statuses.includes(status)
   return isRight ? { outcome: 'passed', answer: `status ${status}` } : { outcome: 'failed', why: `status ${status}` }
 }

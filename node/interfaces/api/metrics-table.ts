@@ -297,6 +297,12 @@ export const METRIC_GROUPS = {
     gauge('wireguard_up', '1 while WireGuard is up. Absent if encryption is off.', [], ({ encryption }) =>
       encryption === null ? [] : [[encryption.by === null ? 0 : 1]],
     ),
+    gauge(
+      'certificate_expiry_timestamp_seconds',
+      "Unix time at which the local server's TLS certificate or its issuer expires. Absent unless a `web` or `https` check sees one.",
+      ['service'],
+      (s) => [...(s.health.certificateExpiries ?? [])].map(([service, atMs]): Sample => [atMs / 1_000, service]),
+    ),
     counter('health_checks_total', 'Health checks of local servers, by outcome.', ['outcome'], (s) =>
       byName(s.health.results),
     ),

@@ -17,6 +17,7 @@ import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import type { Logger } from '../../../base/log.ts'
 import { ContainerWatch } from '../containers/container-watch.ts'
+import { CertificateExpiry } from './certificate-expiry.ts'
 import { ephemeralPortConflicts } from './ephemeral-ports.ts'
 import {
   changeTexts,
@@ -85,6 +86,8 @@ export interface HealthFigures {
   services: ReadonlyMap<string, Health>
   /** Number of check results by outcome. */
   results: Readonly<Record<string, number>>
+  /** Expiry of each service's TLS certificate, in ms of Unix time. */
+  certificateExpiries?: ReadonlyMap<string, number>
 }
 
 export class HealthWatch {
@@ -112,6 +115,7 @@ export class HealthWatch {
   readonly #listeners: ListenerWatch
   readonly #hung: HungServers
   readonly #containers: ContainerWatch
+  readonly #certificates = new CertificateExpiry(() => this.#checks.states())
   #config: Config
   #table: ServiceTable
   /** The services that this node runs, and their ports that need a listener. */
@@ -188,15 +192,17 @@ export class HealthWatch {
     })
     this.#checks = new HealthChecks({
       services: checkedServices(this.#host.files, config, services),
-      run: serviceCheckRunner({
-        network: followingRedirects(this.#probes.check, this.#listeners),
-        program: new ProgramCheck(config.name, (program) => {
-          const scope = this.checkScope('check')
-          return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
+      run: this.#certificates.observing(
+        serviceCheckRunner({
+          network: followingRedirects(this.#probes.check, this.#listeners),
+          program: new ProgramCheck(config.name, (program) => {
+            const scope = this.checkScope('check')
+            return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
+          }),
+          shown: (address) => shownBy()(address),
+          destinationsOf: this.#destinationsOf,
         }),
-        shown: (address) => shownBy()(address),
-        destinationsOf: this.#destinationsOf,
-      }),
+      ),
       seed: id,
       onChange: (change) => this.#reportChange(change),
       initial: (name, isIpv6) => {
@@ -427,6 +433,7 @@ export class HealthWatch {
       ...faultConditions(this.#shown(this.#allFaults()), singlePrimary),
       ...this.#listeners.conditions,
       ...this.#containers.conditions,
+      ...this.#certificates.conditions(Date.now()),
       ...withCode('ephemeral-ports-overlap', conflicts),
     ]
   }
@@ -461,7 +468,11 @@ export class HealthWatch {
 
   /** Returns service health and check result counts for metrics. */
   figures(): HealthFigures {
-    return { services: this.#serving.health, results: this.#checks.results() }
+    return {
+      services: this.#serving.health,
+      results: this.#checks.results(),
+      certificateExpiries: this.#certificates.expiries(),
+    }
   }
 
   /** Returns the faults of the services that this node runs. */

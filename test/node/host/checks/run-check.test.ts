@@ -219,8 +219,8 @@ describe('a check', () => {
     const key = readFileSync(join(directory, 'key.pem'))
     const port = await listening(createHttps({ key, cert: certificate }, (_, response) => response.end('well\n')))
     const https = { type: 'https' } as const
-    expect(await check(port, { ...https, insecure: true })).toEqual(passed)
-    expect(await check(port, { ...https, authority: certificate, host: 'www.example' })).toEqual(passed)
+    expect(await check(port, { ...https, insecure: true })).toMatchObject(passed)
+    expect(await check(port, { ...https, authority: certificate, host: 'www.example' })).toMatchObject(passed)
     expect(await check(port, https)).toMatchObject({ outcome: 'failed', why: 'DEPTH_ZERO_SELF_SIGNED_CERT' })
     const otherName = { ...https, authority: certificate, host: 'mail.example' }
     expect(await check(port, otherName)).toMatchObject({ outcome: 'failed', why: 'ERR_TLS_CERT_ALTNAME_INVALID' })
