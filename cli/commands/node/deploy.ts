@@ -22,7 +22,7 @@ export default class NodeDeploy extends Command {
   static override examples = [
     '<%= config.bin %> node deploy -- systemctl restart nginx',
     '<%= config.bin %> node deploy --service tcp/25 -- systemctl restart postfix',
-    "<%= config.bin %> node deploy --timeout 30s -- sh -c 'docker compose pull && docker compose up -d'",
+    "<%= config.bin %> node deploy --timeout 30s -- sh -c 'docker compose pull && docker compose up --wait'",
   ]
   static override strict = false
   static override flags = {
