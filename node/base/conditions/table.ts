@@ -143,7 +143,7 @@ export const RAISED_CONDITIONS = {
   'service-unanswered': critical(
     'service',
     'A UDP server that answered nearly all requests now answers none',
-    'check the server on that node, and give the service a `check`, so that its clients go to other nodes',
+    'check the server on that node, and give the service a `check`, such as `{ type: dns }`, so that its clients go to other nodes',
     { headline: 'not answering', explainedBy: SERVICE_CAUSES },
   ),
 

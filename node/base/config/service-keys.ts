@@ -16,11 +16,12 @@ const ARGUMENTS_MAX = 32
 
 /** Health check of a service. service-rules.ts validates which keys apply to which check type. */
 const check = a.section({
-  type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'program', 'missing']), {
+  type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'dns', 'program', 'missing']), {
     is:
       'health check type. `tcp`: the server accepts a connection. `web`: a GET request (with TLS on ports 443 and ' +
       '8443) neither times out nor returns a 5xx status. `http`, `https`: the server returns one of `statuses` and ' +
-      'the complete response body, or its first 64 KiB. `udp`: the server responds to a datagram. `program`: ' +
+      'the complete response body, or its first 64 KiB. `udp`: the server responds to a datagram. ' +
+      "`dns`: the server responds to a DNS query over the service's protocol. `program`: " +
       '`command` exits with 0. `missing`: never passes; `dpr join` writes it for a check that it cannot copy',
   }),
   port: key(a.integer(1, 65_535).optional(), {
@@ -33,8 +34,9 @@ const check = a.section({
   }),
   path: key(a.httpPath.optional(), { otherwise: '`/`', is: '`web`, `http`, `https`: request path' }),
   host: key(a.hostName.optional(), {
-    otherwise: "the IP address; `web` first tries the names in `names.records` and in the server's certificate",
-    is: '`web`, `http`, `https`: Host header and TLS server name (SNI). With `https`, the certificate must match it',
+    otherwise:
+      "the IP address; `web` first tries the names in `names.records` and in the server's certificate; `dns` resolves no name",
+    is: '`web`, `http`, `https`: Host header and TLS server name (SNI). With `https`, the certificate must match it. `dns`: a name that must have an A record',
   }),
   learn: key(a.flag.optional(), {
     otherwise: '`false`, which only warns; `dpr init` writes `true`',

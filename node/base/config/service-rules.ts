@@ -213,7 +213,7 @@ const ownPortsStay: Rule = (sections) => {
 const CHECK_KEYS = [
   { key: 'halfOpen', types: ['tcp'] },
   { key: 'path', types: ['web', 'http', 'https'] },
-  { key: 'host', types: ['web', 'http', 'https'] },
+  { key: 'host', types: ['web', 'http', 'https', 'dns'] },
   { key: 'learn', types: ['web'] },
   { key: 'statuses', types: ['http', 'https'] },
   { key: 'insecure', types: ['https'] },
@@ -242,6 +242,9 @@ const checksFit: Rule = ({ services }) =>
     return [...problems, { path: at('ca'), because, remedy: 'remove one of the two' }]
   })
 
+/** At most 253 characters in labels of at most 63, and not an IPv4 address. */
+const DNS_NAME = /^(?![\d.]+$)(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?$/u
+
 /** A check needs the keys that say what to test, each in only one form. */
 const checksAreComplete: Rule = ({ services }) =>
   (services ?? []).flatMap((service, index): RuleProblem[] => {
@@ -255,9 +258,12 @@ const checksAreComplete: Rule = ({ services }) =>
       if (check.command === undefined) report('command', '', 'set command to the absolute path of the check program')
       return problems
     }
-    if ((check.type === 'udp') !== (protocol === 'udp') && check.port === undefined) {
+    if (check.type === 'dns' && check.host !== undefined && !DNS_NAME.test(check.host)) {
+      report('host', 'but a dns check needs a name to resolve', 'use a domain name without a port')
+    }
+    if (check.type !== 'dns' && (check.type === 'udp') !== (protocol === 'udp') && check.port === undefined) {
       const [types, other] =
-        protocol === 'udp' ? ['udp or program', 'TCP'] : ['tcp, web, http, https or program', 'UDP']
+        protocol === 'udp' ? ['udp, dns or program', 'TCP'] : ['tcp, web, http, https, dns or program', 'UDP']
       const remedy = `use type ${types}, or set check.port to a ${other} port of the same server`
       report('type', `but the service uses ${protocol.toUpperCase()}`, remedy)
     }

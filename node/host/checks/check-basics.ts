@@ -36,7 +36,7 @@ export type CheckResult =
   | { outcome: 'unknown'; why: string }
 
 export interface CheckSpec {
-  readonly type: 'tcp' | 'web' | 'http' | 'https' | 'udp' | 'program'
+  readonly type: 'tcp' | 'web' | 'http' | 'https' | 'udp' | 'dns' | 'program'
   /** Port to check. Defaults to the service port. */
   readonly port?: number | undefined
   /** Whether a `tcp` check resets the connection before the handshake is complete. */
@@ -59,11 +59,17 @@ export interface CheckSpec {
   readonly sendHex?: string | undefined
   /** Bytes that the response must contain, in hex without spaces. By default any response passes. */
   readonly expectHex?: string | undefined
+  /** For a `dns` check: the service's protocol, and the name that must resolve. */
+  readonly dns?: { readonly protocol: 'tcp' | 'udp'; readonly name: string | undefined }
   /** Absolute path of the check program. */
   readonly command?: string | undefined
   readonly args?: readonly string[] | undefined
   /** Increases when a check is created or restarted. A run reuses no request that began before its generation. */
   readonly generation?: number
+}
+
+export function protocolOf({ type, dns }: CheckSpec): 'tcp' | 'udp' {
+  return dns?.protocol ?? (type === 'udp' ? 'udp' : 'tcp')
 }
 
 export const ADDRESS_MISSING: CheckResult = { outcome: 'failed', why: 'the address is not configured on this host' }

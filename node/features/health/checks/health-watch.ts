@@ -539,13 +539,14 @@ export function checkedServices(
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
     const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
+    const dns = type === 'dns' && { dns: { protocol, name: host } }
     const authority = ca === undefined ? undefined : files.readCa(ca)
     return {
       name,
       protocol,
       port,
       ...(hasGate(service) && { isAtNodeIp: true }),
-      check: { type, path, host, statuses, insecure, authority, ...others, ...payloads },
+      check: { type, path, host, statuses, insecure, authority, ...others, ...payloads, ...dns },
     }
   })
 }

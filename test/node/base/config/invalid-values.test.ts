@@ -344,7 +344,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'a TCP check of a UDP service without a port',
     'services: [{ protocol: udp, port: 53, check: { type: tcp } }]',
     [
-      'c.yaml:4:54: services[0].check.type is "tcp", but the service uses UDP; use type udp or program, or set check.port to a TCP port of the same server',
+      'c.yaml:4:54: services[0].check.type is "tcp", but the service uses UDP; use type udp, dns or program, or set check.port to a TCP port of the same server',
     ],
   ],
   [
