@@ -1,5 +1,5 @@
 /** A simulated host's health checks and port probes. They stay on the machine, so they need no frames. */
-import { type CheckResult, type CheckSpec, timedOut } from '../../../node/host/checks/check-basics.ts'
+import { type CheckResult, type CheckSpec, protocolOf, timedOut } from '../../../node/host/checks/check-basics.ts'
 import type { ServerProbes } from '../../../node/host/probes.ts'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Process } from '../machine/kernel.ts'
@@ -27,7 +27,7 @@ export function serverProbes(node: SimulatedNode, process: Process): ServerProbe
         }
         const giveUp = (): void => finish(timedOut(spec))
         const cancel = process.post(giveUp, spec.timeoutMs)
-        if (!(spec.type === 'udp' ? udp : tcp.listeners).has(port))
+        if (!(protocolOf(spec) === 'udp' ? udp : tcp.listeners).has(port))
           finish({ outcome: 'refused', why: 'connection refused' })
         // The kernel accepts connections for a hung server.
         else if (node.server!.state === 'running' || (spec.type === 'tcp' && spec.expectHex === undefined))
@@ -35,7 +35,7 @@ export function serverProbes(node: SimulatedNode, process: Process): ServerProbe
         else {
           signal.addEventListener('abort', giveUp)
           const connection = { address: ipNumber(address), port, sinceMs: node.stack.now() }
-          if (spec.type !== 'udp') tcp.queued.add(connection)
+          if (protocolOf(spec) === 'tcp') tcp.queued.add(connection)
           node.server!.post(() => {
             tcp.queued.delete(connection)
             finish(respond(spec))

@@ -18,6 +18,7 @@ import {
   type CheckResult,
   type ServerCertificate,
 } from './check-basics.ts'
+import { DnsCheck } from './dns-check.ts'
 import { halfOpenCheck } from './half-open-check.ts'
 import { readCertificate } from './server-certificate.ts'
 import { tcpExchangeCheck } from './tcp-exchange-check.ts'
@@ -34,6 +35,7 @@ export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: 
 const ANSWER_BYTES_MAX = 65_536
 
 export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck): RunCheck {
+  const dns = new DnsCheck()
   const check = async (
     spec: CheckSpec,
     hairpin: HairpinAddresses,
@@ -42,6 +44,7 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
   ): Promise<CheckResult> => {
     try {
       if (spec.type === 'web') return await web.run(spec, hairpin, port, signal)
+      if (spec.type === 'dns') return await dns.run(spec, hairpin, port, signal)
       if (spec.halfOpen === true) return await halfOpenCheck(spec, hairpin, port, signal)
       if (spec.type === 'tcp' && (spec.sendHex ?? spec.expectHex) !== undefined)
         return await tcpExchangeCheck(spec, hairpin, port, signal)

@@ -13,6 +13,7 @@ export function tcpExchangeCheck(
   { address: host, localAddress }: HairpinAddresses,
   port: number,
   signal: AbortSignal,
+  judge = verdictOnResponse,
 ): Promise<CheckResult> {
   return new Promise((resolve) => {
     const socket = keepLocal(connect({ host, port, localAddress, signal, allowHalfOpen: true }))
@@ -21,14 +22,14 @@ export function tcpExchangeCheck(
     const end = (otherwise: CheckResult): void => {
       clearTimeout(timer)
       socket.destroy()
-      resolve(response.length > 0 ? verdictOnResponse(response, spec) : otherwise)
+      resolve(response.length > 0 ? judge(response, spec) : otherwise)
     }
     const timer = setTimeout(() => end(timedOut(spec)), spec.timeoutMs)
     const closed = () => end({ outcome: 'failed', why: 'connection closed without a response' })
     socket.once('connect', () => socket.write(Buffer.from(spec.sendHex ?? '', 'hex')))
     socket.on('data', (chunk: Buffer) => {
       response = Buffer.concat([response, chunk])
-      if (verdictOnResponse(response, spec).outcome === 'passed' || response.length >= RESPONSE_BYTES_MAX) closed()
+      if (judge(response, spec).outcome === 'passed' || response.length >= RESPONSE_BYTES_MAX) closed()
       // A server such as Redis finishes its response and then closes too, so a mismatch need not wait for the timeout.
       else if (!socket.writableEnded) socket.end()
     })

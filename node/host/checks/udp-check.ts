@@ -15,6 +15,7 @@ export async function udpCheck(
   { address, localAddress }: HairpinAddresses,
   port: number,
   signal: AbortSignal,
+  judge = verdictOnResponse,
 ): Promise<CheckResult> {
   const { promise, resolve } = Promise.withResolvers<CheckResult>()
   const onError = (error?: Error | null): void => {
@@ -23,7 +24,7 @@ export async function udpCheck(
   const onAbort = (): void => resolve({ outcome: 'unknown', why: 'aborted' })
   const socket = keepUdpLocal(createSocket(isIPv6(address) ? 'udp6' : 'udp4'))
   socket.on('error', onError)
-  socket.on('message', (response) => resolve(verdictOnResponse(response, spec)))
+  socket.on('message', (response) => resolve(judge(response, spec)))
   socket.on('connect', () => socket.send(Buffer.from(spec.sendHex ?? '', 'hex'), onError))
   socket.bind({ address: localAddress }, () => {
     // If the kernel assigns the closed port under test as the source port, the socket would receive its own request.

@@ -59,6 +59,7 @@ function obstacleToRequests(
   }
 }
 
+const DNS_PORT = 53
 const MYSQL_PORT = 3306
 
 /** Suggests a better health check where the present one misses a failed application, or harms the server. */
@@ -70,6 +71,11 @@ export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name
         `${name} has ${check ? 'a tcp check' : 'no check'}: a web server that hangs or responds with status 5xx ` +
           'counts as healthy',
         'consider check: { type: web, learn: true } for this service',
+      )
+    if (port === DNS_PORT && (check === undefined || check.halfOpen === true))
+      return suggestion(
+        `${name} has ${check ? 'a half-open check' : 'no check'}: a DNS server that hangs counts as healthy`,
+        'consider check: { type: dns } for this service',
       )
     if (check?.type === 'web' && check.learn === undefined)
       return suggestion(

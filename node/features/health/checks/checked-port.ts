@@ -5,9 +5,9 @@ import type { OwnService } from '../../../state/services/service.ts'
 /** A check as it is configured. One of type `missing` never runs (faults.ts). */
 type ConfiguredCheck = Pick<CheckSpec, 'port'> & { readonly type: CheckSpec['type'] | 'missing' }
 
-/** Returns the protocol and port that a check tests. For a program, the protocol is that of the service. */
+/** Returns the protocol and port that a check tests. Types `program` and `dns` have the service's protocol. */
 export function checkedPort({ type, port }: ConfiguredCheck, service: OwnService): OwnService {
-  const protocol = type === 'program' ? service.protocol : type === 'udp' ? 'udp' : 'tcp'
+  const protocol = type === 'program' || type === 'dns' ? service.protocol : type === 'udp' ? 'udp' : 'tcp'
   return { protocol, port: port ?? service.port }
 }
 

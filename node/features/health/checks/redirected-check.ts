@@ -3,13 +3,14 @@
  * source networks or interfaces, so it would otherwise miss the server.
  */
 import type { ListenerWatch } from './listener-watch.ts'
+import { protocolOf } from '../../../host/checks/check-basics.ts'
 import type { RunCheck } from '../../../host/checks/run-check.ts'
 
 export function followingRedirects(run: RunCheck, listeners: Pick<ListenerWatch, 'redirectsOf'>): RunCheck {
   return async (spec, address, port, signal) => {
     const result = await run(spec, address, port, signal)
     if (result.outcome !== 'refused') return result
-    for (const to of await listeners.redirectsOf({ protocol: spec.type === 'udp' ? 'udp' : 'tcp', address, port })) {
+    for (const to of await listeners.redirectsOf({ protocol: protocolOf(spec), address, port })) {
       const seen = await run(spec, to.address, to.port, signal)
       if (seen.outcome === 'passed') return seen
     }
