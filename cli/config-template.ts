@@ -80,7 +80,7 @@ ${floatingIpsText(config)}
 # fails on a timeout or a 5xx status; with learn, also if this node no longer gives its normal response. It needs
 # host: www.example.org to reach a virtual host, and path: /healthz requests another page. A service can also have a
 # name, port ranges, its own vips, nodes and policy, affinity: client, allow and deny lists (docs/services.md), and
-# containers (docs/docker.md).
+# containers (docs/docker.md). Check type dns passes on any DNS response; with host, that name must resolve.
 services: ${flow(serviceTableOf(config).all.map((service) => checked(service, host)))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress and those in the subnets of the VIPs,
@@ -160,8 +160,9 @@ function floatingIpsText({ floatingIps }: ConfigFile): string {
   return ['floatingIps:', ...lines].join('\n')
 }
 
-/** Adds a health check to a TCP service. UDP services get none, because their request depends on the application. */
+/** Adds a health check. UDP services other than DNS get none, because their request depends on the application. */
 function checked({ protocol, port }: OwnService, host: string | undefined): object {
+  if (port === 53) return { protocol, port, check: { type: 'dns' } }
   const web = { type: 'web', ...(host !== undefined && { host }), learn: true, timeoutMs: WEB_TIMEOUT_MS }
   const check = WEB_PORTS.has(port) ? web : { type: 'tcp', halfOpen: true }
   return { protocol, port, ...(protocol === 'tcp' && { check }) }
