@@ -325,6 +325,12 @@ export const RAISED_CONDITIONS = {
     'The daemon cannot read Docker or Podman, so `containers` has no effect',
     "check that the engine responds, and that `docker.socket` is its socket and is writable for the daemon's user or group",
   ),
+  'response-changed': warning(
+    'node',
+    'A web server no longer gives its normal response',
+    'repair the application, or run `dpr health accept` if the change is intended',
+    { textAdvises: true },
+  ),
   'servers-omitted': warning(
     'node',
     'More backend servers refuse connections than the status lists',
