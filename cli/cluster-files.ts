@@ -4,7 +4,15 @@ import { join } from 'node:path'
 import { NodeError, errnoOf } from '../node/base/errors.ts'
 
 /** Members, the cluster-wide policy, bans, weights and deploys. The node's identity is not among them. */
-const FILES = ['members.json', 'settings.json', 'bans.json', 'weights.json', 'deploy.json', 'deploy-grant.json']
+const FILES = [
+  'members.json',
+  'settings.json',
+  'bans.json',
+  'weights.json',
+  'responses.json',
+  'deploy.json',
+  'deploy-grant.json',
+]
 
 /** Call it only while no daemon runs. @returns whether there was any state @throws NodeError E_FILE_UNWRITABLE */
 export function deleteClusterFiles(stateDirectory: string): boolean {

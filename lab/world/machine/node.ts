@@ -4,6 +4,7 @@
  */
 import { createPrivateKey, createPublicKey, hash } from 'node:crypto'
 import { parseIdentity } from '../../../gossip/members/identity.ts'
+import type { WebResponse } from '../../../node/host/checks/check-basics.ts'
 import type { Random } from '../../simulate/random.ts'
 import { SimulatedFilters } from '../datapath/filters.ts'
 import { configOf, type NodeSpec } from '../spec.ts'
@@ -34,6 +35,8 @@ export class SimulatedNode {
   server: SimulatedProcess | undefined
   /** Whether the database on this node is the primary. */
   isPrimary: boolean
+  /** What a `web` check of the server observes. */
+  response: WebResponse = { status: 200 }
   /** Whether an operator has taken the node out of service. */
   isDrained = false
   readonly #world: World

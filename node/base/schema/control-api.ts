@@ -223,6 +223,8 @@ export interface CheckJson {
   why: string | null
   /** The server's response to the latest check. Absent before the first check and in older versions. */
   answer?: string
+  /** The normal response of a `web` check, such as `status 200`. Absent until it is learned. */
+  normal?: string
 }
 
 /** Forwarding paths from this node to a peer, as determined by path probes. */

@@ -48,6 +48,20 @@ export interface DeployJson {
   staysDrained: boolean
   /** The services that the deploy drains and waits for. Absent if it drains the whole node. */
   services?: string[]
+  /** In `checking`: the extra time for which checks with `learn` must pass. Clients add it to their timeout. */
+  watchMs?: number
+  /** In `done`: the changed responses of checks without `learn`. Absent if there are none. */
+  warnings?: string[]
+}
+
+/** Response to `POST /v1/health/accept`. */
+export interface AcceptJson {
+  /** `nodes` are those on which the response counted as a change. */
+  accepted: { service: string; response: string; nodes: string[] }[]
+  /** The nodes that are down, did not respond, or run an older version. */
+  unreached: string[]
+  /** How long an acceptance lasts if no server gives the response. */
+  validForMs: number
 }
 
 /** Response to `GET /v1/deploy`. */

@@ -20,6 +20,7 @@ const STATE_FILES = [
   'kubernetes.json',
   'members.json',
   'reached-at.json',
+  'responses.json',
   'settings.json',
 ]
 const RUNTIME = [
