@@ -31,6 +31,7 @@ import * as longLived from '../node/features/flows/resets/list-messages.ts'
 import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/interfaces/api/flow-request.ts'
 import { BUCKETS } from '../node/features/access/ban-list.ts'
 import * as bans from '../node/features/access/ban-messages.ts'
+import * as responses from '../node/features/health/responses/messages.ts'
 import * as deploy from '../node/features/maintenance/deploy/messages.ts'
 import { PEERS_MAX, readPathTestResponse, TOPIC_PATH_TEST } from '../node/interfaces/doctor/path-test-messages.ts'
 import { TOPIC_HANDSHAKE } from '../node/features/health/ejection/diagnosis.ts'
@@ -484,6 +485,38 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return pull !== undefined
     },
   },
+  'a request about web responses': {
+    valid: [
+      responses.encode({ type: 'report', services: ['tcp/80'] }),
+      responses.encode({ type: 'accept', responses: [{ service: 'web', response: { status: 401, defects: [] } }] }),
+    ],
+    parse: (bytes) => responses.TOPIC_RESPONSES.read(bytes) !== undefined,
+  },
+  'a report of web responses': {
+    valid: [
+      responses.encode([
+        {
+          service: 'web',
+          isIpv6: false,
+          page: 7,
+          isServing: true,
+          rows: [
+            {
+              response: { status: 'closed', defects: [] },
+              normal: { status: 200, defects: ['untrusted'] },
+              isChanged: true,
+              isAccepted: false,
+            },
+          ],
+        },
+      ]),
+    ],
+    parse: (bytes) => {
+      const reports = responses.readReports(bytes)
+      for (const { service } of reports ?? []) expect(service).toMatch(/^[!-~]+$/u)
+      return reports !== undefined
+    },
+  },
   'a deploy request': {
     valid: [deploy.encode({ type: 'vote', attempt: [7, 1], ticket: 3, isHolder: false, isStarted: true })],
     parse: (bytes) => {
@@ -570,6 +603,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_BANS_PUSH: ['a page of bans'],
   TOPIC_BANS_PULL: ['a request for bans', 'a page of bans'],
   TOPIC_DEPLOY: ['a deploy request', 'a deploy response'],
+  TOPIC_RESPONSES: ['a request about web responses', 'a report of web responses'],
   TOPIC_HELD: ['a request for sticky clients', 'a list of sticky clients'],
   TOPIC_PORTS: ['a port report'],
   TOPIC_PATH_TEST: ['a path test request', 'a list of sent test probes', 'a list of arrived test probes'],

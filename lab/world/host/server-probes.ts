@@ -13,10 +13,14 @@ export function serverProbes(node: SimulatedNode, process: Process): ServerProbe
   const { tcp, udp } = node.stack
   const probe: ServerProbes['portProbe'] = async ({ protocol, port }) =>
     (protocol === 'tcp' ? tcp.listeners : udp).has(port) ? 'open' : 'closed'
-  const respond = ({ path }: CheckSpec): CheckResult =>
+  const respond = ({ type, path }: CheckSpec): CheckResult =>
     path === PRIMARY_PATH && !node.isPrimary
       ? { outcome: 'failed', why: 'status 503' }
-      : { outcome: 'passed', answer: 'status 200' }
+      : {
+          outcome: 'passed',
+          answer: `status ${node.response.status}`,
+          ...(type === 'web' && { response: node.response }),
+        }
   return {
     check: (spec, address, port, signal) =>
       new Promise((resolve) => {

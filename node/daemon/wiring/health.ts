@@ -3,6 +3,7 @@ import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import { HealthWatch } from '../../features/health/checks/health-watch.ts'
 import { ClientEvidence } from '../../features/health/evidence/client-evidence.ts'
+import { ResponseWatch } from '../../features/health/responses/response-watch.ts'
 import { GateStates } from '../../features/ownership/roles/gate-states.ts'
 import { DeliveryWatch } from '../../features/tunnels/delivery/delivery-watch.ts'
 import { Saver } from '../../host/files/saver.ts'
@@ -42,7 +43,11 @@ export function wireHealth(wiring: Wiring, core: Core) {
       note: (event) => eventLog.note(event),
       log,
     })
+  const clusterState = () => control.clusterState
+  const responses = new ResponseWatch({ ...saved.stored, membership, clusterState, nowMs: boottimeMs })
+  undo.add('normal responses', () => responses.close())
   const health = new HealthWatch({
+    responses,
     host,
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
     usesAnchor:
@@ -73,6 +78,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
   return {
     deliveryWatch,
     health,
+    responses,
     evidence,
     nodeIpv6,
     gateStates: gates,

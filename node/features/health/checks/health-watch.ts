@@ -11,6 +11,7 @@ import type { Files } from '../../../host/files.ts'
 import type { Host } from '../../../host/host.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { RecordPublisher } from '../../members/record-publisher.ts'
+import type { ResponseWatch } from '../responses/response-watch.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
@@ -55,6 +56,7 @@ export interface HealthWatchOptions {
   services: ServiceTable
   control: { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
   record: Pick<RecordPublisher, 'setHealth'>
+  responses?: Pick<ResponseWatch, 'judging' | 'normalOf'>
   /** Id of this node. */
   id: string
   log: Pick<Logger, 'info' | 'warn'>
@@ -98,6 +100,7 @@ export class HealthWatch {
   readonly #stopped = new AbortController()
   readonly #control: HealthWatchOptions['control']
   readonly #record: HealthWatchOptions['record']
+  readonly #responses: HealthWatchOptions['responses']
   readonly #log: HealthWatchOptions['log']
   readonly #note: HealthWatchOptions['note']
   readonly #shownBy: HealthWatchOptions['shownBy']
@@ -143,6 +146,7 @@ export class HealthWatch {
     this.#canRedirectLocalClients = options.canRedirectLocalClients === true
     this.#control = control
     this.#record = options.record
+    this.#responses = options.responses
     this.#log = log
     this.#note = note
     this.#shownBy = shownBy
@@ -190,19 +194,20 @@ export class HealthWatch {
       onChange: (service, isHung) => this.#reportHung(service, isHung),
       failed: (error) => log.warn({ event: 'health', error }, 'cannot scan sockets; panic mode may use a hung server'),
     })
+    const run = this.#certificates.observing(
+      serviceCheckRunner({
+        network: followingRedirects(this.#probes.check, this.#listeners),
+        program: new ProgramCheck(config.name, (program) => {
+          const scope = this.checkScope('check')
+          return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
+        }),
+        shown: (address) => shownBy()(address),
+        destinationsOf: this.#destinationsOf,
+      }),
+    )
     this.#checks = new HealthChecks({
       services: checkedServices(this.#host.files, config, services),
-      run: this.#certificates.observing(
-        serviceCheckRunner({
-          network: followingRedirects(this.#probes.check, this.#listeners),
-          program: new ProgramCheck(config.name, (program) => {
-            const scope = this.checkScope('check')
-            return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
-          }),
-          shown: (address) => shownBy()(address),
-          destinationsOf: this.#destinationsOf,
-        }),
-      ),
+      run: options.responses?.judging(run, () => this.#checks.states()) ?? run,
       seed: id,
       onChange: (change) => this.#reportChange(change),
       initial: (name, isIpv6) => {
@@ -458,7 +463,11 @@ export class HealthWatch {
 
   status(): CheckJson[] {
     const nowMs = this.#nowMs()
-    return this.#shown(this.#checks.states()).map(({ sinceMs, why, answer, ...state }) => ({
+    const states = this.#checks.states().map((state) => {
+      const normal = this.#responses?.normalOf(state.service, state.address)
+      return { ...state, ...(normal !== undefined && { normal }) }
+    })
+    return this.#shown(states).map(({ sinceMs, why, answer, ...state }) => ({
       ...state,
       sinceMs: Math.max(0, Math.round(nowMs - sinceMs)),
       why: why ?? null,
