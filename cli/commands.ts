@@ -22,6 +22,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   'node:rotate-key': () => import('./commands/node/rotate-key.ts'),
   'node:open': () => import('./commands/node/open.ts'),
   'node:boot': () => import('./commands/node/boot.ts'),
+  'health:accept': () => import('./commands/health/accept.ts'),
   peers: () => import('./commands/peers.ts'),
   'peers:forget': () => import('./commands/peers/forget.ts'),
   services: () => import('./commands/services.ts'),
@@ -52,6 +53,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
 export const TOPICS = {
   config: { description: 'Validate the configuration file.' },
   node: { description: 'Start, drain, deploy, reload, stop and remove this node.' },
+  health: { description: 'Accept a changed response of a health check.' },
   policy: { description: 'Show or change the balancing policy of the running cluster.' },
   bench: { description: 'Run benchmarks and write reports with charts.' },
   lab: { description: 'Run a test cluster in network namespaces on this machine.' },

@@ -14,6 +14,7 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'node:drain',
       'node:undrain',
       'node:deploy',
+      'health:accept',
       'node:weight',
       'node:stop',
       'node:remove',

@@ -26,8 +26,8 @@ export function makeParts(wiring: Wiring) {
   const weights = new Weights({ ...core.saved.stored, control, record: control.record, eventLog })
   const drains = wireDrains(wiring, core)
   const { drain, serviceDrain, moves } = drains
-  const { health, gates, evidence, deliveryWatch, nodeIpv6, gateStates } = wireHealth(wiring, core)
-  const deploys = wireDeploys(wiring, core, drains, health)
+  const { health, responses, gates, evidence, deliveryWatch, nodeIpv6, gateStates } = wireHealth(wiring, core)
+  const deploys = wireDeploys(wiring, core, drains, health, responses)
   const handoff = wireFlows(wiring, core)
   const resets = wireResets(wiring, core)
   const { fitness, failover, floatingIps, names } = wireOwnership(wiring, core, handoff, moves, evidence)
@@ -59,6 +59,7 @@ export function makeParts(wiring: Wiring) {
     deploys,
     weights,
     health,
+    responses,
     gates,
     gateStates,
     nodeIpv6,

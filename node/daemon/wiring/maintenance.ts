@@ -3,6 +3,7 @@ import { affinityHash, affinitySeeds } from '../../../datapath/packet/affinity-h
 import { sipKey } from '../../../system/siphash.ts'
 import { HeldClients } from '../../features/flows/affinity/held-clients.ts'
 import type { HealthWatch } from '../../features/health/checks/health-watch.ts'
+import type { ResponseWatch } from '../../features/health/responses/response-watch.ts'
 import { Deploys } from '../../features/maintenance/deploy/deploys.ts'
 import { Drain } from '../../features/maintenance/drain/drain.ts'
 import { servedFlows } from '../../features/maintenance/drain/served-flows.ts'
@@ -74,7 +75,13 @@ export function wireDrains(wiring: Wiring, { datapath, control, sockets, localCl
   return { drain: new Drain(parts, saved.drainedSince), serviceDrain, moves }
 }
 
-export function wireDeploys(wiring: Wiring, { control, saved }: Core, drains: Drains, health: HealthWatch): Deploys {
+export function wireDeploys(
+  wiring: Wiring,
+  { control, saved }: Core,
+  drains: Drains,
+  health: HealthWatch,
+  responses: ResponseWatch,
+): Deploys {
   const { host, config, membership, exits, undo, eventLog } = wiring
   const { drain, serviceDrain, moves } = drains
   const isExiting = () => exits.request !== undefined
@@ -88,11 +95,13 @@ export function wireDeploys(wiring: Wiring, { control, saved }: Core, drains: Dr
     services: serviceDrain,
     self: () => control.record.undrained(control.clusterState.self),
     health,
+    changes: () => responses.changes(),
     listeners: host.sockets.listeners(),
     nowMs: host.clock.boottimeMs,
     isExiting,
     eventLog,
   })
+  responses.followDeploys(() => deploys.json)
   undo.add('deploys', () => deploys.close())
   return deploys
 }

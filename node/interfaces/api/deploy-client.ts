@@ -107,7 +107,8 @@ export class DeployClient {
         'repair it with dpr node deploy, or run dpr node undrain'
       throw new NodeError(error.code, error.message, { remedy, cause: error })
     }
-    const { staysDrained } = this.#state!
+    const { staysDrained, warnings = [] } = this.#state!
+    for (const warning of warnings) this.#say(`warning: ${warning}`)
     this.#say(staysDrained ? 'deploy complete; this node stays drained, as it was before' : 'deploy complete')
   }
 
@@ -158,7 +159,7 @@ export class DeployClient {
         if (errnoOf(error) === 'E_DEPLOY_CANCELED') throw error
         throw new NodeError('E_DEPLOY_UNHEALTHY', (error as Error).message, { cause: error })
       })
-      const { failure, waitingFor } = this.#state!
+      const { failure, waitingFor, watchMs = 0 } = this.#state!
       if (phase === 'done') return
       this.#refuseIfUndrained()
       if (phase === 'failed') throw new NodeError('E_DEPLOY_UNHEALTHY', failure!)
@@ -170,7 +171,7 @@ export class DeployClient {
             'E_DEPLOY_UNHEALTHY',
             `interrupted by ${command.interruptedBy} before the node was healthy`,
           )
-        if (phase !== undefined && nowMs() >= endMs)
+        if (phase !== undefined && nowMs() >= endMs + watchMs)
           throw new NodeError(
             'E_DEPLOY_UNHEALTHY',
             `not healthy after ${duration(healthMs)}: ${waitingFor ?? 'no results yet'}`,

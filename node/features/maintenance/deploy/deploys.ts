@@ -30,6 +30,7 @@ export interface DeploysOptions extends StateOptions {
   /** This node, with the real health of its withdrawn services. */
   self: FreshHealthParts['self']
   health: Pick<HealthWatch, 'update' | 'status' | 'checkScope' | 'containerFault'>
+  changes: FreshHealthParts['changes']
   /** `close` closes it. */
   listeners: ListenerSource
   /** Monotonic clock, ms. */
@@ -46,6 +47,7 @@ export function storedDeploy(options: StateOptions): StoredState<DeployRecord> {
 export class Deploys {
   readonly #options: DeploysOptions
   readonly #grant: StoredState<Grant>
+  readonly #health: FreshHealth
   readonly #participant: Participant
   readonly #listeners: ListenerSource
   readonly #stopResponding: () => void
@@ -59,6 +61,14 @@ export class Deploys {
     this.#options = options
     this.#listeners = options.listeners
     this.#grant = new StoredState('deploy-grant.json', grantSchema, options)
+    this.#health = new FreshHealth({
+      clusterState: () => control.clusterState,
+      self,
+      watch: health,
+      changes: options.changes,
+      readListeners: () => (this.#reading = this.#listeners.read(['tcp', 'udp'])),
+      nowMs: options.nowMs,
+    })
     this.#participant = new Participant({
       id: membership.id,
       grant: this.#grant,
@@ -78,13 +88,7 @@ export class Deploys {
       incarnation: () => member(membership.id)!.record.incarnation,
       viewOf: (id) => viewOf(control.clusterState, id),
       isServing: () => hasStarted(control.clusterState) && !isExiting(),
-      health: new FreshHealth({
-        clusterState: () => control.clusterState,
-        self,
-        watch: health,
-        readListeners: () => (this.#reading = this.#listeners.read(['tcp', 'udp'])),
-        nowMs: options.nowMs,
-      }),
+      health: this.#health,
       report: (why, level) =>
         level === 'warn' ? eventLog.record({ type: 'draining', why }, level) : log.info({ event: 'deploy' }, why),
       nowMs: options.nowMs,
@@ -113,7 +117,8 @@ export class Deploys {
     const { clusterState } = this.#options.control
     if (request.id !== this.json?.id) for (const name of request.services ?? []) requireLocalService(clusterState, name)
     try {
-      return this.#participant.deploy.step(request)
+      const deploy = this.#participant.deploy.step(request)
+      return { ...deploy, ...this.#health.notesOn(deploy) }
     } finally {
       this.#wake()
     }

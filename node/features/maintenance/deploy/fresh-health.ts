@@ -5,9 +5,13 @@
  *     with a health check    a new result; the checks are restarted, and their first result applies immediately
  *     otherwise              a listening socket now. A server in a container has none on the host, so without a socket
  *                            the service must stay healthy until the port probes would have found it closed
+ *     with `learn`           also its normal response, whatever its health was before. A proxy keeps the port open if
+ *                            the release crashes, so the check must pass for `WATCH_MS`, and after another restart
  */
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
+import type { DeployJson } from '../../../base/schema/deploy-api.ts'
+import type { ResponseChange } from '../../health/responses/response-watch.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { reachesServicePort } from '../../health/checks/checked-port.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
@@ -20,6 +24,7 @@ import { gapsOf, isRestored, requiredOf, type Gaps, type LocalService } from './
 
 /** Time for which a service must stay healthy, which catches a server that exits right after its start. */
 const STABLE_MS = 1_000
+const WATCH_MS = 3_000
 /**
  * Time until the port probes take a closed port out of service: the wait for the first probe with a margin, and three
  * probes per batch of `PROBES_MAX` addresses (../../health/checks/listener-states.ts).
@@ -33,6 +38,7 @@ export interface FreshHealthParts {
   clusterState: () => Pick<ClusterState, 'config' | 'own' | 'addresses' | 'services'>
   self: () => ServingNode
   watch: Pick<HealthWatch, 'update' | 'status' | 'containerFault'>
+  changes: () => readonly ResponseChange[]
   readListeners: () => Promise<Pick<Listeners, 'has'>>
   nowMs: () => number
 }
@@ -42,6 +48,8 @@ export class FreshHealth {
   /** How long each service has been healthy since the restart, by name. */
   #healthyMs = new Map<string, number>()
   #observedMs = 0
+  /** How long all services have been proven, up to `WATCH_MS`. */
+  #watchedMs = 0
   /** The latest list of sockets. `restart` replaces this object, so that a read in progress is discarded. */
   #sockets: { listeners?: Pick<Listeners, 'has'> | undefined; isReading?: boolean } = {}
 
@@ -49,46 +57,98 @@ export class FreshHealth {
     this.#parts = parts
   }
 
+  /** A changed response is no gap, or the node would pass any release. */
   gaps(): Gaps {
-    return gapsOf(this.#local())
+    const changes = this.#parts.changes().filter(({ isEnforced }) => isEnforced)
+    const changed = new Set(changes.map(({ service, isIpv6 }) => `${service} ${isIpv6 ? 'IPv6' : 'IPv4'}`))
+    return gapsOf(this.#local()).map(([name, places]) => [name, places.filter((one) => !changed.has(`${name} ${one}`))])
+  }
+
+  /** Returns what a deploy's client must know about learned responses. */
+  notesOn({ phase, services }: DeployJson): Pick<DeployJson, 'watchMs' | 'warnings'> {
+    if (phase === 'checking' && this.#learning(services).length > 0) return { watchMs: WATCH_MS + STABLE_MS }
+    const changes = phase === 'done' ? this.#parts.changes() : []
+    const warnings = changes
+      .filter(({ service }) => services?.includes(service) ?? true)
+      .map(({ service, text }) => `the check of ${service} gets ${text}`)
+    return warnings.length > 0 ? { warnings: [...new Set(warnings)] } : {}
   }
 
   /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case the checks continue */
   restart(): void {
-    const { clusterState, watch, nowMs } = this.#parts
+    this.#restartChecks()
+    this.#healthyMs = new Map()
+    this.#observedMs = this.#parts.nowMs()
+    this.#watchedMs = 0
+    this.#sockets = {}
+  }
+
+  #restartChecks(among?: readonly string[]): void {
+    const { clusterState, watch } = this.#parts
     const { config, services } = clusterState()
-    const unchecked = new ServiceTable(services.table.all.map((service) => ({ ...service, check: undefined })))
+    const unchecked = new ServiceTable(
+      services.table.all.map((service) =>
+        among?.includes(service.name) === false ? service : { ...service, check: undefined },
+      ),
+    )
     // The first update fails before the second can remove the checks.
     for (const each of [services.table, unchecked, services.table]) watch.update(config, each)
-    this.#healthyMs = new Map()
-    this.#observedMs = nowMs()
-    this.#sockets = {}
   }
 
   /** Observes the services and describes those that are not proven healthy. Call it several times a second. */
   unproven(gapsBefore: Gaps, among?: readonly string[]): string[] {
-    const { watch, nowMs } = this.#parts
+    const { watch, changes, nowMs } = this.#parts
     const stepMs = Math.min(STEP_MS_MAX, nowMs() - this.#observedMs)
     this.#observedMs = nowMs()
     this.#readSockets()
-    const [gaps, checks] = [new Map(gapsBefore), Map.groupBy(watch.status(), ({ service }) => service)]
+    const checks = Map.groupBy(watch.status(), ({ service }) => service)
+    const waiting = this.#unhealthy(new Map(gapsBefore), checks, stepMs, among)
+    const learning = this.#learning(among)
+    const changed = new Map(changes().map(({ service, text }) => [service, text]))
+    for (const name of learning) {
+      if (changed.has(name)) waiting.set(name, changed.get(name))
+      else if (checks.get(name)?.some(({ tested, why }) => !tested && why === null)) waiting.set(name, undefined)
+    }
+    if (learning.some((name) => waiting.get(name) !== undefined)) this.#watchedMs = 0
+    if (waiting.size > 0 || learning.length === 0 || this.#watchedMs >= WATCH_MS)
+      return [...waiting].map(([name, why]) => (why === undefined ? name : `${name} (${why})`))
+    this.#watchedMs += stepMs
+    // The latest result may be old, because of a long interval or a cached response.
+    if (this.#watchedMs >= WATCH_MS) this.#restartChecks(learning)
+    return learning
+  }
+
+  #learning(among: readonly string[] | undefined): string[] {
+    return this.#local().flatMap(({ service: { name, check } }) =>
+      check?.learn === true && among?.includes(name) !== false ? name : [],
+    )
+  }
+
+  /** Maps the services that are not yet as healthy as before to the reason, or to undefined if they only need time. */
+  #unhealthy(
+    gaps: ReadonlyMap<string, string[]>,
+    checks: ReadonlyMap<string, CheckJson[]>,
+    stepMs: number,
+    among: readonly string[] | undefined,
+  ): Map<string, string | undefined> {
     const services = this.#local()
       .filter(({ service }) => among?.includes(service.name) ?? true)
       .filter((local) => requiredOf(local, gaps.get(local.service.name)).length > 0)
     const probed = services.filter((local) => !this.#isObserved(local, gaps.get(local.service.name)))
     const probes = probed.reduce((sum, { addresses }) => sum + addresses.length, 0)
     const probedMs = FIRST_PROBE_MS + PROBE_BATCH_MS * Math.ceil(probes / PROBES_MAX)
-    return services.flatMap((local) => {
+    const unhealthy = services.flatMap((local): [string, string | undefined][] => {
       const { name, check } = local.service
       const results = checks.get(name) ?? []
       const isHealthy = (check === undefined || havePassed(results)) && isRestored(local, gaps.get(name))
       const healthyMs = isHealthy ? (this.#healthyMs.get(name) ?? 0) + stepMs : 0
       this.#healthyMs.set(name, healthyMs)
       if (healthyMs >= (probed.includes(local) ? probedMs : STABLE_MS)) return []
-      if (isHealthy) return name
-      const why = watch.containerFault(name) ?? results.find((result) => result.why !== null)?.why
-      return `${name} (${why ?? (results.length > 0 ? 'no result yet' : 'connections are refused')})`
+      if (isHealthy) return [[name, undefined]]
+      const why = this.#parts.watch.containerFault(name) ?? results.find((result) => result.why !== null)?.why
+      return [[name, why ?? (results.length > 0 ? 'no result yet' : 'connections are refused')]]
     })
+    return new Map(unhealthy)
   }
 
   /** Whether a health check or a socket shows that the service's ports are open. */

@@ -45,6 +45,7 @@ async function afterCommand(service: string, state: NodeState = {}) {
       update: (changed, table) => checks.update(checkedServices(linuxFiles, changed, table), addressesOf),
       status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
     },
+    changes: () => [],
     readListeners: async () => ({ has: () => server.listens }),
     nowMs: () => nowMs,
   })

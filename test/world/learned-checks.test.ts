@@ -1,0 +1,215 @@
+/** Web checks that learn the normal response, with whole daemons: verdicts, restarts, deploys and acceptances. */
+import { describe, expect, it } from 'vitest'
+import { errnoOf } from '../../node/base/errors.ts'
+import type { AcceptJson } from '../../node/base/schema/deploy-api.ts'
+import type { WebResponse } from '../../node/host/checks/check-basics.ts'
+import { DeployClient } from '../../node/interfaces/api/deploy-client.ts'
+import { type Cluster, inCluster, type Setup } from './cluster.ts'
+
+type Status = WebResponse['status']
+const LONG = { tags: 'long' }
+const FILE = '/var/lib/dpr/responses.json'
+
+function configOf(check: object = {}, keys: object = {}) {
+  const web = { type: 'web', learn: true, host: 'www.example.org', ...check }
+  return { services: [{ name: 'web', protocol: 'tcp', port: 80, check: web, ...keys }] }
+}
+
+/** A site with one node for each initial status. */
+function site(statuses: Status[], check?: object, keys?: object): Setup {
+  const prepare = (c: Cluster) => statuses.forEach((status, i) => respond(c, status, c.names[i]!))
+  return { nodes: statuses.length, config: configOf(check, keys), prepare }
+}
+
+function respond(c: Cluster, status: Status, ...names: readonly string[]): void {
+  for (const name of names) c.node(name).response = { status }
+}
+
+async function failing(c: Cluster, names = c.running): Promise<string> {
+  const statuses = await Promise.all(names.map((name) => c.status(name)))
+  return names.filter((_, i) => statuses[i]!.checks.some(({ health }) => health !== 'healthy')).join()
+}
+
+/** Changes the response of some nodes. @returns the nodes that fail five seconds later */
+async function after(c: Cluster, status: Status, ...names: readonly string[]): Promise<string> {
+  respond(c, status, ...names)
+  await c.pass(5_000)
+  return failing(c)
+}
+
+/** Deploys a release that returns a status. @returns the error, or the warnings and the last line of the output */
+function deploy(c: Cluster, name: string, status: Status, then?: () => unknown): Promise<string> {
+  const said: string[] = []
+  const run = async () => {
+    respond(c, status, name)
+    void then?.()
+    return { exitCode: 0, text: '' }
+  }
+  const client = new DeployClient({
+    id: String(Math.random()),
+    post: (body) => c.post(name, 'deploy', body),
+    countLocal: async () => 0,
+    pause: () => c.pass(250),
+    nowMs: () => c.nowMs,
+    command: { run, interruptedBy: undefined },
+    force: true,
+    drainMs: 0,
+    healthMs: 3_000,
+    say: (text) => said.push(text),
+  })
+  return client.run().then(
+    () => said.filter((text) => /^warning|complete/u.test(text)).join('\n'),
+    (error: Error) => `${errnoOf(error)} ${error.message}`,
+  )
+}
+
+const accept = (c: Cluster, name: string, body = {}) => c.post<AcceptJson>(name, 'health/accept', body)
+const DONE = 'deploy complete'
+const STOPPED = /^E_DEPLOY_UNHEALTHY .* instead of status \d+; .* dpr health accept web/u
+
+it('a changed node fails only while a peer responds as before', () =>
+  inCluster(site([200, 200]), async (c) => {
+    respond(c, 404, 'h1')
+    await c.within(2_600, async () => (await failing(c)) === 'h1')
+    expect((await c.status('h1')).checks).toMatchObject([{ health: 'failing', normal: 'status 200' }])
+    expect(await after(c, 404, 'h2')).toBe('')
+    expect(await c.warnings(['h2'])).toContain('web gets status 404 instead of status 200')
+    expect(await after(c, 200, 'h1')).toBe('h2')
+  }))
+
+describe('the verdict', LONG, () => {
+  it.each<[string, Setup, Status, string]>([
+    ['401 becomes 404', site([401, 401]), 404, 'h2'],
+    ['node-IP mode', { ...site([200, 200]), mode: 'node-ip' }, 'closed', 'h2'],
+    ['a target port', site([200, 200], {}, { port: 81, targetPort: 80 }), 404, 'h2'],
+    ['a rate limit', site([200, 200]), 429, ''],
+    ['an improvement', site([404, 404]), 200, ''],
+  ])('%s', (_, setup, status, nodes) => inCluster(setup, async (c) => expect(await after(c, status, 'h2')).toBe(nodes)))
+
+  it.each([
+    ['without the key', { learn: false }, {}, 'add learn: true'],
+    ['with a gate', {}, { failClosed: true }, 'instead of'],
+    ['with roles', {}, { mode: 'active-passive', nodes: ['h1', 'h2'] }, 'instead of'],
+  ])('is only a warning %s', (_, check, keys, text) =>
+    inCluster(site([200, 200], check, keys), async (c) => {
+      expect(await after(c, 404, 'h1')).toBe('')
+      expect(await c.warnings()).toContain(text)
+    }),
+  )
+
+  it('survives a reboot, a restart of the only witness and new timings, but not a new path', () =>
+    inCluster(site([200, 200]), async (c) => {
+      respond(c, 404, 'h2')
+      c.powerOff('h2')()
+      await c.pass(1_500)
+      expect(await c.watch(8_000, () => failing(c))).toEqual(['h2'])
+      c.terminate('h1')()
+      expect(await c.watch(12_000, () => failing(c, ['h2']))).toEqual(['h2'])
+      await c.reload('h2', configOf({ intervalMs: 500 }))
+      expect(await after(c, 429, 'h2')).toBe('h2')
+      await c.reload('h2', configOf({ path: '/other' }))
+      expect(await after(c, 404, 'h2')).toBe('')
+    }))
+
+  it('ends when the last witness dies, and the VIP that arrives learns no error', () =>
+    inCluster({ ...site([200, 200, 200], { host: undefined }), vips: 3 }, async (c) => {
+      expect(await after(c, 404, 'h1', 'h2')).toBe('h1,h2')
+      c.powerOff('h3')
+      await c.pass(15_000)
+      expect(await failing(c)).toBe('')
+      for (const name of c.running) expect(String(c.node(name).disk.get(FILE))).not.toContain('"status":404')
+    }))
+
+  it('finds the only witness of a larger cluster, and keeps it', () =>
+    inCluster(site(Array.from({ length: 8 }, () => 200)), async (c) => {
+      respond(c, 404, ...c.names.slice(1))
+      await c.pass(15_000)
+      expect(await c.watch(6_000, () => failing(c))).toEqual([c.names.slice(1).join()])
+    }))
+
+  it('follows a site that starts after DPR', () =>
+    inCluster(site([404, 404]), async (c) => {
+      expect([await after(c, 200, 'h1', 'h2'), await after(c, 404, 'h1')]).toEqual(['', 'h1'])
+    }))
+
+  it.each<Status[]>([
+    [200, 404],
+    [200, 404, 404],
+  ])('spares a 404 site with one default page, case %#', (...statuses) =>
+    inCluster(site(statuses), async (c) => {
+      expect([await failing(c), await after(c, 404, 'h1'), await c.warnings()]).toEqual(['', '', ''])
+    }),
+  )
+
+  it('comes from the peers if a node has no usable history', () =>
+    inCluster(site([200, 200, 200]), async (c) => {
+      c.node('h3').disk.set(FILE, Buffer.from('{"version'))
+      c.powerOff('h3')()
+      await after(c, 404, 'h3')
+      expect([await after(c, 404, 'h3'), await after(c, 200, 'h3')]).toEqual(['h3', ''])
+    }))
+})
+
+describe('a deploy', LONG, () => {
+  it.each([
+    ['a single node', site([200])],
+    ['a gate', site([200, 200], {}, { failClosed: true })],
+  ])('stops at a changed response, also after a reboot, with %s', (_, setup) =>
+    inCluster(setup, async (c) => {
+      expect(await deploy(c, 'h1', 404)).toMatch(STOPPED)
+      c.powerOff('h1')()
+      await c.pass(10_000)
+      expect(await deploy(c, 'h1', 404)).toMatch(STOPPED)
+      expect(await deploy(c, 'h1', 200)).toBe(DONE)
+    }),
+  )
+
+  it('must repair a node that had changed before', () =>
+    inCluster(site([200, 200]), async (c) => {
+      await after(c, 404, 'h1')
+      expect(await deploy(c, 'h1', 404)).toMatch(STOPPED)
+      expect(await deploy(c, 'h1', 200, () => c.node('h1').kill('server'))).toContain('connection refused')
+      expect(await deploy(c, 'h2', 404)).toContain('E_DEPLOY_BLOCKED')
+    }))
+
+  it('notices a crash three seconds after the start, between two checks', () =>
+    inCluster(site([200], { intervalMs: 20_000 }), async (c) => {
+      await c.pass(20_000)
+      expect(await deploy(c, 'h1', 200, () => c.pass(3_000).then(() => respond(c, 404, 'h1')))).toMatch(STOPPED)
+    }))
+
+  it('only warns without the key', () =>
+    inCluster(site([200], { learn: false }), async (c) => {
+      expect(await deploy(c, 'h1', 404)).toMatch(
+        /^warning: .*404 instead of status 200.*learn: true.*\ndeploy complete/u,
+      )
+    }))
+})
+
+describe('an acceptance', LONG, () => {
+  it('lets the rollout continue, also on a node that has missed it', () =>
+    inCluster(site([401, 401, 401]), async (c) => {
+      expect(await deploy(c, 'h1', 403)).toMatch(STOPPED)
+      const powerOn = c.powerOff('h3')
+      const accepted = [{ service: 'web', response: 'status 403', nodes: ['h1'] }]
+      expect(await accept(c, 'h2')).toMatchObject({ accepted, unreached: ['h3'] })
+      powerOn()
+      await c.pass(10_000)
+      expect(await accept(c, 'h2')).toMatchObject({ accepted: [], unreached: [] })
+      for (const name of c.names) expect([await deploy(c, name, 403), await failing(c)]).toEqual([DONE, ''])
+      expect([await c.warnings(), await after(c, 404, 'h3')]).toEqual(['', 'h3'])
+    }))
+
+  it('can precede the change, and ends on all nodes with a rollback', () =>
+    inCluster(site([200, 200, 200]), async (c) => {
+      await accept(c, 'h2', { service: 'web', status: 404 })
+      expect([await deploy(c, 'h1', 404), await deploy(c, 'h1', 200)]).toEqual([DONE, DONE])
+      expect(await after(c, 404, 'h1', 'h2')).toBe('h1,h2')
+    }))
+
+  it('is refused for an unknown service or a server error', () =>
+    inCluster(site([200]), async (c) => {
+      await expect(accept(c, 'h1', { service: 'mail' })).rejects.toThrow('no service named "mail"')
+      await expect(accept(c, 'h1', { status: 502 })).rejects.toThrow('status 502 cannot be accepted')
+    }))
+})
