@@ -11,6 +11,7 @@ import { Metrics } from '../interfaces/api/metrics.ts'
 import { queryRoutes, actionRoutes } from '../interfaces/api/routes.ts'
 import type { StatusJson } from '../base/schema/control-api.ts'
 import { banRoutes } from '../interfaces/api/ban-routes.ts'
+import { healthRoutes } from '../interfaces/api/health-routes.ts'
 import { MemberDirectory } from '../state/member-directory.ts'
 import { pathsJson } from '../interfaces/status/path-report.ts'
 import { isNodeOverloaded } from '../interfaces/status/request-status.ts'
@@ -77,6 +78,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
     ...convergenceOf(sources),
     ...pathTestOf(sources),
     ...actionsOf(sources),
+    ...healthRoutes(sources.cluster.membership, sources.parts.control),
     ...banRoutes(sources.parts.bans),
   }
   const console = new DaemonConsole(reloader.config)
@@ -122,6 +124,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.gates.conditions,
     ...warnings.conditions,
     ...parts.health.conditions,
+    ...parts.responses.conditions,
     ...(parts.deliveryWatch?.overrides.conditions ?? []),
     ...parts.evidence.conditions,
     ...parts.localClientUse.conditions,
