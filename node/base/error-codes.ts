@@ -494,7 +494,7 @@ export const ERROR_GROUPS = {
       exitCode: 20,
       meaning: 'No daemon is listening on the control socket.',
       remedy:
-        'check that the daemon is running (systemctl status dpr), or set the socket path with --socket or DPR_SOCKET',
+        'check that the daemon is running (systemctl status dpr, or the log of its container), or set the socket path with --socket or DPR_SOCKET',
     },
     E_SOCKET_DENIED: {
       exitCode: 21,

@@ -52,7 +52,7 @@ describe('an error produces one stderr line and an exit code', () => {
       'peers --socket /nowhere/s',
       20,
       [
-        'dpr: E_SOCKET_UNREACHABLE: GET /v1/peers on /nowhere/s: the socket does not exist; check that the daemon is running (systemctl status dpr), or set the socket path with --socket or DPR_SOCKET',
+        'dpr: E_SOCKET_UNREACHABLE: GET /v1/peers on /nowhere/s: the socket does not exist; check that the daemon is running (systemctl status dpr, or the log of its container), or set the socket path with --socket or DPR_SOCKET',
       ],
     ],
     ['peers --jsn', 2, ['dpr: E_USAGE: dpr peers: unknown flag --jsn; did you mean --json?']],

@@ -620,7 +620,7 @@ export const DERIVED_CONDITIONS = {
   'daemon-down': critical(
     'node',
     'A host responds, but its daemon does not',
-    'run `systemctl start dpr` on that node',
+    'run `systemctl start dpr` on that node, or restart its DPR container',
     { explainedBy: { 'node-isolated': [] } },
   ),
   'node-unhealthy': critical(
