@@ -20,8 +20,32 @@ export type NeighbourProber = Pick<Neighbours, 'ask' | 'counters' | 'close'>
  */
 export type ProbeResult = 'open' | 'closed' | undefined
 
+/** The address and port in a container to which a port of the host leads. */
+export interface ContainerPort extends ServiceEndpoint {
+  /** Ids of the network namespaces that have the address. */
+  readonly namespaces: readonly number[]
+  /** Whether a proxy forwards the connections, rather than DNAT. */
+  readonly isProxied: boolean
+}
+
+/** Probes of the containers behind published ports. */
+export interface ContainerProbes {
+  /** Whether the host routes packets to other network namespaces. Cheap. */
+  readonly mayExist: () => boolean
+  /** Returns a search for the container behind a local port. It caches the host's state, so use it for one scan. */
+  readonly locator: () => (endpoint: ServiceEndpoint) => Promise<ContainerPort | undefined>
+  /** Sends nothing. @returns undefined if the container's sockets cannot be read */
+  readonly hasSocket: (target: ContainerPort) => boolean | undefined
+  /** Sends a SYN, or an empty datagram from `source`. */
+  readonly probe: (target: ContainerPort, source: string) => Promise<ProbeResult>
+  /** Whether a local socket acts as a proxy for a closed port. It gets a connection or an empty datagram. */
+  readonly forwardsTo: (endpoint: ServiceEndpoint, target: ContainerPort) => Promise<boolean>
+}
+
 /** Probes of the servers on this host. */
 export interface ServerProbes {
+  /** Absent if the host cannot run containers. */
+  readonly containers?: ContainerProbes
   /** Runs one health check. Never rejects. */
   readonly check: RunCheck
   /** Runs a check program whose connections stay on this host. Never rejects. */

@@ -47,3 +47,8 @@ function canonical(text: string): string {
 export function ipBytes(address: string): Uint8Array {
   return parseIpv6(address) ?? Uint8Array.from(address.split('.'), Number)
 }
+
+/** Formats an address of 4 or 16 bytes. */
+export function formatIp(bytes: Uint8Array): string {
+  return bytes.length === 4 ? bytes.join('.') : formatIpv6(bytes)
+}

@@ -4,7 +4,7 @@
  * still run in a container with a published port.
  *
  *   response        nlmsghdr 16 | inet_diag_msg 72 | attributes
- *   inet_diag_msg   0 family | 1 state | 4 source port | 8 source 16 | 40 interface | …     (sock-diag.ts)
+ *   inet_diag_msg   0 family | 1 state | 4 source port | 8 source 16 | 40 interface | 68 inode     (sock-diag.ts)
  */
 import { createReadStream } from 'node:fs'
 import { createInterface } from 'node:readline'
@@ -41,6 +41,7 @@ interface Port {
   isAny4: boolean
   isAny6: boolean
   readonly addresses: Set<string>
+  inodeSum: number
 }
 
 function keyOf(protocol: Protocol, port: number): number {
@@ -52,9 +53,10 @@ export class Listeners {
   readonly #ports = new Map<number, Port>()
 
   /** @param address the bound address; undefined for the wildcard address of `family` */
-  add(protocol: Protocol, port: number, address: string | undefined, family: 4 | 6 | 'both'): void {
+  add(protocol: Protocol, port: number, address: string | undefined, family: 4 | 6 | 'both', inode = 1): void {
     const key = keyOf(protocol, port)
-    const known = this.#ports.get(key) ?? { isAny4: false, isAny6: false, addresses: new Set() }
+    const known = this.#ports.get(key) ?? { isAny4: false, isAny6: false, addresses: new Set(), inodeSum: 0 }
+    known.inodeSum += inode
     this.#ports.set(key, known)
     if (address !== undefined) {
       known.addresses.add(address)
@@ -62,6 +64,11 @@ export class Listeners {
     }
     known.isAny4 ||= family !== 6
     known.isAny6 ||= family !== 4
+  }
+
+  /** Returns a number that changes when the sockets of a port are replaced. */
+  idOf(protocol: Protocol, port: number): number {
+    return this.#ports.get(keyOf(protocol, port))?.inodeSum ?? 0
   }
 
   /** Whether a socket listens on the wildcard address of the family. */
@@ -122,7 +129,7 @@ export class ListenerTable {
       const isOffered = await this.#dump.run({
         request: (sequence) => listenerRequest(family, protocol, sequence),
         take: takeListeners(protocol, listeners),
-        // No reset is needed, because adding a listener twice has no effect.
+        // No reset is needed, because adding a listener twice is harmless.
         again: () => undefined,
       })
       // A kernel without IPv6 is not an error; it just has no IPv6 sockets.
@@ -157,12 +164,13 @@ function takeListeners(protocol: Protocol, listeners: Listeners): MessageHandler
     if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
     if (bytes[at + 1] !== LISTENING[protocol] || u32le(bytes, at + 40) === LOOPBACK_IFINDEX) return true
     const port = u16(bytes, at + 4)
+    const inode = u32le(bytes, at + 68)
     if (bytes[at] === libc.AF_INET) {
       const address = u32(bytes, at + 8) === 0 ? undefined : bytes.subarray(at + 8, at + 12).join('.')
-      listeners.add(protocol, port, address, 4)
+      listeners.add(protocol, port, address, 4, inode)
     } else if (bytes[at] === libc.AF_INET6) {
       const family = isIpv6Only(bytes, at + INET_DIAG_MSG_BYTES, end) ? 6 : 'both'
-      listeners.add(protocol, port, ipv6Text(bytes, at + 8), family)
+      listeners.add(protocol, port, ipv6Text(bytes, at + 8), family, inode)
     }
     return true
   }
@@ -226,6 +234,7 @@ function readListener(line: string, protocol: Protocol, listeners: Listeners): v
   const address = Buffer.from(match[1]!, 'hex')
   address.swap32()
   const port = parseInt(match[2]!, 16)
-  if (address.length === 16) listeners.add(protocol, port, ipv6Text(address, 0), 'both')
-  else listeners.add(protocol, port, u32(address, 0) === 0 ? undefined : address.join('.'), 4)
+  const inode = Number(line.trim().split(/\s+/u)[9])
+  if (address.length === 16) listeners.add(protocol, port, ipv6Text(address, 0), 'both', inode)
+  else listeners.add(protocol, port, u32(address, 0) === 0 ? undefined : address.join('.'), 4, inode)
 }

@@ -22,7 +22,7 @@ const TCP_DEFER_ACCEPT = 9
 const SO_LINGER = 13
 /** Sizes of `struct linger` and `struct sockaddr_in6`. The kernel accepts the larger size for IPv4 addresses too. */
 const LINGER_BYTES = 8
-const ADDRESS_BYTES = 28
+export const ADDRESS_BYTES = 28
 /** Results of connect(2) while the handshake is in progress. */
 const PENDING = new Set(['EINPROGRESS', 'EALREADY'])
 /** Poll interval, far below the delay of the ACK. Over loopback, the response is there at the first poll. */
@@ -75,12 +75,12 @@ function setOptions(fd: number): boolean {
   )
 }
 
-function familyOf(address: string): number {
+export function familyOf(address: string): number {
   return isIpv6Text(address) ? libc.AF_INET6 : libc.AF_INET
 }
 
 /** Writes a `sockaddr_in` or `sockaddr_in6`. @returns its location, which is valid until the next call */
-function socketAddress(address: string, port: number): number {
+export function socketAddress(address: string, port: number): number {
   memory.bytes.fill(0)
   memory.view.setUint16(0, familyOf(address), true)
   memory.view.setUint16(2, port)

@@ -20,6 +20,7 @@ import { checkRunner } from '../checks/run-check.ts'
 import { WebCheck } from '../checks/web-check.ts'
 import { readFirewall } from '../firewall/read-firewall.ts'
 import type { HostProbes, ServerProbes, ProbeResult } from '../probes.ts'
+import { containerProbes } from '../published-ports/container-probes.ts'
 
 const LOOPBACK_TIMEOUT_MS = 300
 
@@ -38,7 +39,9 @@ function serverProbes(stopped: AbortSignal): ServerProbes {
   const outside = new HairpinDevice()
   const programs = new LocalPrograms()
   const commands = createCommands()
+  const containers = containerProbes(probeByLoopback)
   return {
+    containers,
     check: checkRunner(outside, new WebCheck({ signal: stopped })),
     localProgram: (program, scope) => programs.run(program, scope),
     portProbe: (endpoint) => outside.portProbe(endpoint),
@@ -46,6 +49,7 @@ function serverProbes(stopped: AbortSignal): ServerProbes {
     translations: () => readTranslations(commands),
     firewall: () => readFirewall(commands),
     close: async () => {
+      containers.close()
       try {
         await programs.close()
       } finally {
@@ -55,14 +59,17 @@ function serverProbes(stopped: AbortSignal): ServerProbes {
   }
 }
 
-/** Opens a TCP connection, or sends an empty datagram, from the address to itself. */
-export async function probeByLoopback({ protocol, address, port }: ServiceEndpoint): Promise<ProbeResult> {
-  if (isAddressMissing(address)) return undefined
+/** Opens a TCP connection, or sends an empty datagram, by default from the address to itself. */
+export async function probeByLoopback(
+  { protocol, address, port }: ServiceEndpoint,
+  source = address,
+): Promise<ProbeResult> {
+  if (isAddressMissing(source)) return undefined
   const { promise, resolve } = Promise.withResolvers<ProbeResult>()
   const onError = (error: NodeJS.ErrnoException): void => resolve(error.code === 'ECONNREFUSED' ? 'closed' : undefined)
   const timer = setTimeout(() => resolve(undefined), LOOPBACK_TIMEOUT_MS)
   if (protocol === 'tcp') {
-    const socket = keepLocal(connect({ host: address, port, localAddress: address }, () => resolve('open')))
+    const socket = keepLocal(connect({ host: address, port, localAddress: source }, () => resolve('open')))
     socket.on('error', onError)
     await promise
     socket.destroy()
@@ -70,7 +77,7 @@ export async function probeByLoopback({ protocol, address, port }: ServiceEndpoi
     const socket = keepUdpLocal(createSocket(isIpv6Text(address) ? 'udp6' : 'udp4'))
     socket.on('error', onError).on('message', () => resolve('open'))
     socket.on('connect', () => socket.send(''))
-    socket.bind({ address }, () => socket.connect(port, address))
+    socket.bind({ address: source }, () => socket.connect(port, address))
     await promise
     socket.close()
   }

@@ -29,6 +29,7 @@ import { readCgroupError } from '../../host/checks/local-program.ts'
 import { evaluateCheckPrograms } from './check-programs.ts'
 import { checkBoot } from './boot.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
+import { checkDocker } from './docker.ts'
 import { checkEncryption } from './encryption.ts'
 import { readFirewall } from '../../host/firewall/read-firewall.ts'
 import { evaluateBridges, evaluateFirewall } from './firewall.ts'
@@ -221,7 +222,9 @@ async function examineServices(
         services: serviceTableOf(config).all,
       }),
     )
-    await check('servers', async () => evaluateServers({ ...host, listeners: await readListeningProcesses() }))
+    const servers = { ...host, listeners: await readListeningProcesses() }
+    await check('servers', () => evaluateServers(servers))
+    await check('Docker', () => checkDocker(servers))
   } else {
     await check('kube-proxy', async () => {
       const { early = new Set<string>() } = readHooks(subject)

@@ -10,6 +10,7 @@ import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { NatRules } from './nat-rules.ts'
 import { nodeIpServers, type NodeIpSubject } from './node-ip-servers.ts'
 import { probeAll, type Endpoint } from './port-probe.ts'
+import { PublishedPorts } from './published-ports.ts'
 
 const SCAN_MS = 1_000
 
@@ -27,6 +28,7 @@ export interface ListenerWatchOptions {
 }
 
 export class ListenerWatch {
+  readonly published: PublishedPorts
   readonly #options: ListenerWatchOptions
   readonly #rules: NatRules
   readonly #states = new ListenerStates()
@@ -35,12 +37,16 @@ export class ListenerWatch {
   #restarted: string[] = []
   #dueMs = -Infinity
   #running: Promise<void> | undefined
+  /** Set while check results wait for the next scan. */
+  #releaseChecks: (() => void) | undefined
   #isClosed = false
   #listeners: ListenerScan['listeners'] | undefined
   conditions: readonly Condition[] = []
 
   constructor(options: ListenerWatchOptions) {
     this.#options = options
+    this.published = new PublishedPorts(options.probes.containers)
+    this.#releaseChecks = this.published.holdChecks()
     this.#rules = new NatRules(options.probes, options.nowMs)
   }
 
@@ -54,9 +60,14 @@ export class ListenerWatch {
     this.#dueMs = nowMs + SCAN_MS
     this.#restarted = this.#toRestart.splice(0)
     for (const name of this.#restarted) this.#states.restart(name)
+    const releaseChecks = this.#releaseChecks
+    this.#releaseChecks = undefined
     this.#running = this.#scan(what)
       .catch(this.#options.failed)
-      .finally(() => (this.#running = undefined))
+      .finally(() => {
+        this.#running = undefined
+        releaseChecks?.()
+      })
   }
 
   /** Whether the last scan found a socket for this address and port. */
@@ -67,6 +78,7 @@ export class ListenerWatch {
   /** Makes a scan due, whose results for this service apply immediately. */
   restart(name: string): void {
     this.#toRestart.push(name)
+    this.#releaseChecks ??= this.published.holdChecks()
     this.#dueMs = -Infinity
   }
 
@@ -105,7 +117,8 @@ export class ListenerWatch {
       this.#states.isCoveredByIpv4(what, found, protocol),
     )
     this.#listeners = listeners
-    const targets = this.#states.scan({ ...what, listeners }, this.#options.nowMs())
+    const scan = await this.published.scan(what, listeners, this.#options.nowMs())
+    const targets = this.#states.scan(scan, this.#options.nowMs())
     const { probes } = this.#options
     const results = await probeAll(targets, {
       outside: probes,
@@ -113,10 +126,11 @@ export class ListenerWatch {
       translations: () => this.#rules.translations(),
       missedTargets: (endpoint) => this.#rules.missedTargets(endpoint),
       listeners,
+      isClosedInContainer: (endpoint) => this.published.isClosed(endpoint),
     })
     for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], this.#options.nowMs())
     if (this.#isClosed) return
-    this.#options.report(this.#states.faults())
+    this.#options.report(this.published.explain(this.#states.faults()))
     const subject = this.#options.subject?.()
     if (subject)
       this.conditions = await nodeIpServers(subject, listeners, (endpoint) => this.#rules.mayTranslate(endpoint))

@@ -27,6 +27,8 @@ export interface ProbePaths {
   /** The DNAT targets that only clients may reach, as `targetsMissedBy` returns them. Also expensive. */
   missedTargets: (endpoint: Endpoint) => Promise<readonly (NatTarget | 'unknown')[]>
   listeners: Pick<Listeners, 'has' | 'hasWildcard' | 'boundAddresses'>
+  /** Whether the port's socket stands for a closed port of a container (published-ports.ts). */
+  isClosedInContainer?: (endpoint: Endpoint) => boolean
 }
 
 /** Probes each target's destinations in order until one does not refuse. Each destination is probed only once. */
@@ -46,6 +48,7 @@ export function probeAll(targets: readonly ProbeTarget[], paths: ProbePaths): Pr
 }
 
 async function probe(endpoint: Endpoint, seenBy: ProbeTarget['seenBy'], paths: ProbePaths): Promise<ProbeResult> {
+  if (paths.isClosedInContainer?.(endpoint) === true) return 'closed'
   const isIpv6 = isIpv6Text(endpoint.address)
   const result = isIpv6 ? undefined : await paths.outside.portProbe(endpoint)
   if (result === 'open') return result

@@ -1,0 +1,32 @@
+/** Sends a cheap netlink request of which only one attribute of each response matters. */
+import { eachAttribute, encodeRequest, query, readMessages, withSocket } from './netlink.ts'
+
+const NETLINK_GET_STRICT_CHK = 12
+/** Enough for thousands of short messages. */
+const DATAGRAMS_MAX = 64
+
+/**
+ * @param header the fixed header, which has the same length in the responses
+ * @param path the types of the enclosing attributes, then that of the wanted one
+ * @returns the attribute's values; none if the request fails
+ */
+export function requestAttribute(
+  { protocol, type, flags, header }: { protocol: number; type: number; flags: number; header: Uint8Array },
+  attributes: readonly Uint8Array[],
+  path: readonly number[],
+): Uint8Array[] {
+  const values: Uint8Array[] = []
+  const collect = (view: DataView, start: number, end: number, depth: number): void =>
+    eachAttribute(view, start, end, (found, from, bytes) => {
+      if (found !== path[depth]) return
+      if (depth < path.length - 1) collect(view, from, from + bytes, depth + 1)
+      else values.push(new Uint8Array(view.buffer, view.byteOffset + from, bytes).slice())
+    })
+  const request = (sequence: number): Uint8Array => encodeRequest(type, flags, sequence, header, ...attributes)
+  withSocket(protocol, [NETLINK_GET_STRICT_CHK], (fd) =>
+    query(fd, request, DATAGRAMS_MAX, (view, bytes, dump) =>
+      readMessages(view, bytes, dump, (_, body, end) => collect(view, body + header.length, end, 0)),
+    ),
+  )
+  return values
+}
