@@ -84,11 +84,14 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'kernel/loader/classifier': ['host'],
   'kernel/loader/program-info': ['doctor'],
   'kernel/programs': ['doctor', 'host', 'linux'],
+  'kernel/socket-lookup': ['published-ports'],
   'kernel/state/kernel-channel': ['linux'],
   'kernel/udp-tunnels': ['control', 'host', 'linux'],
   'linux/tc': ['doctor'],
   'packet/affinity-hash': ['wiring'],
+  'packet/checksum': ['published-ports'],
   'packet/client-probe': ['resets'],
+  'packet/ip-view': ['published-ports'],
   'token-bucket': ['resets'],
   'paths/address-prober': ['evidence', 'host', 'linux'],
   'paths/anycast-beacons': ['host', 'linux', 'vips'],
@@ -101,7 +104,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'requests/live-choice': ['requests'],
   'requests/request-meter': ['requests'],
   'requests/service-counters': ['requests'],
-  'tun/hairpin-device': ['checks', 'host', 'linux'],
+  'tun/hairpin-device': ['checks', 'host', 'linux', 'published-ports'],
   'tun/worker-datapath': ['host', 'linux'],
 }
 

@@ -196,7 +196,7 @@ export class HealthWatch {
     })
     const run = this.#certificates.observing(
       serviceCheckRunner({
-        network: followingRedirects(this.#probes.check, this.#listeners),
+        network: this.#listeners.published.checking(followingRedirects(this.#probes.check, this.#listeners)),
         program: new ProgramCheck(config.name, (program) => {
           const scope = this.checkScope('check')
           return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
@@ -447,6 +447,9 @@ export class HealthWatch {
   containerFault(name: string): string | undefined {
     return this.#faults.get('containers')?.find(({ service }) => service === name)?.why
   }
+
+  readonly unconfirmed: ListenerWatch['published']['unconfirmed'] = (listeners, sinceMs) =>
+    this.#listeners.published.unconfirmed(listeners, sinceMs)
 
   /** The services whose health may be about to change. */
   get unsettled(): string[] {

@@ -29,7 +29,7 @@ export interface DeploysOptions extends StateOptions {
   isMoving: DeployParts['isMoving']
   /** This node, with the real health of its withdrawn services. */
   self: FreshHealthParts['self']
-  health: Pick<HealthWatch, 'update' | 'status' | 'checkScope' | 'containerFault'>
+  health: Pick<HealthWatch, 'update' | 'status' | 'checkScope' | 'unconfirmed' | 'containerFault'>
   changes: FreshHealthParts['changes']
   /** `close` closes it. */
   listeners: ListenerSource

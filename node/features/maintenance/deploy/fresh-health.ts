@@ -3,7 +3,7 @@
  * alone is not enough, because it changes only after several failed checks. A service also needs:
  *
  *     with a health check    a new result; the checks are restarted, and their first result applies immediately
- *     otherwise              a listening socket now. A server in a container has none on the host, so without a socket
+ *     otherwise              a listening socket now. A server in a container may have no visible one, so without it
  *                            the service must stay healthy until the port probes would have found it closed
  *     with `learn`           also its normal response, whatever its health was before. A proxy keeps the port open if
  *                            the release crashes, so the check must pass for `WATCH_MS`, and after another restart
@@ -37,7 +37,7 @@ const STEP_MS_MAX = 500
 export interface FreshHealthParts {
   clusterState: () => Pick<ClusterState, 'config' | 'own' | 'addresses' | 'services'>
   self: () => ServingNode
-  watch: Pick<HealthWatch, 'update' | 'status' | 'containerFault'>
+  watch: Pick<HealthWatch, 'update' | 'status' | 'unconfirmed' | 'containerFault'>
   changes: () => readonly ResponseChange[]
   readListeners: () => Promise<Pick<Listeners, 'has'>>
   nowMs: () => number
@@ -48,6 +48,7 @@ export class FreshHealth {
   /** How long each service has been healthy since the restart, by name. */
   #healthyMs = new Map<string, number>()
   #observedMs = 0
+  #restartedMs = 0
   /** How long all services have been proven, up to `WATCH_MS`. */
   #watchedMs = 0
   /** The latest list of sockets. `restart` replaces this object, so that a read in progress is discarded. */
@@ -80,6 +81,7 @@ export class FreshHealth {
     this.#healthyMs = new Map()
     this.#observedMs = this.#parts.nowMs()
     this.#watchedMs = 0
+    this.#restartedMs = this.#observedMs
     this.#sockets = {}
   }
 
@@ -134,7 +136,11 @@ export class FreshHealth {
     const services = this.#local()
       .filter(({ service }) => among?.includes(service.name) ?? true)
       .filter((local) => requiredOf(local, gaps.get(local.service.name)).length > 0)
-    const probed = services.filter((local) => !this.#isObserved(local, gaps.get(local.service.name)))
+    // The socket of a published port proves nothing about the server in the container.
+    const unconfirmed = this.#parts.watch.unconfirmed(this.#sockets.listeners, this.#restartedMs + STABLE_MS)
+    const probed = services.filter(
+      (local) => unconfirmed.has(local.service.name) || !this.#isObserved(local, gaps.get(local.service.name)),
+    )
     const probes = probed.reduce((sum, { addresses }) => sum + addresses.length, 0)
     const probedMs = FIRST_PROBE_MS + PROBE_BATCH_MS * Math.ceil(probes / PROBES_MAX)
     const unhealthy = services.flatMap((local): [string, string | undefined][] => {

@@ -27,7 +27,7 @@ const refusing = (vip: string): NodeState => ({
 async function afterCommand(service: string, state: NodeState = {}) {
   const config = configWith(service)
   const base = clusterStateOf({ members: [memberWith('h1', servicesFrom(service), state)], services: config.services })
-  const server = { result: { outcome: 'passed' } as CheckResult, listens: true }
+  const server = { result: { outcome: 'passed' } as CheckResult, listens: true, unconfirmed: new Set<string>() }
   const run = async () => server.result
   const checks = new HealthChecks({
     services: checkedServices(linuxFiles, config, base.services.table),
@@ -41,6 +41,7 @@ async function afterCommand(service: string, state: NodeState = {}) {
     clusterState: () => ({ ...base, config, own: { ...base.own, accepts: ADDRESSES } }),
     self: () => base.self,
     watch: {
+      unconfirmed: () => server.unconfirmed,
       containerFault: () => undefined,
       update: (changed, table) => checks.update(checkedServices(linuxFiles, changed, table), addressesOf),
       status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
@@ -76,6 +77,14 @@ test('a new result counts without waiting for the check interval', async () => {
 
 test('without a check, a listening socket counts', async () => {
   expect(await (await afterCommand(UNCHECKED)).unprovenAfter(1_500)).toEqual([])
+})
+
+test.each([CHECKED, UNCHECKED])('a published port counts only once its container listens: %s', async (service) => {
+  const { server, unprovenAfter } = await afterCommand(service)
+  server.unconfirmed.add('web')
+  expect(await unprovenAfter(5_000)).toEqual(['web'])
+  server.unconfirmed.clear()
+  expect(await unprovenAfter(250)).toEqual([])
 })
 
 test('without a check or a socket, the port probes get time to find the port closed', async () => {
