@@ -67,16 +67,19 @@ export class ContainerTable {
 
   /** @returns whether the event is about a selected container */
   observe({ id, labels, action, signal }: ContainerEvent, nowMs: number): boolean {
-    if (action === 'destroy') return this.#remove(id)
     const mayHave = (label: string): boolean => labels.includes(label) || ATTRIBUTES.has(labelKey(label))
     if (this.selectors.some((selector) => selector.every(mayHave))) this.#add(id)
     const entry = this.#entries.get(id)
     if (entry === undefined) return false
+    // `best` prefers the last entry, so that it does not name one of the old containers that Swarm keeps.
+    this.#entries.delete(id)
+    this.#entries.set(id, entry)
     if (action === 'kill' && signal !== undefined) entry.signals.set(signal, nowMs)
     else this.stale.add(id)
     if (action === 'start') entry.signals.clear()
     const status = STATUS_AFTER.get(action)
     if (status !== undefined) entry.container = { ...entry.container, status, startedAt: undefined }
+    if (action === 'destroy') this.#remove(id)
     return true
   }
 
@@ -88,7 +91,7 @@ export class ContainerTable {
       const entry = this.#entries.get(id)
       if (entry === undefined || entry.container !== before) return
       const labels = this.#selecting(found?.labels ?? []).flat()
-      if (found === undefined || labels.length === 0) return void this.#remove(id)
+      if (found === undefined || labels.length === 0) return this.#remove(id)
       if (before.startedAt !== undefined && before.startedAt !== found.startedAt) entry.signals.clear()
       entry.container = { ...found, labels }
     }
@@ -118,14 +121,17 @@ export class ContainerTable {
 
   #add(id: string): void {
     if (this.#entries.has(id)) return
-    if (this.#entries.size >= CONTAINERS_MAX) return void (this.hasOverflowed = true)
+    if (this.#entries.size >= CONTAINERS_MAX) {
+      this.hasOverflowed = true
+      return
+    }
     this.#entries.set(id, { container: { id, name: id, labels: [], status: 'created' }, signals: new Map() })
     this.stale.add(id)
   }
 
-  #remove(id: string): boolean {
+  #remove(id: string): void {
     this.stale.delete(id)
-    return this.#entries.delete(id)
+    this.#entries.delete(id)
   }
 }
 
