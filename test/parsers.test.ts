@@ -13,6 +13,8 @@ import { join } from 'node:path'
 import type { Socket } from 'node:dgram'
 import makeMdns from 'multicast-dns'
 import { describe, expect, test } from 'vitest'
+import { ObjectSplitter, parseContainer, parseEvent, parseListed } from '../node/host/containers/messages.ts'
+import { eventLine, inspection } from './node/host/containers/scripted-engine.ts'
 import { ENDED_WORDS, tupleCount } from '../datapath/flows/transfer.ts'
 import { arpReply, parseArp } from '../datapath/packet/arp.ts'
 import { parseIpv4, put16, u16 } from '../system/ip/bytes.ts'
@@ -274,6 +276,18 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   'an ICMP reply to a host probe': {
     valid: [icmpError({ source: '10.1.0.2', destination: '10.1.0.1' }, 3, 3, tcpPacket())],
     parse: (bytes) => readIcmpLiveness(bytes, 7) !== undefined,
+  },
+  'a response of a container engine': {
+    valid: [JSON.stringify([inspection('a')]), eventLine('a', 'kill', { signal: '15' })].map((text) =>
+      Buffer.from(text),
+    ),
+    parse: (bytes) => {
+      const [value] = new ObjectSplitter().push(Buffer.from(bytes)) ?? []
+      const found = parseContainer(value) ?? parseEvent(value) ?? parseListed(value)
+      if (found !== undefined) expect(found.id).toBe(encodeURIComponent(found.id))
+      if (found && 'name' in found) expect(found.name).not.toMatch(/\p{Cc}/u)
+      return found !== undefined
+    },
   },
   'a flow sync request': {
     valid: [encodePullRequest({ address: PUBLISHED, epoch: 3, rewritten: true, udpSessions: 'too', list: 1, page: 2 })],
