@@ -73,6 +73,7 @@ const IS_CI = process.env['TEST_TIER'] === 'ci'
 /** Kernel test files for `npm run test:ci`, which covers each major feature once. `npm run test:all` runs all files. */
 const CI_KERNEL = [
   'test/{datapath,node,system}/**/*.kernel.test.ts',
+  'test/docker/compose.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
   'test/lab/package/three-hosts.kernel.test.ts',
   'test/integration/{bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,handoff,node-ip,older-version,port-ranges,primary,services}.test.ts',
@@ -136,6 +137,7 @@ const LONGEST = [
   'test/updates',
   'git-url',
   'world/seeds',
+  'docker/acceptance',
   'docs/jobs',
   'integration/matrix',
   'integration/replacement',
