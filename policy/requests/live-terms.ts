@@ -48,6 +48,8 @@ export interface OwnFacts {
    * number of half-open connections, which it includes.
    */
   uncounted: number
+  /** See `ServerSilence.durationMs`. */
+  silentMs?: number
   /** Smoothed number of requests that this node had in flight on a peer when that peer sent its load report. */
   shareAtReport: (peer: number) => number
   rttMs: (peer: number) => number
@@ -96,7 +98,7 @@ export function liveTerms(cluster: LearnedCluster, facts: OwnFacts, margin: Marg
   const terms = nodes.map((node, i): NodeTerms => {
     const { load, capacity, inService } = node
     const rttMs = node === self ? 0 : facts.rttMs(i)
-    const penalty = penaltyOf(node, self, rttMs)
+    const penalty = penaltyOf(node, self, rttMs, facts.silentMs)
     if (inService && rttMs >= DISTANT_MS) {
       region.lowestDistant = Math.min(region.lowestDistant, (load + 1) / capacity + penalty)
     } else if (inService) {
@@ -123,10 +125,11 @@ function withMargin(average: number, { tolerance, z }: Margin): number {
 /**
  * Converts the round-trip time to a peer into a score penalty. Redirecting helps only if the local queueing delay
  * exceeds the extra round trips plus the peer's own response time. The conversion uses Little's law: one unit of this
- * node's score corresponds to `responseMs ÷ score` of response time.
+ * node's score corresponds to `responseMs ÷ score` of response time. A hung server still has its last response time,
+ * with which the penalty would grow faster than its score, so its silence counts instead.
  */
-function penaltyOf(peer: LearnedNode, self: LearnedNode, rttMs: number): number {
+function penaltyOf(peer: LearnedNode, self: LearnedNode, rttMs: number, silentMs = 0): number {
   const distanceMs = Math.max(0, rttMs - LOCAL_RTT_MS)
   const costMs = ROUND_TRIPS * distanceMs + Math.min(peer.responseMs, distanceMs / DISTANT_SHARE)
-  return self.responseMs > 0 ? (costMs * (self.load + 1)) / self.capacity / self.responseMs : costMs
+  return self.responseMs > 0 ? (costMs * (self.load + 1)) / self.capacity / Math.max(self.responseMs, silentMs) : costMs
 }

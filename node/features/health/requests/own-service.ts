@@ -1,6 +1,7 @@
 /** What this node measures of one service: its response times for display, and its load for balancing. */
 import { emptyReading, type ServiceReading } from '../../../../datapath/requests/service-counters.ts'
 import { type RequestSample, smooth } from '../../../../policy/requests/request-load.ts'
+import { ServerSilence } from '../../../../policy/requests/server-silence.ts'
 import { type ServiceLoad, ServiceLoadEstimator } from '../../../../policy/requests/service-load.ts'
 import { NO_SERVICE_LOAD } from '../../../../policy/requests/service-reports.ts'
 import { hashesOf } from '../../../state/name-hashes.ts'
@@ -12,6 +13,7 @@ const ACTIVITY_MS = 2_000
 export class OwnService {
   readonly name: string
   readonly times: ServiceTimes
+  readonly silence = new ServerSilence()
   load: ServiceLoad = NO_SERVICE_LOAD
   /** Correction to the datapath's live count; see `OwnFacts.uncounted`. */
   uncounted = 0
@@ -40,7 +42,7 @@ export class OwnService {
 
   /** Whether this node has served anything lately, rather than only redirected. */
   get hasLoad(): boolean {
-    return !this.times.isIdle || this.load.connections >= 0.1 || this.load.stalled >= 0.1
+    return !this.times.isIdle || this.load.connections >= 0.1 || this.load.stalled + this.silence.abandoned >= 0.1
   }
 
   /** Forgets the load of a service that no longer gets readings. */
@@ -65,9 +67,11 @@ export class OwnService {
     this.times.add(found, elapsedMs)
     this.#estimator ??= new ServiceLoadEstimator()
     this.load = this.#estimator.add(sample, reading, elapsedMs)
+    this.silence.add(reading, elapsedMs)
+    this.load.inFlight += this.silence.abandoned
     this.#opening = smooth(this.#opening, reading.opening, elapsedMs)
     this.uncountedInNode = transfers - this.#opening
-    this.uncounted = this.uncountedInNode + this.#estimator.lateInFlight
+    this.uncounted = this.uncountedInNode + this.#estimator.lateInFlight + this.silence.abandoned
     const newFlows = reading.redirected + (1_000 * reading.opened) / Math.max(1, elapsedMs)
     this.#newFlows = smooth(this.#newFlows, newFlows, elapsedMs, ACTIVITY_MS)
     return sample

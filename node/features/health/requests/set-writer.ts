@@ -84,7 +84,7 @@ export class SetWriter {
     const persistence = listings.reduce((least, { load }) => Math.min(least, load?.persistence ?? 1), 1)
     const outlook = loads.countsConnections ? connectionOutlook(reporting, persistence) : undefined
     const learned = this.#learner.learn(reporting, loads.elapsedMs, outlook && slackMsOf(outlook))
-    const facts = this.#facts(loads, service.uncounted)
+    const facts = { ...this.#facts(loads, service.uncounted), silentMs: service.silence.durationMs }
     const live = liveTerms(learned, facts, margin)
     const marks = indices.map((member) => this.#choice.opened(member))
     const connections = reporting.map(({ flows }, i) => {
