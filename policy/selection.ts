@@ -10,8 +10,8 @@ export function selectedNodes(
   { failsClosed, isSingle, isSticky, needsTerm }: Selection,
 ): PolicyMember[] {
   const up = members.filter(isUp)
-  const tiers = (failsClosed ? ['healthy'] : ['healthy', 'failing']).flatMap((health) => {
-    const alike = up.filter((member) => member.health === health)
+  const tiers = (failsClosed ? ['healthy'] : ['healthy', 'failing', 'hung']).flatMap((health) => {
+    const alike = up.filter((member) => (member.isHung ? 'hung' : member.health) === health)
     const claimants = needsTerm ? alike.filter(({ role }) => role?.term) : []
     return [claimants, alike].flatMap((some) => [some.filter(wantsFlows), some])
   })

@@ -36,7 +36,7 @@ export type DatapathSettings = Pick<
 
 /** The gates and the request meter, which act where packets enter the local network stack. */
 export type LocalDelivery = Pick<Delivery, 'slots' | 'meter' | 'isRecoverable' | 'hasEgress' | 'releaseDevice'> & {
-  mayHaveAnswered(client: number, servicePort: number, sinceMs: number): boolean
+  mayHaveAnswered(client: number | undefined, servicePort: number, sinceMs: number): boolean
 }
 
 /** The selected datapath with its loaded programs. */

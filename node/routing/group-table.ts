@@ -83,8 +83,14 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   }
   const result = servicePolicy(view, settings, inputs.seed)
   const { ring, fallback, settled, fixed, ...options } = result
+  // UDP sessions and sticky clients leave a hung server only for a healthy one.
+  const avoidsHung =
+    view.members.some(({ isHung }) => isHung) &&
+    eligibilityOf(readView(view, settings)).eligible.some(({ member }) => member.health === 'healthy')
   const refusing = view.members
-    .filter(({ id, health }) => health === 'refused' || restrictions?.get(id)?.isRefusing)
+    .filter(
+      ({ id, health, isHung }) => health === 'refused' || (isHung && avoidsHung) || restrictions?.get(id)?.isRefusing,
+    )
     .map(({ index }) => index)
   const known = before?.table
   const table: SnapshotTable = {

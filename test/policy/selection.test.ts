@@ -27,6 +27,15 @@ test.each<[string, Selection, Partial<PolicyMember>[], number[]]>([
   ['an unreachable primary', PRIMARY, [role(0, { term: 1 }), { ...role(0, { term: 2 }), reachable: false }], [1]],
   ['no dead primary', PRIMARY, [failing, { status: 'dead' }], []],
   ['the first healthy node in order', ACTIVE, [role(2), { ...role(0), ...failing }, role(1)], [2]],
+  [
+    'a failing node before a hung one',
+    ACTIVE,
+    [
+      { ...role(0), ...failing, isHung: true },
+      { ...role(1), ...failing },
+    ],
+    [1],
+  ],
   ['failback', ACTIVE, [role(1, { term: 3 }), role(0)], [1]],
   ['no failback', { ...ACTIVE, isSticky: true }, [role(1, { term: 3 }), role(0)], [0]],
   ['the next node during a drain', ACTIVE, [{ ...role(0), draining: true }, role(1)], [1]],

@@ -19,7 +19,7 @@ export class SimulatedDelivery {
   readonly #now: () => number
   readonly #state = plainMemory(DELIVERY.bytes)
   readonly #cells = plainMemory(CELLS * CELL.bytes)
-  /** Time of the last UDP answer, by client and service port. */
+  /** Time of the last UDP answer, by client and service port. Client 0 is any client. */
   readonly #answeredMs = new Map<number, number>()
   #slots: ServiceSlots | undefined
 
@@ -56,11 +56,13 @@ export class SimulatedDelivery {
   depart(packet: Headers): void {
     const slot = this.#slotOf(packet, packet.source, packet.sourcePort)
     this.meter?.response(packet, slot)
-    if (slot > 0 && packet.isUdp) this.#answeredMs.set(packet.destination * 2 ** 16 + packet.sourcePort, this.#now())
+    if (slot > 0 && packet.isUdp)
+      for (const client of [0, packet.destination])
+        this.#answeredMs.set(client * 2 ** 16 + packet.sourcePort, this.#now())
   }
 
-  wasAnswered(client: number, servicePort: number, sinceMs: number): boolean {
-    const answeredMs = this.#answeredMs.get(client * 2 ** 16 + servicePort)
+  wasAnswered(client: number | undefined, servicePort: number, sinceMs: number): boolean {
+    const answeredMs = this.#answeredMs.get((client ?? 0) * 2 ** 16 + servicePort)
     return answeredMs !== undefined && secondsOf(answeredMs) >= secondsOf(sinceMs)
   }
 

@@ -1,5 +1,6 @@
 /** A simulated host's health checks and port probes. They stay on the machine, so they need no frames. */
-import { type CheckResult, type CheckSpec, protocolOf, timedOut } from '../../../node/host/checks/check-basics.ts'
+import { protocolOf } from '../../../node/features/health/checks/checked-port.ts'
+import { type CheckResult, type CheckSpec, timedOut } from '../../../node/host/checks/check-basics.ts'
 import type { ServerProbes } from '../../../node/host/probes.ts'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Process } from '../machine/kernel.ts'

@@ -11,6 +11,10 @@ export function checkedPort({ type, port }: ConfiguredCheck, service: OwnService
   return { protocol, port: port ?? service.port }
 }
 
+export function protocolOf({ type, dns }: CheckSpec): 'tcp' | 'udp' {
+  return dns?.protocol ?? (type === 'udp' ? 'udp' : 'tcp')
+}
+
 /** Whether a check connects to the service port itself. Only such a check shows whether the server is listening. */
 export function reachesServicePort(spec: ConfiguredCheck, service: OwnService): boolean {
   const { protocol, port } = checkedPort(spec, service)

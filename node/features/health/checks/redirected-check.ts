@@ -3,7 +3,7 @@
  * source networks or interfaces, so it would otherwise miss the server.
  */
 import type { ListenerWatch } from './listener-watch.ts'
-import { protocolOf } from '../../../host/checks/check-basics.ts'
+import { protocolOf } from './checked-port.ts'
 import type { RunCheck } from '../../../host/checks/run-check.ts'
 
 export function followingRedirects(run: RunCheck, listeners: Pick<ListenerWatch, 'redirectsOf'>): RunCheck {

@@ -123,6 +123,10 @@ export class ClientEvidence {
     if (sample.outcome === 'answered' && vip !== undefined) this.#traffic.served(sample.service, vip.address, nowMs)
   }
 
+  isIgnoringUdp(service: string): boolean {
+    return this.#udp.conditions('', this.#options.nowMs()).some(({ subject }) => subject === service)
+  }
+
   /** Call it once per second. */
   tick(): void {
     const clusterState = this.#options.clusterState()
