@@ -61,6 +61,7 @@ import { filterDatagrams } from '../node/host/mdns/mdns.ts'
 import { MdnsRecords } from '../node/host/mdns/mdns-records.ts'
 import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../node/features/members/policy-setting.ts'
 
+import { dnsVerdict } from '../node/host/checks/dns-check.ts'
 import { addressesIn, queryFor, readReply, sign } from '../node/host/dns/dns-messages.ts'
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/host/dns/replies.ts'
 import { hostJson } from '../node/interfaces/cluster-query/responder.ts'
@@ -214,6 +215,10 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       if (found !== 'alias') for (const address of found.addresses) expect(parseIpv4(address)).toBeGreaterThanOrEqual(0)
       return true
     },
+  },
+  'the response to a dns check': {
+    valid: [plainReply(QUERY, [])],
+    parse: (bytes) => dnsVerdict(Buffer.from(bytes), QUERY.bytes.readUInt16BE(0), 'www.example.org') !== undefined,
   },
   'multicast DNS': mdns(),
   'an ARP frame': {

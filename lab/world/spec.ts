@@ -36,6 +36,8 @@ export interface SiteSpec {
   confirmsEarly: boolean
   /** Whether some connections last for the whole run, so that no drain completes. */
   hasLastingClients: boolean
+  /** One-way delay of a LAN. Default: 0.1 ms. */
+  lanMs?: number
   /** Replaces top-level configuration keys, by node name. */
   overrides?: Readonly<Record<string, object>>
 }

@@ -6,7 +6,7 @@ import type { HealthWatch } from '../../features/health/checks/health-watch.ts'
 import type { ResponseWatch } from '../../features/health/responses/response-watch.ts'
 import { Deploys } from '../../features/maintenance/deploy/deploys.ts'
 import { Drain } from '../../features/maintenance/drain/drain.ts'
-import { servedFlows } from '../../features/maintenance/drain/served-flows.ts'
+import { servedFlows, type ServedFlows } from '../../features/maintenance/drain/served-flows.ts'
 import { ServiceDrain } from '../../features/maintenance/drain/service-drain.ts'
 import { hashKeyOf } from '../datapath-settings.ts'
 import type { Core } from './core.ts'
@@ -32,17 +32,24 @@ export interface Drains {
   moves: PendingMoves
 }
 
-export function wireDrains(wiring: Wiring, { datapath, control, sockets, localClients, saved }: Core): Drains {
-  const { membership, keys, undo, eventLog } = wiring
+export function wireServedFlows(
+  wiring: Wiring,
+  { datapath, control }: Pick<Core, 'datapath' | 'control'>,
+): ServedFlows {
   const { delivery } = wiring.choice
-  const nowMs = wiring.host.clock.boottimeMs
-  const flows = servedFlows({
+  return servedFlows({
     datapath,
     self: () => control.clusterState.self.index,
     services: () => control.clusterState.services.table,
     mayHaveAnswered: (client, port, sinceMs) => delivery?.mayHaveAnswered(client, port, sinceMs) ?? true,
-    nowMs,
+    nowMs: wiring.host.clock.boottimeMs,
   })
+}
+
+export function wireDrains(wiring: Wiring, { datapath, control, sockets, localClients, saved }: Core): Drains {
+  const { membership, keys, undo, eventLog } = wiring
+  const nowMs = wiring.host.clock.boottimeMs
+  const flows = wireServedFlows(wiring, { datapath, control })
   const seeds = affinitySeeds(sipKey(hashKeyOf(keys)))
   const held = new HeldClients({
     membership,

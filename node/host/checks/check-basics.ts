@@ -68,10 +68,6 @@ export interface CheckSpec {
   readonly generation?: number
 }
 
-export function protocolOf({ type, dns }: CheckSpec): 'tcp' | 'udp' {
-  return dns?.protocol ?? (type === 'udp' ? 'udp' : 'tcp')
-}
-
 export const ADDRESS_MISSING: CheckResult = { outcome: 'failed', why: 'the address is not configured on this host' }
 
 /** Errors caused by local resource limits or permissions, which say nothing about the server. */

@@ -30,7 +30,8 @@ import {
   type Fault,
 } from './faults.ts'
 import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
-import { HungServers, type FailingServer } from './hung-servers.ts'
+import { HungServers } from './hung-servers.ts'
+import { HungUdpServers, type UdpTraffic } from './hung-udp-servers.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
 import { followingRedirects } from './redirected-check.ts'
@@ -77,6 +78,8 @@ export interface HealthWatchOptions {
   nodeIpv6?: () => string | undefined
   /** Returns the verdict from which a new check of a service with a gate continues. */
   lastVerdict?: (service: Service, isIpv6: boolean) => Health | undefined
+  /** Absent if the responses of UDP servers cannot be observed. */
+  udpTraffic?: UdpTraffic | undefined
   /** Whether the datapath can send local clients to peers. */
   canRedirectLocalClients?: boolean
   /** Records an event in the event log without writing a log line. */
@@ -117,6 +120,7 @@ export class HealthWatch {
   readonly #checkScope = new Memo<CheckScope>(isDeepStrictEqual)
   readonly #listeners: ListenerWatch
   readonly #hung: HungServers
+  readonly #hungUdp: HungUdpServers | undefined
   readonly #containers: ContainerWatch
   readonly #certificates = new CertificateExpiry(() => this.#checks.states())
   #config: Config
@@ -186,9 +190,19 @@ export class HealthWatch {
       report: (faults) => this.setFaults('containers', faults),
     })
     this.#containers.update(this.#services, config.docker?.socket)
+    this.#hungUdp =
+      options.udpTraffic &&
+      new HungUdpServers({
+        traffic: options.udpTraffic,
+        failing: () => this.#failingServers('udp'),
+        nowMs: this.#nowMs,
+        onChange: (service, isHung) => this.#reportHung(service, isHung),
+        failed: (error) =>
+          log.warn({ event: 'health', error }, 'cannot list flows; UDP sessions may stay on a hung server'),
+      })
     this.#hung = new HungServers({
       activity: host.sockets.activity,
-      failing: () => this.#failingServers(),
+      failing: () => this.#failingServers('tcp'),
       table: () => this.#table,
       nowMs: this.#nowMs,
       onChange: (service, isHung) => this.#reportHung(service, isHung),
@@ -249,6 +263,7 @@ export class HealthWatch {
     this.#checks.tick(this.#nowMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
     this.#listen()
     this.#hung.tick()
+    this.#hungUdp?.tick()
     this.#advertise()
   }
 
@@ -261,12 +276,17 @@ export class HealthWatch {
     )
   }
 
-  /** Returns the failing TCP servers that panic mode could use. */
-  #failingServers(): FailingServer[] {
+  /** Returns the failing servers that panic mode could use. */
+  #failingServers(protocol: Service['protocol']) {
     const failing = this.#checks.failing()
     return this.#services
-      .filter((service) => failing.has(service.name) && service.protocol === 'tcp' && !failsClosed(service))
-      .map((service) => ({ service, isTimeout: failing.get(service.name)! }))
+      .filter(
+        (service) =>
+          (failing.has(service.name) || this.#serving.health.get(service.name) === 'failing') &&
+          service.protocol === protocol &&
+          !failsClosed(service),
+      )
+      .map((service) => ({ service, isTimeout: failing.get(service.name) === true }))
   }
 
   #accept(accepted: readonly string[]): void {
@@ -499,11 +519,18 @@ export class HealthWatch {
   }
 
   #advertise(): void {
-    const madeOf = [this.#checks.health(), this.#hung.names, this.#services, this.#accepted, ...this.#faults.values()]
+    const madeOf = [
+      this.#checks.health(),
+      this.#hung.names,
+      this.#hungUdp?.names,
+      this.#services,
+      this.#accepted,
+      ...this.#faults.values(),
+    ]
     if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
     this.#serving = servingOf(this.#services, this.#accepted, this.#checks.states(), this.#allFaults())
-    this.#record.setHealth({ ...this.#serving, hung: this.#hung.names })
+    this.#record.setHealth({ ...this.#serving, hung: [...this.#hung.names, ...(this.#hungUdp?.names ?? [])] })
   }
 
   /** Replaces alias addresses with node IPs for display. */

@@ -3,6 +3,7 @@ import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import { createServer as createTcpServer, type AddressInfo, type Socket as TcpSocket } from 'node:net'
+import { decode, encode, type Packet } from 'dns-packet'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { parseConfig } from '../../../../../node/base/config/config.ts'
 import { checkedServices } from '../../../../../node/features/health/checks/health-watch.ts'
@@ -13,6 +14,7 @@ import { WebCheck } from '../../../../../node/host/checks/web-check.ts'
 import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import { runProgram } from '../../../../../node/host/process/hook-program.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
+import { FailedConnection, untilPasses } from '../../../../patience.ts'
 import { withLine } from '../../../base/config/config-fixtures.ts'
 
 const HERE = '127.0.0.1'
@@ -148,6 +150,57 @@ describe('TCP checks with send and expect', () => {
     const { port } = server.address() as AddressInfo
     expect(await checker({ timeoutMs })('tcp', port, 'type: tcp, send: INFO, expect: "role:master"')).toMatchObject(
       result,
+    )
+  })
+})
+
+describe.each(['udp', 'tcp'])('a dns check over %s', (protocol) => {
+  /** @returns the port of a server that echoes each query with these changes */
+  async function dnsServer(changes: (query: Packet) => Packet): Promise<number> {
+    const respond = (query: Buffer) => encode({ ...decode(query), type: 'response', ...changes(decode(query)) })
+    if (protocol === 'udp') return (await udpServer(respond)).address().port
+    const server = createTcpServer((socket) =>
+      socket
+        .on('error', () => undefined)
+        .once('data', (query: Buffer) => {
+          const response = respond(query.subarray(2))
+          socket.end(Buffer.from([0, response.length, ...response]))
+        }),
+    )
+    onTestFinished(() => void server.close())
+    await once(server.listen(0, HERE), 'listening')
+    return (server.address() as AddressInfo).port
+  }
+
+  const NAMED = 'type: dns, host: a.test'
+  it.each<[string, string, Packet, RegExp]>([
+    ['passes on REFUSED', 'type: dns', { flags: 5 }, /^passed/u],
+    ['fails on an echo', 'type: dns', { type: 'query' }, /^failed,not a DNS response/u],
+    ['passes if the name resolves', NAMED, { answers: [{ name: 'a.test', type: 'A', data: HERE }] }, /^passed/u],
+    ['fails if the name has no address', NAMED, {}, /^failed,a.test does not resolve: no A record/u],
+    ['fails on SERVFAIL for the name', NAMED, { flags: 2 }, /^failed,.*SERVFAIL/u],
+  ])('%s', async (_, check, response, result) => {
+    expect(Object.values(await checker()(protocol, await dnsServer(() => response), check)).join()).toMatch(result)
+  })
+
+  it('falls back to a query that the server answers, and then sends only that', async () => {
+    let queries = 0
+    const port = await dnsServer(({ questions, id }) => {
+      queries++
+      return questions!.length === 0 ? { id: id! ^ 1 } : {}
+    })
+    const check = checker()
+    await untilPasses(async () => {
+      queries = 0
+      const { outcome } = await check(protocol, port, 'type: dns')
+      if (outcome !== 'passed') throw new FailedConnection(outcome)
+      expect(queries).toBe(1)
+    })
+  })
+
+  it.each(['a.test:53', '10.1.0.1'])('rejects the host %s', (host) => {
+    expect(() => checker()(protocol, 53, `type: dns, host: "${host}"`)).toThrow(
+      expect.objectContaining({ code: 'E_CONFIG_INVALID' }),
     )
   })
 })
