@@ -35,7 +35,9 @@ export class Topology {
     this.#scheduler = scheduler
     this.router = new Router(scheduler)
     const nicsOf = (node: NodeSpec): NicSpec[] => [
-      isRented(site) ? this.#rented(node) : this.#routed(`lan${node.segment}`, [node.publicAddress], LAN_MS),
+      isRented(site)
+        ? this.#rented(node)
+        : this.#routed(`lan${node.segment}`, [node.publicAddress], site.lanMs ?? LAN_MS),
       ...(site.layout === 'two-nics' ? [this.#nic('private', [node.nodeAddress], LAN_MS)] : []),
     ]
     this.nics = new Map(nodesOf(site).map((node) => [node.name, nicsOf(node)]))

@@ -18,6 +18,7 @@ import { shownBy } from '../../state/claims.ts'
 import type { Service } from '../../state/services/service.ts'
 import { arrivingNodeIps } from '../../state/own-record.ts'
 import type { Core } from './core.ts'
+import { wireServedFlows } from './maintenance.ts'
 import type { Wiring } from './wiring.ts'
 
 const IPV6_READ_MS = 5_000
@@ -56,6 +57,11 @@ export function wireHealth(wiring: Wiring, core: Core) {
       ((service, anchor) => deliveryWatch.overrides.usesAnchor(service, anchor)),
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
     nodeIpv6,
+    udpTraffic: choice.delivery && {
+      flows: wireServedFlows(wiring, core),
+      mayHaveAnswered: (port, sinceMs) => choice.delivery!.mayHaveAnswered(undefined, port, sinceMs),
+      isIgnoringSamples: (service) => evidence.isIgnoringUdp(service),
+    },
     canRedirectLocalClients: choice.programs !== undefined,
     lastVerdict: (service, isIpv6) => gates.lastVerdict(service, isIpv6),
     config,
