@@ -25,7 +25,7 @@ const blocksOf = (language: string) =>
   [...PAGE.matchAll(new RegExp(`^\`\`\`${language}\n([^]*?)^\`\`\`$`, 'gmu'))].map(([, text]) => text!)
 const [PROOFS, HTTPS] = blocksOf('nginx') as [string, string]
 const [INSTALL, RELOAD, CERTBOT] = blocksOf('sh') as [string, string, string]
-const { services } = parse(blocksOf('yaml')[0]!) as { services: { check?: object }[] }
+const { services } = parse(blocksOf('yaml')[0]!) as { services: { check: { type: string } }[] }
 /** Hosts that the first host asks on the page. */
 const OTHERS = ['203.0.113.8', '203.0.113.9']
 
@@ -144,9 +144,10 @@ beforeAll(async () => {
   const config = {
     publishNodeAddress: true,
     hooks: { names: file('names') },
-    services: services.map(({ check, ...service }) =>
-      check === undefined ? service : { ...service, check: { ...check, ca: file('root.pem') } },
-    ),
+    services: services.map(({ check, ...service }) => ({
+      ...service,
+      check: check.type === 'https' ? { ...check, ca: file('root.pem') } : check,
+    })),
   }
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, config]))
   lab = await labUp({ name, segments: 3, hostsPerSegment: 1, servers: false, daemons: false, overrides })
