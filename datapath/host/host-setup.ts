@@ -46,6 +46,7 @@ import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, se
 import { TableWriter } from './table-writer.ts'
 import { checkPlan, isMacText, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
+import { RelayZone } from './relay-zone.ts'
 import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines, withdrawalLines } from './routes.ts'
 import { RoutedClients } from './routed-clients.ts'
 import type { RoutedPlan } from './routed-rules.ts'
@@ -163,6 +164,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   const context: HostContext = { commands, tables, device, classifier, journal: () => locked.open() }
   const reversePaths = delivery && new ReversePaths(delivery, log)
   const routed = new RoutedClients(context)
+  const relayZone = new RelayZone(commands, log)
   let steering = false
   /**
    * Names of the interfaces whose packets the datapath handles. A deleted interface stays in the set so that RST
@@ -250,7 +252,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
   /** Reads the host state for which the kernel sends no change notifications. */
   function untold(): string {
-    return `${nftGeneration()} ${readSettings([...interfaceNames, device])} ${readIpv6Addresses()}`
+    return `${nftGeneration()} ${readSettings([...interfaceNames, device])} ${readIpv6Addresses()} ${relayZone.legacyState()}`
   }
 
   async function goTo(plan: HostPlan): Promise<void> {
@@ -334,7 +336,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering && (await keepDeviceOpen())) await attachDeliveryToDevice()
     await keepWgIngressesOpen(plan)
     const addresses = await prepareInterfaces(context, plan, links)
-    await setTables(context, plan, [...handledInterfaces])
+    await relayZone.install(plan, (tracking) => setTables(context, plan, [...handledInterfaces], tracking))
     await setPortFilter(context, plan)
     await routed.restoreRoutes()
     await applyArpSuppression(false)

@@ -28,7 +28,7 @@
  * number and is never dropped.
  *
  * The mark is read and cleared before the host's own rules run, so those rules never see it and can set their own marks
- * (for example for policy routing). No rule uses conntrack, because that would enable conntrack for all connections.
+ * (for example for policy routing). RST suppression uses no conntrack, because that would enable it for all connections.
  * Replies from a container with a published port are matched after SNAT (`postrouting` priority 100), because only SNAT
  * makes the VIP their source.
  *
@@ -42,6 +42,7 @@ import { JUDGED_MARK } from '../kernel/filters-layout.generated.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import type { HostPlan } from './plan.ts'
+import { type FamilyTracking, zoneRules } from './relay-zone.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 /** Tracks flows that reach the stack without passing a datapath. The name is released. */
@@ -179,6 +180,8 @@ export interface HostTraits {
   isBridged: boolean
   /** Whether the host forwards packets, such as a container's replies. */
   isForwarding: boolean
+  /** The families whose relayed replies need a conntrack zone. */
+  tracking?: FamilyTracking
 }
 
 /** Traits for periods without a daemon, when nothing would notice a change. */
@@ -243,7 +246,9 @@ function resetTable(
   const verdictMark = `0x${JUDGED_MARK.toString(16)}`
   const others = `0x${(~JUDGED_MARK >>> 0).toString(16)}`
   const marked = `meta mark & ${verdictMark} == ${verdictMark}`
-  const acceptMarked = `${marked} meta mark set meta mark & ${others} accept;`
+  const unmark = `${marked} meta mark set meta mark & ${others}`
+  const acceptMarked = `${unmark} accept;`
+  const zone = zoneRules(traits.tracking?.[name])
   const steered = interfaces.map((name) => `"${name}"`).join(', ')
   // Loopback traffic needs no check.
   const acceptLoopback = 'iif lo accept;'
@@ -310,13 +315,14 @@ function resetTable(
     ...(traits.isBridged
       ? [
           `chain from_bridge { type filter hook input priority ${BEFORE_OTHERS}; policy accept;`,
-          `${marked} meta mark set meta mark & ${others} meta iifkind "bridge" jump judged;`,
+          `${unmark} meta iifkind "bridge" jump judged;`,
           '};',
         ]
       : []),
+    ...zone.chains,
     `chain answering { type filter hook output priority ${BEFORE_OTHERS}; policy accept;`,
     `meta mark & ${verdictMark} == 0 tcp flags & rst == 0 accept;`,
-    acceptMarked,
+    `${unmark} ${zone.verdict};`,
     'meta l4proto udp accept;',
     `${name} saddr @published jump refusals;`,
     ...(own === undefined ? [] : [`${name} saddr @own tcp sport @own_ports jump refusals;`]),
@@ -343,6 +349,7 @@ export async function setTables(
   context: HostContext,
   { clamps, vips, ...plan }: Pick<HostPlan, 'clamps' | 'vips' | 'ownAddresses' | 'nodePorts'>,
   interfaces: readonly string[],
+  tracking: FamilyTracking,
 ): Promise<void> {
   const journal = await context.journal()
   const { tables, steered } = journal.entries
@@ -362,7 +369,7 @@ export async function setTables(
   }
   const stale = tables.filter((table) => !wanted.includes(table))
   const isBridged = mayBeBridged(interfaces, await readDevices(context.commands))
-  const traits = { isBridged, isForwarding: isForwarding() }
+  const traits = { isBridged, isForwarding: isForwarding(), tracking }
   const text = clampTables(clamps) + resetTables({ addresses, interfaces, own, traits })
   const isStale = stale.length > 0
   if (text !== '' || isStale) {

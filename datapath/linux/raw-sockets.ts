@@ -26,6 +26,8 @@ const PACKETS_PER_ROUND = 16
 /** Socket option available since Linux 5.1. */
 const SO_BINDTOIFINDEX = 62
 const CLOSED = -1
+/** Socket priority that selects the conntrack zone of ../host/relay-zone.ts. Qdiscs treat it like the default. */
+export const RELAY_PRIORITY = 0x44505220
 
 /** Opens a non-blocking raw socket. @returns its descriptor, or -1 with errno set */
 export function openRawSocket(protocol: number, domain: number = libc.AF_INET): number {

@@ -65,7 +65,7 @@ export interface WorkerIo {
   /** Whether the polled descriptor at this index was readable when the turn began. */
   isReady: (index: number) => boolean
   calls: PacketCalls
-  sockets: Pick<TransmitterOptions, 'packetFd' | 'rawFd' | 'clientFd' | 'rawIpv6Fd'> & {
+  sockets: Pick<TransmitterOptions, 'packetFd' | 'rawFd' | 'clientFd' | 'rawIpv6Fd' | 'defaultZone'> & {
     wireguard: Pick<WireguardSocket, 'fd' | 'follow'>
   }
   /** Reads the TAP's drop counter. */

@@ -104,17 +104,18 @@ export class SendBatch {
     this.#words[(i * MMSGHDR_BYTES) / 4 + 6] = bytes2 > 0 ? 2 : 1
   }
 
-  /** Sends all queued messages. Messages that the kernel rejects are counted and dropped. */
-  flush(fd: number): void {
+  /**
+   * Sends all queued messages. Messages that the kernel rejects are counted and dropped.
+   * @param fallbackFd a socket on which to try a message again if the firewall drops it
+   */
+  flush(fd: number, fallbackFd = -1): void {
     let sent = 0
     let refused = 0
     while (sent < this.count) {
-      const taken = this.#calls.sendmmsg(
-        fd,
-        this.#headersAddress + sent * MMSGHDR_BYTES,
-        this.count - sent,
-        libc.MSG_DONTWAIT,
-      )
+      const next = this.#headersAddress + sent * MMSGHDR_BYTES
+      let taken = this.#calls.sendmmsg(fd, next, this.count - sent, libc.MSG_DONTWAIT)
+      if (taken < 0 && fallbackFd >= 0 && this.#calls.errno() === libc.EPERM)
+        taken = this.#calls.sendmmsg(fallbackFd, next, 1, libc.MSG_DONTWAIT)
       if (taken > 0) {
         sent += taken
         continue

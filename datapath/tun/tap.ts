@@ -28,7 +28,6 @@ const IFF_UP = 1
  * (TUN_F_USO4) is off, so the kernel splits UDP GSO packets into datagrams that fit a tunnel.
  */
 const TUN_F_CSUM_TSO = 1 | 2 | 4 | 8
-const EPERM = 1
 const EACCES = 13
 const EBUSY = 16
 const IFREQ_BYTES = 128
@@ -152,7 +151,7 @@ function disableIpv6(name: string): void {
 
 function tunError(name: string, code: number): HostError {
   const what = libc.describeErrno(code)
-  if (code === EPERM || code === EACCES) {
+  if (code === libc.EPERM || code === EACCES) {
     return new HostError(
       'E_NOT_ROOT',
       `creating the device ${name} is not permitted: ${what}`,

@@ -106,6 +106,11 @@ export interface TransmitterOptions extends RawTransmitterOptions {
   clientFd: number
   /** Raw IPv6 socket with user-supplied headers, for packets to clients; -1 on a host without IPv6. */
   rawIpv6Fd: number
+  /**
+   * Sockets for the packets to clients that the firewall has dropped in their own conntrack zone
+   * (../host/relay-zone.ts). It may accept them in the default zone, as part of a flow that began on this host.
+   */
+  defaultZone?: { ipv4: number; ipv6: number }
   /** Raw IP socket for encrypted tunnels. Its descriptor changes when the WireGuard device is re-created. */
   wireguard: Pick<WireguardSocket, 'fd'>
   /** Local MAC by interface index. */
@@ -127,6 +132,7 @@ export class Transmitter {
   readonly #rawFd: number
   readonly #clientFd: number
   readonly #rawIpv6Fd: number
+  readonly #defaultZone: TransmitterOptions['defaultZone']
   readonly #wireguard: Pick<WireguardSocket, 'fd'>
   readonly #macOfInterface: ReadonlyMap<number, Uint8Array>
   readonly #nodeAddress: number
@@ -145,6 +151,7 @@ export class Transmitter {
     this.#rawFd = options.rawFd
     this.#clientFd = options.clientFd
     this.#rawIpv6Fd = options.rawIpv6Fd
+    this.#defaultZone = options.defaultZone
     this.#wireguard = options.wireguard
     this.#macOfInterface = options.macOfInterface
     this.#nodeAddress = options.nodeAddress
@@ -294,8 +301,8 @@ export class Transmitter {
     }
     if (clear.count > 0) this.#send(clear, this.#rawFd, byNat ? COUNTER.packetsNat : COUNTER.packetsIpip)
     if (encrypted.count > 0) this.#send(encrypted, this.#wireguard.fd, COUNTER.packetsIpip)
-    if (named.count > 0) this.#send(named, this.#clientFd, COUNTER.packetsNat)
-    if (ipv6.count > 0) this.#send(ipv6, this.#rawIpv6Fd, COUNTER.packetsNat)
+    if (named.count > 0) this.#send(named, this.#clientFd, COUNTER.packetsNat, this.#defaultZone?.ipv4)
+    if (ipv6.count > 0) this.#send(ipv6, this.#rawIpv6Fd, COUNTER.packetsNat, this.#defaultZone?.ipv6)
     this.#raw.sent()
   }
 
@@ -349,8 +356,8 @@ export class Transmitter {
   }
 
   /** Sends a batch and updates the counters with the results. */
-  #send(batch: SendBatch, fd: number, counter: number): void {
-    batch.flush(fd)
+  #send(batch: SendBatch, fd: number, counter: number, fallbackFd?: number): void {
+    batch.flush(fd, fallbackFd)
     this.#values[counter]! += batch.sent
     batch.sent = 0
     if (batch.queueFull > 0) this.#values[DROP['send-queue-full']]! += batch.queueFull

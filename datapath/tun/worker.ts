@@ -25,6 +25,7 @@ import {
   IcmpSocket,
   ignoreCachedPathMtu,
   ProbeReplySocket,
+  RELAY_PRIORITY,
   routeAsFrom,
   WireguardSocket,
 } from '../linux/raw-sockets.ts'
@@ -66,7 +67,15 @@ function openSocket(domain: number, protocol: number, what: string): number {
   return fd
 }
 
-/** Opens the socket for packets to IPv6 clients. @returns -1 on a host without IPv6 */
+/** Opens a socket for packets to IPv4 clients. */
+function openIpv4Socket(): number {
+  const fd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
+  libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
+  ignoreCachedPathMtu(fd, libc.AF_INET)
+  return fd
+}
+
+/** Opens a socket for packets to IPv6 clients. @returns -1 on a host without IPv6 */
 function openIpv6Socket(): number {
   const kind = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
   const fd = libc.socket(libc.AF_INET6, kind, libc.IPPROTO_RAW)
@@ -85,12 +94,12 @@ function openSockets(): WorkerIo['sockets'] {
   const rawFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
   // The mark exempts the datapath's own RSTs from RST suppression.
   libc.setIntOption(rawFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
-  const clientFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
-  libc.setIntOption(clientFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
-  ignoreCachedPathMtu(clientFd, libc.AF_INET)
+  const [clientFd, rawIpv6Fd] = [openIpv4Socket(), openIpv6Socket()]
+  for (const fd of [clientFd, rawIpv6Fd]) libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_PRIORITY, RELAY_PRIORITY)
+  const defaultZone = { ipv4: openIpv4Socket(), ipv6: openIpv6Socket() }
   routeAsFrom(rawFd, nodeAddress)
   const wireguard = keep(new WireguardSocket(SEND_BUFFER_BYTES))
-  return { packetFd, rawFd, clientFd, rawIpv6Fd: openIpv6Socket(), wireguard }
+  return { packetFd, rawFd, clientFd, rawIpv6Fd, defaultZone, wireguard }
 }
 
 function openLead(): LeadIo {

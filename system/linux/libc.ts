@@ -19,6 +19,7 @@ export const O_RDONLY = 0
 export const O_RDWR = 2
 export const O_NONBLOCK = 0o4000
 export const O_CLOEXEC = 0o2000000
+export const EPERM = 1
 export const ENOENT = 2
 export const EINTR = 4
 export const EAGAIN = 11

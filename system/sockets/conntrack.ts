@@ -21,7 +21,7 @@
  */
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import {
   type SocketList,
   TCP_CLOSE_WAIT,
@@ -50,6 +50,8 @@ import { ipv6Number, isIpv6Number } from '../ip/ipv6-number.ts'
 
 /** Number of conntrack entries in this network namespace. The file is missing if conntrack is not loaded. */
 const COUNT_FILE = '/proc/sys/net/netfilter/nf_conntrack_count'
+/** The conntrack zone of relayed replies. Its entries belong to no connection of this host. */
+export const RELAY_ZONE = 0x4450
 /** Timeout for the loopback test datagram, which a firewall may drop. */
 const ECHO_MS = 200
 const NONE: DumpCounters = { interrupted: 0, ignored: 0 }
@@ -123,6 +125,10 @@ export async function isTracking(): Promise<boolean> {
   return trackedConnections() > 0 || ((await sendLoopbackDatagram()) && trackedConnections() > 0)
 }
 
+export function isConntrackLoaded(): boolean {
+  return existsSync(COUNT_FILE)
+}
+
 function trackedConnections(): number {
   try {
     return Number(readFileSync(COUNT_FILE, 'latin1'))
@@ -158,6 +164,7 @@ const CTA_TUPLE_ORIG = 1
 const CTA_TUPLE_REPLY = 2
 const CTA_STATUS = 3
 const CTA_PROTOINFO = 4
+const CTA_ZONE = 18
 const CTA_LABELS = 22
 const CTA_STATUS_MASK = 26
 const CTA_TUPLE_IP = 1
@@ -217,6 +224,7 @@ export interface Tuple {
 const original: Tuple = { source: 0, destination: 0, sourcePort: 0, destinationPort: 0, protocol: 0 }
 const reply: Tuple = { ...original }
 let status = 0
+let zone = 0
 let tcpState = 0
 let serverFlags = 0
 /** Offsets of the attribute CTA_TUPLE_ORIG, and of the value of CTA_LABELS or 0. */
@@ -279,6 +287,7 @@ export async function selectConnections(
   const take: MessageHandler = (type, bytes, at, end) => {
     if (type !== CT_NEW || end - at < NFGENMSG_BYTES) return false
     readEntry(bytes, at + NFGENMSG_BYTES, end)
+    if (zone === RELAY_ZONE) return true
     const [hasDnat, isAnswered] = [(status & IPS_DST_NAT) !== 0, (status & IPS_SEEN_REPLY) !== 0]
     const hasLabel = (bit: number) => labelsAt !== 0 && ((bytes[labelsAt + (bit >> 3)]! >> (bit & 7)) & 1) === 1
     const replyIpv6 = () => ({
@@ -311,7 +320,7 @@ export async function selectConnections(
 }
 
 function readEntry(bytes: Uint8Array, start: number, end: number): void {
-  status = tcpState = serverFlags = labelsAt = original.protocol = 0
+  status = zone = tcpState = serverFlags = labelsAt = original.protocol = 0
   for (let at = start; at + ATTRIBUTE_HEADER_BYTES <= end;) {
     const length = u16le(bytes, at)
     if (length < ATTRIBUTE_HEADER_BYTES || at + length > end) return
@@ -321,6 +330,7 @@ function readEntry(bytes: Uint8Array, start: number, end: number): void {
     if (type === CTA_TUPLE_ORIG) readTuple(bytes, value, at + length, original)
     else if (type === CTA_TUPLE_REPLY) readTuple(bytes, value, at + length, reply)
     else if (type === CTA_STATUS && length === ATTRIBUTE_HEADER_BYTES + 4) status = u32(bytes, value)
+    else if (type === CTA_ZONE && length === ATTRIBUTE_HEADER_BYTES + 2) zone = u16(bytes, value)
     else if (type === CTA_LABELS) labelsAt = value
     else if (type === CTA_PROTOINFO) readProtocol(bytes, value, at + length)
     at += (length + 3) & ~3

@@ -1,0 +1,130 @@
+/**
+ * Puts the packets that the packet thread sends to clients into a separate conntrack zone (docs/design/node-ip.md).
+ * Conntrack sees only the replies of a redirected flow, and takes them for an outbound connection. In the default zone,
+ * that entry would keep a later flow with the same ports from DNAT, or clash with the entry of an earlier one.
+ *
+ * The rule is part of the table `dpr_guard` (nft.ts), and exists only while the host's own rules use conntrack.
+ */
+import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { nftGeneration } from '../../system/linux/nft-generation.ts'
+import type { ListedRule, RuleFamily, Tracking } from '../../system/linux/tracking-rules.ts'
+import { legacyTracking, trackingOf } from '../../system/linux/tracking-rules.ts'
+import { isConntrackLoaded, RELAY_ZONE, selectConnections } from '../../system/sockets/conntrack.ts'
+import type { TrackedConnection, Tuple } from '../../system/sockets/conntrack.ts'
+import { RELAY_PRIORITY } from '../linux/raw-sockets.ts'
+import type { HostContext, HostLog } from './host-context.ts'
+import type { HostPlan } from './plan.ts'
+
+const FAMILIES = ['ip', 'ip6'] as const
+const PROTOCOLS = { tcp: PROTOCOL_TCP, udp: PROTOCOL_UDP }
+/** Netfilter hook priority after the host's raw rules (-300) and before conntrack (-200). */
+const BEFORE_CONNTRACK = -201
+const CHAIN = 'relayed'
+
+export type FamilyTracking = Partial<Record<RuleFamily, Tracking>>
+
+/**
+ * Returns the zone's chain, and the verdict for the packet thread's packets in the first output chain. A packet that has
+ * a zone ignores `notrack`, so a host with such rules needs a later hook. Other hosts do not pay for one.
+ */
+export function zoneRules(tracking: Tracking | undefined): { chains: string[]; verdict: string } {
+  if (tracking === undefined) return { chains: [], verdict: 'accept' }
+  const hook = tracking.isSelective ? `type filter hook output priority ${BEFORE_CONNTRACK}; policy accept;` : ''
+  const priority = `${(RELAY_PRIORITY >>> 16).toString(16)}:${(RELAY_PRIORITY & 0xffff).toString(16)}`
+  return {
+    // Conntrack has seen the requests of this host's own programs.
+    chains: [
+      `chain ${CHAIN} { ${hook} meta priority ${priority} oif != lo ct state != untracked ct zone set ${RELAY_ZONE}; };`,
+    ],
+    verdict: tracking.isSelective ? 'accept' : `goto ${CHAIN}`,
+  }
+}
+
+export class RelayZone {
+  readonly #commands: HostContext['commands']
+  readonly #log: HostLog
+  /** What the rules showed at `#version`. */
+  #families: (Tracking & { name: RuleFamily; hasZone: boolean })[] = []
+  #version = ''
+  #isWanted = false
+  #isSupported = true
+
+  constructor(commands: HostContext['commands'], log: HostLog) {
+    this.#commands = commands
+    this.#log = log
+  }
+
+  /** Returns a text that changes when iptables-legacy begins to use conntrack. */
+  legacyState(): string {
+    return this.#isWanted ? JSON.stringify(FAMILIES.map(legacyTracking)) : ''
+  }
+
+  /**
+   * Calls `write` to install the tables, with the zone if the host needs it and supports it.
+   * @throws HostError E_HOST_COMMAND
+   */
+  async install(plan: HostPlan, write: (tracking: FamilyTracking) => Promise<void>): Promise<void> {
+    // The port filter exempts the replies from node IPs from conntrack.
+    this.#isWanted = plan.hasFloatingIps === true || (plan.ownAddresses !== undefined && plan.openPorts === undefined)
+    if (!this.#isWanted || !this.#isSupported || !isConntrackLoaded()) return write({})
+    await this.#readRules().catch((error: unknown) =>
+      this.#log.warn({ error }, 'cannot list the nftables rules; relayed replies may get no conntrack zone'),
+    )
+    const tracked = this.#families.filter(
+      ({ name, isUsed }) => isUsed && plan.vips.some((vip) => isIpv6Text(vip) === (name === 'ip6')),
+    )
+    if (tracked.length === 0) return write({})
+    try {
+      await write(Object.fromEntries(tracked.map((family) => [family.name, family])))
+    } catch (error) {
+      await write({})
+      this.#isSupported = !/not supported|No such file/u.test(String(error))
+      return this.#log.warn({ error }, 'cannot give relayed replies a conntrack zone; some clients may miss DNAT')
+    }
+    if (tracked.every(({ hasZone }) => hasZone)) return
+    // A large table takes seconds, which must not delay the steering filters.
+    void deleteReplyEntries(plan).catch((error: unknown) =>
+      this.#log.warn({ error }, 'cannot delete the conntrack entries of relayed replies'),
+    )
+  }
+
+  async #readRules(): Promise<void> {
+    const version = `${nftGeneration()} ${this.legacyState()}`
+    if (version === this.#version) return
+    const json = await this.#commands.run('nft', ['-j', '--terse', 'list', 'ruleset'])
+    const rules = (JSON.parse(json) as { nftables: { rule?: ListedRule }[] }).nftables.flatMap(({ rule }) => rule ?? [])
+    const isOwn = ({ table, chain }: ListedRule) => table === 'dpr_guard' && chain === CHAIN
+    const others = rules.filter((rule) => !isOwn(rule))
+    this.#families = FAMILIES.map((name) => ({
+      name,
+      hasZone: rules.some((rule) => rule.family === name && isOwn(rule)),
+      ...trackingOf(others, name, legacyTracking(name)),
+    }))
+    this.#version = version
+  }
+}
+
+/**
+ * Deletes the entries that replies have created while the rule was missing, as after a firewall reload or an upgrade.
+ * An answered entry may be a server's own request. It is deleted only if it keeps a UDP session from its port's DNAT.
+ */
+async function deleteReplyEntries({ vips, ownAddresses = [], nodePorts = [] }: HostPlan): Promise<void> {
+  const [shared, own] = [new Set(vips.map(ipNumber)), new Set(ownAddresses.map(ipNumber))]
+  const isServicePort = ({ protocol, sourcePort }: Tuple) =>
+    nodePorts.some(
+      (one) => PROTOCOLS[one.protocol] === protocol && one.port <= sourcePort && sourcePort <= (one.last ?? one.port),
+    )
+  const translated = new Set<number>()
+  const isReply = ({ original, hasDnat }: TrackedConnection) =>
+    !hasDnat &&
+    original.source !== original.destination &&
+    (shared.has(original.source) || (own.has(original.source) && isServicePort(original)))
+  const found = await selectConnections('list', (entry) => {
+    if (entry.hasDnat && entry.original.protocol === PROTOCOL_UDP) translated.add(entry.original.destinationPort)
+    return isReply(entry)
+  })
+  if (found.length === 0) return
+  const missesDnat = ({ protocol, sourcePort }: Tuple) => protocol === PROTOCOL_UDP && translated.has(sourcePort)
+  await selectConnections('delete', (entry) => isReply(entry) && (!entry.isAnswered || missesDnat(entry.original)))
+}
