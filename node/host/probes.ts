@@ -40,6 +40,8 @@ export interface ContainerProbes {
   readonly probe: (target: ContainerPort, source: string) => Promise<ProbeResult>
   /** Whether a local socket acts as a proxy for a closed port. It gets a connection or an empty datagram. */
   readonly forwardsTo: (endpoint: ServiceEndpoint, target: ContainerPort) => Promise<boolean>
+  /** Deletes the conntrack entries that keep UDP sessions from the DNAT rules of these ports. */
+  readonly releaseSessions?: (endpoints: readonly ServiceEndpoint[]) => Promise<void>
 }
 
 /** Probes of the servers on this host. */

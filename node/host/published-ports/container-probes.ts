@@ -9,6 +9,7 @@ import { isAddressMissing } from '../../../system/linux/local-address.ts'
 import { addressesIn, peerNamespaces } from '../../../system/linux/peer-namespaces.ts'
 import { halfOpenCheck } from '../checks/half-open-check.ts'
 import { keepLocal } from '../checks/local-socket.ts'
+import { deleteUntranslatedSessions } from '../../../system/sockets/untranslated-sessions.ts'
 import type { ContainerPort, ContainerProbes, ProbeResult } from '../probes.ts'
 import { dnatTarget } from './dnat-target.ts'
 import { processesNamed, readDockerProxies, type DockerProxy } from './docker-proxies.ts'
@@ -21,6 +22,7 @@ export function containerProbes(sendDatagram: SendDatagram): ContainerProbes & {
   const sockets = new SocketLookup()
   let engines: Promise<string[]> | undefined
   return {
+    releaseSessions: deleteUntranslatedSessions,
     mayExist: () => Number(readTextOr('/proc/sys/net/ipv4/ip_forward')) === 1 && peerNamespaces().length > 0,
     locator,
     hasSocket(target) {

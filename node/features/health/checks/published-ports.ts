@@ -12,6 +12,7 @@ import { Backoff, ContainerServer } from './container-server.ts'
 import type { Fault } from './faults.ts'
 import type { ListenerScan } from './listener-states.ts'
 import type { Endpoint } from './port-probe.ts'
+import { ProxiedSessions } from './proxied-sessions.ts'
 
 /** Limits the cost of a scan. At further addresses and ports, a socket on the host counts as the server. */
 const ENDPOINTS_MAX = 2_048
@@ -37,6 +38,7 @@ type Scan = Omit<ListenerScan, 'listeners'>
 
 export class PublishedPorts {
   readonly #probes: ContainerProbes | undefined
+  readonly #sessions = new ProxiedSessions(async (endpoints) => this.#probes?.releaseSessions?.(endpoints))
   #entries = new Map<string, Entry>()
   #servers = new Map<string, ContainerServer>()
   #closed = new Map<string, Endpoint>()
@@ -67,6 +69,8 @@ export class PublishedPorts {
     await this.#locate(probes, held, nowMs)
     await this.#probe(probes, held, nowMs)
     await this.#findProxies(probes, held, nowMs)
+    const translated = held.flatMap(({ target, endpoint }) => (target?.isProxied === false ? endpoint : []))
+    this.#sessions.follow(translated, nowMs)
     this.#entries = entries
     this.#scannedMs = nowMs
     this.#closed = new Map(held.filter(isClosed).map(({ endpoint }) => [keyOf(endpoint), endpoint]))
