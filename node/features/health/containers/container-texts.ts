@@ -1,10 +1,12 @@
 /** Describes the state of a service's containers, for the daemon and `dpr doctor`. Pure. */
 import { editDistance } from '../../../base/config/did-you-mean.ts'
 import { someOf } from '../../../base/format.ts'
-import type { Fault } from '../checks/faults.ts'
 import type { ContainerState, Phase, Selector } from './container-table.ts'
 
-type Texts = Pick<Fault, 'why' | 'remedy'>
+export interface Texts {
+  why: string
+  remedy: string
+}
 
 const SUGGESTED_MAX = 3
 const NORMAL = 'This is normal during an update.'

@@ -5,9 +5,8 @@ import { failsClosed, shutsDownSessions } from '../../../base/config/gates.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { OpenContainerEngine } from '../../../host/containers/engine.ts'
 import type { Service } from '../../../state/services/service.ts'
-import type { Fault } from '../checks/faults.ts'
 import type { Selector } from './container-table.ts'
-import { containerTexts, unavailableText, unmatchedTexts } from './container-texts.ts'
+import { containerTexts, unavailableText, unmatchedTexts, type Texts } from './container-texts.ts'
 import { EngineFollower } from './engine-follower.ts'
 
 /** How long a removed container counts as being replaced. Afterwards, the label may be wrong. */
@@ -15,6 +14,12 @@ const REPLACEMENT_MS = 10_000
 /** Maximum wait for new results. A check that the host cannot run never has one. */
 const RECHECK_MS_MAX = 60_000
 const RECHECKING = { why: 'its container awaits a new health check or port probe', remedy: 'This takes a moment.' }
+
+/** A fault at all addresses of a service (../checks/faults.ts). */
+interface Fault extends Texts {
+  service: string
+  health?: 'failing'
+}
 
 export interface ContainerWatchOptions {
   open: OpenContainerEngine
@@ -29,7 +34,7 @@ export interface ContainerWatchOptions {
 interface Watched {
   service: Service
   selector: Selector
-  readonly unmatched: Memo<ReturnType<typeof unmatchedTexts>>
+  readonly unmatched: Memo<Texts>
   /** Undefined while a container matches. */
   missingSinceMs: number | undefined
   recheckedMs?: number | undefined
