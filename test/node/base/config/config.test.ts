@@ -138,6 +138,7 @@ test('only the expected keys are reloadable', () => {
     'published',
     'anycast',
     'services',
+    'docker.socket',
     'policy.name',
     'policy.tolerance',
     'policy.z',
