@@ -3,7 +3,9 @@ import { join } from 'node:path'
 import { z } from 'zod'
 import { readJsonFile } from '../../../host/files/json-file.ts'
 import { Saver } from '../../../host/files/saver.ts'
-import type { StateOptions } from '../../maintenance/deploy/stored-state.ts'
+import type { Files } from '../../../host/files.ts'
+import type { Logger } from '../../../base/log.ts'
+import type { Warnings } from '../../../base/warnings.ts'
 import { baselineSchema, type Baseline } from './baseline.ts'
 
 const FILE = 'responses.json'
@@ -24,12 +26,19 @@ export interface BaselineKey {
   readonly place: string
 }
 
+export interface BaselineFileParts {
+  files: Files
+  stateDirectory: string
+  log: Pick<Logger, 'info' | 'warn'>
+  warnings: Warnings
+}
+
 export class BaselineFile {
   readonly #services = new Map<string, { page: number; places: Map<string, Baseline> }>()
   readonly #saver: Saver
 
   /** Reads the file. A damaged file is logged and ignored. */
-  constructor({ files, stateDirectory, log, warnings }: StateOptions, isConfigured: (service: string) => boolean) {
+  constructor({ files, stateDirectory, log, warnings }: BaselineFileParts, isConfigured: (service: string) => boolean) {
     const path = join(stateDirectory, FILE)
     const { value, problem } = readJsonFile(files, path, BYTES_MAX, fileSchema)
     if (problem !== undefined) log.warn({ event: 'state-file' }, problem)

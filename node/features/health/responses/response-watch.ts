@@ -11,10 +11,9 @@ import type { DeployJson } from '../../../base/schema/deploy-api.ts'
 import type { CheckResult, CheckSpec } from '../../../host/checks/check-basics.ts'
 import { schemeOf } from '../../../host/checks/web-check.ts'
 import { serviceName, type OwnService, type Service } from '../../../state/services/service.ts'
-import type { StateOptions } from '../../maintenance/deploy/stored-state.ts'
 import type { CheckStatus, RunServiceCheck } from '../checks/health-checks.ts'
 import { broadcast } from './accept.ts'
-import { BaselineFile, type BaselineKey } from './baseline-file.ts'
+import { BaselineFile, type BaselineFileParts, type BaselineKey } from './baseline-file.ts'
 import { afterResponse, hasChanged, isWitness, mayBorrow, withAcceptance, withoutAcceptance } from './baseline.ts'
 import { encode, ROWS_MAX, TOPIC_RESPONSES, type Acceptance, type Report, type Request } from './messages.ts'
 import { PeerReports, type PeerReportsParts } from './peer-reports.ts'
@@ -30,7 +29,7 @@ const WARNING_INTERVAL_MS = 10_000
 const REVOKE_BATCH_MS = 500
 const CONDITIONS_MAX = 64
 
-export interface ResponseWatchParts extends StateOptions, PeerReportsParts {
+export interface ResponseWatchParts extends BaselineFileParts, PeerReportsParts {
   membership: Pick<Membership, 'ask' | 'onAsk' | 'members'>
 }
 
