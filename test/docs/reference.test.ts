@@ -7,6 +7,7 @@ import { COMMANDS } from '../../cli/commands.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
 import type { Routes } from '../../node/host/servers.ts'
 import { actionRoutes, queryRoutes } from '../../node/interfaces/api/routes.ts'
+import { healthRoutes } from '../../node/interfaces/api/health-routes.ts'
 import { banRoutes } from '../../node/interfaces/api/ban-routes.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
 import { DaemonConsole } from '../../node/daemon/console.ts'
@@ -164,6 +165,7 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
     ...queryRoutes(stub),
     ...actionRoutes(stub),
     ...banRoutes(stub),
+    ...healthRoutes(stub, stub),
     ...clusterQueryRoutes(stub, stub),
     ...convergenceRoutes(stub),
     ...pathTestRoutes(stub),

@@ -11,7 +11,6 @@ import type { Files } from '../../../host/files.ts'
 import type { Host } from '../../../host/host.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { RecordPublisher } from '../../members/record-publisher.ts'
-import type { ResponseWatch } from '../responses/response-watch.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
@@ -29,7 +28,7 @@ import {
   servingOf,
   type Fault,
 } from './faults.ts'
-import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
+import { HealthChecks, type CheckedService, type HealthChange, type RunServiceCheck } from './health-checks.ts'
 import { HungServers } from './hung-servers.ts'
 import { HungUdpServers, type UdpTraffic } from './hung-udp-servers.ts'
 import { ListenerWatch } from './listener-watch.ts'
@@ -57,7 +56,11 @@ export interface HealthWatchOptions {
   services: ServiceTable
   control: { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
   record: Pick<RecordPublisher, 'setHealth'>
-  responses?: Pick<ResponseWatch, 'judging' | 'normalOf'>
+  /** The learned verdicts of `web` checks (../responses/response-watch.ts). */
+  responses?: {
+    judging(run: RunServiceCheck, checks: HealthChecks['states']): RunServiceCheck
+    normalOf(service: string, address: string): string | undefined
+  }
   /** Id of this node. */
   id: string
   log: Pick<Logger, 'info' | 'warn'>
