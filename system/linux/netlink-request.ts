@@ -2,8 +2,8 @@
 import { eachAttribute, encodeRequest, query, readMessages, withSocket } from './netlink.ts'
 
 const NETLINK_GET_STRICT_CHK = 12
-/** Enough for thousands of short messages. */
-const DATAGRAMS_MAX = 64
+/** Enough for about 10,000 links. */
+const DATAGRAMS_MAX = 512
 
 /**
  * @param header the fixed header, which has the same length in the responses

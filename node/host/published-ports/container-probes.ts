@@ -6,7 +6,7 @@ import type { ServiceEndpoint } from '../../../datapath/tun/hairpin-device.ts'
 import { readTextOr } from '../../../system/files/optional-file.ts'
 import { ipBytes, isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { isAddressMissing } from '../../../system/linux/local-address.ts'
-import { addressesIn, peerNamespaces } from '../../../system/linux/peer-namespaces.ts'
+import { addressesIn, hasPeerNamespace, peerNamespaces } from '../../../system/linux/peer-namespaces.ts'
 import { halfOpenCheck } from '../checks/half-open-check.ts'
 import { keepLocal } from '../checks/local-socket.ts'
 import { deleteUntranslatedSessions } from '../../../system/sockets/untranslated-sessions.ts'
@@ -23,7 +23,7 @@ export function containerProbes(sendDatagram: SendDatagram): ContainerProbes & {
   let engines: Promise<string[]> | undefined
   return {
     releaseSessions: deleteUntranslatedSessions,
-    mayExist: () => Number(readTextOr('/proc/sys/net/ipv4/ip_forward')) === 1 && peerNamespaces().length > 0,
+    mayExist: () => Number(readTextOr('/proc/sys/net/ipv4/ip_forward')) === 1 && hasPeerNamespace(),
     locator,
     hasSocket(target) {
       const results = target.namespaces.map((id) => sockets.has(id, target))
