@@ -126,7 +126,9 @@ export class UdpFlows {
     const stateless = this.#routing.isStateless(table, this.#packet.destination)
     const destination = this.#flows.destination[entry]!
     const { self } = this.#routing
-    const isRefused = ring.length > 0 && this.#choice.isRefusing(table, destination)
+    // The ring may be empty although this node can serve, because some policies list only peers.
+    const hasServer = ring.length > 0 || !(table.isRemote || this.#choice.isRefusing(table, flow.LOCAL))
+    const isRefused = hasServer && this.#choice.isRefusing(table, destination)
     if (destination === flow.LOCAL) {
       const { source, sourcePort } = this.#packet
       if (sentByMember || ring.length === 0) return true

@@ -80,8 +80,9 @@ export async function ask(
   name: string,
   ports: readonly number[],
   times = 1,
+  waitMs = 20_000,
 ): Promise<Answer[]> {
-  const request = JSON.stringify({ address, name, ports, times, waitMs: 20_000 })
+  const request = JSON.stringify({ address, name, ports, times, waitMs })
   const { code, stdout, stderr } = await lab.exec('client', [process.execPath, '-e', ASK, request])
   if (code !== 0) throw new Error(`asking ${address} for ${name}: ${stderr.trim()}`)
   return JSON.parse(stdout) as Answer[]

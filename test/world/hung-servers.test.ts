@@ -49,6 +49,7 @@ function clientsOf(cluster: Cluster, kind: 'sessions' | 'udp' | 'tcp') {
 describe('a hung server', { tags: 'long' }, () => {
   test.each<[string, victim: string, Setup]>([
     ['the entry node', 'h1', siteWith(DNS)],
+    ['the entry node with the default policy', 'h1', siteWith(DNS, { policy: 'above-average' })],
     ['a backend node', 'h2', siteWith(DNS)],
     ['the entry node in node-IP mode', 'h1', siteWith(DNS, { mode: 'node-ip' })],
     ['a backend node with the TUN datapath', 'h2', siteWith(DNS, { datapath: 'tun', load: 'flows' })],
@@ -57,7 +58,7 @@ describe('a hung server', { tags: 'long' }, () => {
     inCluster(setup, async (cluster) => {
       const other = cluster.names.find((name) => name !== victim)!
       const send = clientsOf(cluster, 'sessions')
-      expect(new Set(await send(4_000))).toEqual(new Set(cluster.names))
+      expect(await send(4_000)).toContain(victim)
       cluster.node(victim).server!.stall()
       await send(5_000)
       expect(new Set(await send(2_000))).toEqual(new Set([other]))

@@ -164,6 +164,8 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(query(3), { fromMember: true })).toBe('local')
       served([], [SELF, B, C])
       expect(h.send(query(1)), 'nobody has a server').toBe('ipip c')
+      served([], [B, C])
+      expect(h.send(query(1)), 'only this node has a server').toBe('local')
     })
 
     it('places flows by Maglev hash after a failover, and keeps them there', () => {

@@ -18,7 +18,8 @@ inline_always int stays(const struct config *config, const struct table *table, 
 	}
 	if (packet->from_member || is_stateless(table, packet) || !forwards(config, flow))
 		return 0;
-	if (table->ring.count != 0 && is_refusing(config, table, flow->destination))
+	if (is_refusing(config, table, flow->destination) &&
+	    (table->ring.count != 0 || !(is_remote(table) || is_refusing(config, table, HERE))))
 		return 0;
 	/*
 	 * Keep a confirmed session or a QUIC connection on its backend node, because QUIC cannot change servers after
