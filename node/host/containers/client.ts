@@ -76,7 +76,7 @@ export class EngineClient implements ContainerEngine {
 
   inspect(id: string): Promise<Container | undefined> {
     return this.#request(`${this.#prefix}/containers/${id}/json`, async (response) => {
-      if (response.statusCode === 404) return void (await read(response))
+      if (response.statusCode === 404) return read(response).then(() => undefined)
       let container: Container | undefined
       await readObjects(response, (value) => (container = parseContainer(value)))
       return container ?? malformed()
