@@ -305,7 +305,7 @@ test('the rendered file parses to the same configuration', () => {
 nodeAddress: 10.1.0.1
 publishedRanges: [10.1.0.96/28, 10.2.0.96/28]
 published: [10.2.0.97]
-services: [{ protocol: tcp, port: 53, check: { type: tcp, halfOpen: true } }, { protocol: udp, port: 53 }]
+services: [{ protocol: tcp, port: 53, check: { type: dns } }, { protocol: udp, port: 53, check: { type: dns } }]
 clusterKeyFile: "/etc/with space/#key: x"
 gossip: { seeds: ["10.1.0.9:1"] }
 capacity: 0.5

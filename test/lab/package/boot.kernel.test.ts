@@ -14,7 +14,7 @@ const [RELEASED, TODAY] = ['158457e6', '9999.0.0']
 const VIP6 = '2001:db8::101'
 const NGINX = `include /etc/nginx/modules-enabled/*.conf; pid /run/nginx.pid; events {}
   stream { server {
-    listen ${VIP}:80; listen [${VIP6}]:80; listen ${VIP}:53 udp; listen [${VIP6}]:53 udp; return "served\\n";
+    listen ${VIP}:80; listen [${VIP6}]:80; listen ${VIP}:5300 udp; listen [${VIP6}]:5300 udp; return "served\\n";
   } }`
 const SYSCTL_FILE = '/etc/sysctl.d/local.conf'
 
@@ -31,7 +31,7 @@ beforeAll(async () => {
   await host.untilBooted()
   await install(RELEASED)
   await host.runAside(`cp /mnt/nginx.conf /etc/nginx/
-    dpr init --node-address 10.1.0.1 --published ${VIP},${VIP6} --services tcp/80,udp/53 \
+    dpr init --node-address 10.1.0.1 --published ${VIP},${VIP6} --services tcp/80,udp/5300 \
       --published-ranges 10.1.0.96/28,2001:db8::100/120
     sed -i 's/"web"/"tcp"/' /etc/dpr/config.yaml`)
 })
@@ -59,7 +59,7 @@ async function reboot(): Promise<void> {
 
 async function expectServed(): Promise<void> {
   await host.runAside('dpr status --wait --timeout 2min')
-  for (const target of [VIP, VIP6].flatMap((vip) => [`tcp/${vip}/80`, `udp/${vip}/53`])) {
+  for (const target of [VIP, VIP6].flatMap((vip) => [`tcp/${vip}/80`, `udp/${vip}/5300`])) {
     const request = target.startsWith('udp') ? 'echo >&3;' : ''
     const client = `exec 3<>/dev/${target}; ${request} head -n 1 <&3`
     expect(await host.runAside(`nsenter --net=/run/netns/client timeout 60 bash -c '${client}'`)).toBe('served\n')

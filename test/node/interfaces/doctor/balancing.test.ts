@@ -72,6 +72,8 @@ test.each([
   ['port: 80, check: { type: web }', ['consider learn: true']],
   ['port: 80, check: { type: web, learn: false }', []],
   ['port: 3307, targetPort: 3306, check: { type: tcp, expect: MariaDB }', ['halfOpen: true']],
+  ['port: 53', ['type: dns']],
+  ['port: 53, check: { type: dns }', []],
   ['port: 3306, check: { type: tcp, halfOpen: true }', []],
 ])('suggestions for %s', (keys, remedies) => {
   const findings = evaluateHealthChecks(configOf('', `{ protocol: tcp, ${keys} }`))
