@@ -148,7 +148,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
     [
       'warning h2, for 1.0 s: using the slower TUN datapath: this kernel is too old',
-      'warning h1: tcp/80 has no health check, so a hung server would keep receiving connections; add check: { type: tcp, halfOpen: true } to the service in the configuration, or check: { type: web } for a web server',
+      'warning h1: tcp/80 has no health check, so a hung server would keep receiving connections; add check: { type: tcp, halfOpen: true } to the service in the configuration, or check: { type: web, learn: true } for a web server',
     ],
   ],
   [
