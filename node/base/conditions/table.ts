@@ -310,20 +310,20 @@ export const RAISED_CONDITIONS = {
   ),
   'container-unhealthy': warning(
     'node',
-    "A service's container fails its HEALTHCHECK",
+    "A service's container does not pass its HEALTHCHECK, or still runs after its stop timeout",
     'run `docker inspect` on that node',
     { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
   ),
   'container-unmatched': warning(
     'node',
-    "No container on the node has the labels in a service's `containers`",
+    "No running container on the node has the labels in a service's `containers`",
     'start the container, or correct the labels',
     { textAdvises: true, hasDoctorCheck: true },
   ),
   'docker-unavailable': warning(
     'node',
-    'The daemon cannot read Docker or Podman, so `containers` has no effect',
-    "check that the engine responds, and that `docker.socket` is its socket and is writable for the daemon's user or group",
+    'The daemon cannot read Docker, Podman or a selected container, so `containers` has no effect',
+    "check that the engine responds, and that `docker.socket` is its socket and is writable for the daemon; for a rootless engine, add the socket's group to the unit's `SupplementaryGroups`",
   ),
   'response-changed': warning(
     'node',

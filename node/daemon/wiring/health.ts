@@ -55,6 +55,13 @@ export function wireHealth(wiring: Wiring, core: Core) {
       config.floatingIps?.anchors &&
       deliveryWatch &&
       ((service, anchor) => deliveryWatch.overrides.usesAnchor(service, anchor)),
+    hasHealthyPeer(name) {
+      const { services, known, self } = control.clusterState
+      const backends = services.states[services.table.placeOf(name)]?.group.backends
+      return known.some(
+        (one) => one !== self && one.status === 'alive' && backends?.get(one.index)?.health === 'healthy',
+      )
+    },
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
     nodeIpv6,
     udpTraffic: choice.delivery && {

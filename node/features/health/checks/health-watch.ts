@@ -7,7 +7,6 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { CheckResult } from '../../../host/checks/check-basics.ts'
-import type { Files } from '../../../host/files.ts'
 import type { Host } from '../../../host/host.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { RecordPublisher } from '../../members/record-publisher.ts'
@@ -18,6 +17,7 @@ import type { RecordedEvent } from '../../../base/event-log.ts'
 import type { Logger } from '../../../base/log.ts'
 import { ContainerWatch } from '../containers/container-watch.ts'
 import { CertificateExpiry } from './certificate-expiry.ts'
+import { checkedServices } from './checked-services.ts'
 import { ephemeralPortConflicts } from './ephemeral-ports.ts'
 import {
   changeTexts,
@@ -28,7 +28,7 @@ import {
   servingOf,
   type Fault,
 } from './faults.ts'
-import { HealthChecks, type CheckedService, type HealthChange, type RunServiceCheck } from './health-checks.ts'
+import { HealthChecks, type HealthChange, type RunServiceCheck } from './health-checks.ts'
 import { HungServers } from './hung-servers.ts'
 import { HungUdpServers, type UdpTraffic } from './hung-udp-servers.ts'
 import { ListenerWatch } from './listener-watch.ts'
@@ -81,6 +81,7 @@ export interface HealthWatchOptions {
   nodeIpv6?: () => string | undefined
   /** Returns the verdict from which a new check of a service with a gate continues. */
   lastVerdict?: (service: Service, isIpv6: boolean) => Health | undefined
+  hasHealthyPeer?: (service: string) => boolean
   /** Absent if the responses of UDP servers cannot be observed. */
   udpTraffic?: UdpTraffic | undefined
   /** Whether the datapath can send local clients to peers. */
@@ -121,6 +122,7 @@ export class HealthWatch {
   readonly #arriving = new Memo<readonly string[]>(isDeepStrictEqual)
   readonly #canRedirectLocalClients: boolean
   readonly #checkScope = new Memo<CheckScope>(isDeepStrictEqual)
+  readonly #observed = new Memo<Serving>()
   readonly #listeners: ListenerWatch
   readonly #hung: HungServers
   readonly #hungUdp: HungUdpServers | undefined
@@ -190,6 +192,8 @@ export class HealthWatch {
         this.#listeners.restart(service)
       },
       isTested: (service) => this.#checks.isTested(service) && this.#listeners.isTested(service),
+      passes: (service) => isServed(this.#observedServing(), service),
+      hasHealthyPeer: options.hasHealthyPeer ?? (() => false),
       report: (faults) => this.setFaults('containers', faults),
     })
     this.#containers.update(this.#services, config.docker?.socket)
@@ -521,6 +525,14 @@ export class HealthWatch {
     return [...missingCheckFaults(this.#services), ...reported.filter((fault) => !isExplained(fault))]
   }
 
+  /** Returns the health according to the checks and port probes alone. */
+  #observedServing(): Serving {
+    const faults = this.#faults.get('listeners')
+    return this.#observed.get([this.#checks.health(), this.#services, this.#accepted, faults], () =>
+      servingOf(this.#services, this.#accepted, this.#checks.states(), faults ?? []),
+    )
+  }
+
   #advertise(): void {
     const madeOf = [
       this.#checks.health(),
@@ -563,36 +575,4 @@ export class HealthWatch {
     else if (isRole) this.#log.info(facts, 'the check does not select the local server; it gets no new flows')
     else this.#log.warn(facts, 'the local server is unhealthy; new flows are redirected to peers')
   }
-}
-
-/**
- * Returns the services that this node runs, with their check defaults applied and CA certificates loaded.
- * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
- */
-export function checkedServices(
-  files: Files,
-  config: Pick<Config, 'names' | 'name' | 'labels'>,
-  services: ServiceTable,
-): CheckedService[] {
-  const { names } = config
-  return localServices(config, services).map((service) => {
-    const { name, protocol, port, check } = service
-    if (check === undefined || check.type === 'missing') return { name, protocol, port }
-    const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
-    const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
-    const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
-    const dns = type === 'dns' && { dns: { protocol, name: host } }
-    const authority = ca === undefined ? undefined : files.readCa(ca)
-    return {
-      name,
-      protocol,
-      port,
-      ...(hasGate(service) && { isAtNodeIp: true }),
-      check: { type, path, host, statuses, insecure, authority, ...others, ...payloads, ...dns },
-    }
-  })
-}
-
-function hexOf(text: string | undefined, hex: string | undefined): string | undefined {
-  return text === undefined ? hex?.replaceAll(/\s/gu, '') : Buffer.from(text).toString('hex')
 }

@@ -59,7 +59,7 @@ export class ListenerWatch {
   scan(what: Omit<ListenerScan, 'listeners'>, nowMs: number): void {
     this.#dueMs = nowMs + SCAN_MS
     this.#restarted = this.#toRestart.splice(0)
-    for (const name of this.#restarted) this.#states.restart(name)
+    for (const name of this.#restarted) for (const part of [this.#states, this.published]) part.restart(name)
     const releaseChecks = this.#releaseChecks
     this.#releaseChecks = undefined
     this.#running = this.#scan(what)

@@ -97,6 +97,12 @@ export class PublishedPorts {
     return resolve
   }
 
+  /** Makes the next scan repeat a service's failed searches, which may have run while its container was starting. */
+  restart(name: string): void {
+    for (const [key, { endpoint, target }] of this.#entries)
+      if (target === undefined && serviceName(endpoint) === name) this.#entries.delete(key)
+  }
+
   isClosed(endpoint: Endpoint): boolean {
     return this.#closed.has(keyOf(endpoint))
   }

@@ -72,6 +72,10 @@ export class FreshHealth {
     const warnings = changes
       .filter(({ service }) => services?.includes(service) ?? true)
       .map(({ service, text }) => `the check of ${service} gets ${text}`)
+    for (const name of phase === 'done' ? (services ?? this.#local().map(({ service }) => service.name)) : []) {
+      const why = this.#parts.watch.containerFault(name)
+      if (why !== undefined) warnings.push(`${name} is still unhealthy, because ${why}`)
+    }
     return warnings.length > 0 ? { warnings: [...new Set(warnings)] } : {}
   }
 

@@ -6,7 +6,7 @@ import { createServer as createTcpServer, type AddressInfo, type Socket as TcpSo
 import { decode, encode, type Packet } from 'dns-packet'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { parseConfig } from '../../../../../node/base/config/config.ts'
-import { checkedServices } from '../../../../../node/features/health/checks/health-watch.ts'
+import { checkedServices } from '../../../../../node/features/health/checks/checked-services.ts'
 import { ProgramCheck } from '../../../../../node/features/health/checks/program-check.ts'
 import { checkRunner } from '../../../../../node/host/checks/run-check.ts'
 import { serviceCheckRunner } from '../../../../../node/features/health/checks/service-check.ts'
