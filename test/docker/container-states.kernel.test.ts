@@ -51,8 +51,9 @@ describe('a service with containers', { tags: 'long', timeout: HANG_MS }, () => 
       await site.reload({ services: [{ ...WEB, containers: 'com.docker.compose.service=wbe' }] })
       await untilReported(/container-unmatched.*Existing labels: com.docker.compose.service=web/u)
       await untilServedBy('h1', 'h2')
-      await site.reload({ services: [WEB] })
     })
+    expect(await sh('dpr node deploy --force -- true 2>&1')).toContain('still unhealthy, because no container matches')
+    await site.reload({ services: [WEB] })
   })
 
   test('a hung engine loses no request', async () => {

@@ -69,7 +69,7 @@ export function simulatedHost(
     },
     ...simulatedProviders(stack, process),
     servers: { control: own.control, metrics: () => refuse('metrics.listen'), console: () => refuse('the console') },
-    openContainerEngine: () => refuse('containers'),
+    openContainerEngine: async () => node.engine.open(process),
     resources: RESOURCES,
     compression: {
       deflate: async (bytes, options) => deflateRawSync(bytes, options),

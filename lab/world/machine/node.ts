@@ -11,6 +11,7 @@ import { configOf, type NodeSpec } from '../spec.ts'
 import { SimulatedProcess } from '../time/scheduler.ts'
 import { runServer } from '../traffic/server.ts'
 import type { World } from '../world.ts'
+import { SimulatedEngine } from './container-engine.ts'
 import { SimulatedDaemon } from './daemon.ts'
 import { Stack } from './stack.ts'
 
@@ -25,6 +26,7 @@ export class SimulatedNode {
   readonly spec: NodeSpec
   /** The contents of the files, by path. */
   readonly disk = new Map<string, Buffer>()
+  readonly engine = new SimulatedEngine()
   /** The content of config.yaml. */
   config: Record<string, unknown>
   bootId = ''

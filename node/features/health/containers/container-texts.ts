@@ -13,10 +13,12 @@ const NORMAL = 'This is normal during an update.'
 const TEXTS: Readonly<Record<Phase, [state: string, remedy: string]>> = {
   ready: ['is running', ''],
   unhealthy: ['fails its HEALTHCHECK', 'docker inspect shows the output of the HEALTHCHECK.'],
+  lingering: ['still runs after its stop signal', 'If it is not being stopped, restart it.'],
   stopping: ['is being stopped', NORMAL],
   starting: ['is starting', NORMAL],
   paused: ['is paused', 'Unpause the container.'],
   restarting: ['has exited and is restarting', 'Check its log.'],
+  unknown: ['cannot be inspected, so only health checks and port probes apply', 'Run docker inspect on it.'],
   stopped: ['is not running', 'Start the container, or check its log.'],
 }
 

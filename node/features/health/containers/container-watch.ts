@@ -5,7 +5,7 @@ import { failsClosed, shutsDownSessions } from '../../../base/config/gates.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { OpenContainerEngine } from '../../../host/containers/engine.ts'
 import type { Service } from '../../../state/services/service.ts'
-import type { Selector } from './container-table.ts'
+import type { Phase, Selector } from './container-table.ts'
 import { containerTexts, unavailableText, unmatchedTexts, type Texts } from './container-texts.ts'
 import { EngineFollower } from './engine-follower.ts'
 
@@ -14,6 +14,11 @@ const REPLACEMENT_MS = 10_000
 /** Maximum wait for new results. A check that the host cannot run never has one. */
 const RECHECK_MS_MAX = 60_000
 const RECHECKING = { why: 'its container awaits a new health check or port probe', remedy: 'This takes a moment.' }
+const CODES: Partial<Record<Phase | 'missing', Condition['code']>> = {
+  missing: 'container-unmatched',
+  stopped: 'container-unmatched',
+  unknown: 'docker-unavailable',
+}
 
 /** A fault at all addresses of a service (../checks/faults.ts). */
 interface Fault extends Texts {
@@ -28,6 +33,9 @@ export interface ContainerWatchOptions {
   recheck: (service: string) => void
   /** Whether those next results have arrived. */
   isTested: (service: string) => boolean
+  /** Whether the checks and port probes alone find the service healthy. */
+  passes: (service: string) => boolean
+  hasHealthyPeer: (service: string) => boolean
   report: (faults: readonly Fault[]) => void
 }
 
@@ -37,7 +45,10 @@ interface Watched {
   readonly unmatched: Memo<Texts>
   /** Undefined while a container matches. */
   missingSinceMs: number | undefined
-  recheckedMs?: number | undefined
+  /** Whether a selected container was seen alive. Until then, the labels may be those of an old container. */
+  hasRun?: boolean
+  /** The new checks that an improvement waits for. `why` is that of the remaining fault. */
+  recheck?: { why: string | undefined; sinceMs: number } | undefined
   fault?: Fault | undefined
   condition?: Condition | undefined
 }
@@ -85,7 +96,7 @@ export class ContainerWatch {
   /** Call it ten times a second. */
   tick(): void {
     if (this.#follower === undefined) return
-    if (this.#changes > 1 || this.#watched.some(({ fault }) => fault !== undefined)) this.#judge()
+    if (this.#changes > 1 || this.#watched.some(({ fault, condition }) => fault ?? condition)) this.#judge()
     this.#changes = 0
     void this.#follower.sync()
   }
@@ -106,47 +117,55 @@ export class ContainerWatch {
     const nowMs = this.#options.nowMs()
     for (const watched of this.#watched) {
       watched.condition = undefined
-      const fault = faultOf(watched, this.#follower, nowMs)
-      if (fault !== undefined) watched.recheckedMs = undefined
-      watched.fault = fault ?? this.#untilRechecked(watched, nowMs)
+      watched.fault = this.#untilRechecked(watched, this.#faultOf(watched, this.#follower, nowMs), nowMs)
     }
     this.#options.report(this.#watched.flatMap(({ fault }) => fault ?? []))
   }
 
-  /** Extends a fault that has ended, because the results of the checks may still be those of the previous container. */
-  #untilRechecked(watched: Watched, nowMs: number): Fault | undefined {
-    const { fault, recheckedMs } = watched
-    if (fault === undefined) return undefined
-    if (recheckedMs !== undefined)
-      return this.#options.isTested(fault.service) || nowMs - recheckedMs >= RECHECK_MS_MAX ? undefined : fault
-    watched.recheckedMs = nowMs
-    this.#options.recheck(fault.service)
-    return { ...fault, ...RECHECKING }
+  /** Delays an improvement, because the results of the checks may still be those of the previous container. */
+  #untilRechecked(watched: Watched, next: Fault | undefined, nowMs: number): Fault | undefined {
+    const { fault, recheck } = watched
+    watched.recheck = undefined
+    if (fault === undefined || (next && (next.health === undefined || fault.health === 'failing'))) return next
+    const isRunning = recheck !== undefined && recheck.why === next?.why
+    if (!isRunning) this.#options.recheck(fault.service)
+    else if (this.#options.isTested(fault.service) || nowMs - recheck.sinceMs >= RECHECK_MS_MAX) return next
+    watched.recheck = isRunning ? recheck : { why: next?.why, sinceMs: nowMs }
+    const { why, remedy } = next ?? RECHECKING
+    return { ...fault, why, remedy }
   }
-}
 
-/** Also sets the condition of a fault that is only `failing`. */
-function faultOf(watched: Watched, { table, current, suggestions }: EngineFollower, nowMs: number): Fault | undefined {
-  const { selector } = watched
-  const service = watched.service.name
-  const best = table.best(selector, nowMs)
-  // A stop continues without the engine.
-  if (!current.includes(selector) && best?.phase !== 'stopping') return undefined
-  watched.missingSinceMs = best ? undefined : (watched.missingSinceMs ?? nowMs)
-  if (best?.phase === 'ready') return undefined
-  const { why, remedy } = best
-    ? containerTexts(best)
-    : watched.unmatched.get([suggestions], () => unmatchedTexts(selector, suggestions))
-  const isCertain = best ? best.phase !== 'unhealthy' : nowMs - watched.missingSinceMs! < REPLACEMENT_MS
-  if (isCertain) return { service, why, remedy }
-  watched.condition = {
-    code: best ? 'container-unhealthy' : 'container-unmatched',
-    key: service,
-    related: { service: [service] },
-    reason: why,
-    text: `${service}: ${why}. ${remedy}`,
+  /** Also sets the condition of a state that does not refuse connections. */
+  #faultOf(watched: Watched, { table, current, suggestions }: EngineFollower, nowMs: number): Fault | undefined {
+    const { selector, service } = watched
+    const { name } = service
+    const best = table.best(selector, nowMs)
+    const phase = best?.phase ?? 'missing'
+    // A stop continues without the engine.
+    if (!current.includes(selector) && phase !== 'stopping') return undefined
+    watched.missingSinceMs = best ? undefined : (watched.missingSinceMs ?? nowMs)
+    watched.hasRun ||= phase !== 'missing' && phase !== 'stopped'
+    if (phase === 'ready') return undefined
+    // A fault would reset sessions that the server can still finish, and that have no other node to go to.
+    if (phase === 'stopping' && !watched.fault && shutsDownSessions(service) && !this.#options.hasHealthyPeer(name))
+      return undefined
+    const { why, remedy } = best
+      ? containerTexts(best)
+      : watched.unmatched.get([suggestions], () => unmatchedTexts(selector, suggestions))
+    if (!this.#mayAnswer(watched, phase, nowMs)) return { service: name, why, remedy }
+    const code = CODES[phase] ?? 'container-unhealthy'
+    const text = `${name}: ${why}${phase === 'unknown' ? '' : `. ${remedy}`}`
+    watched.condition = { code, key: name, related: { service: [name] }, reason: why, text }
+    // Panic mode would not save such a service from a wrong label or an ignored signal.
+    const isStrict = failsClosed(service) || shutsDownSessions(service)
+    if (phase === 'unknown' || (isStrict && phase !== 'unhealthy' && phase !== 'starting')) return undefined
+    return { service: name, why, remedy, health: 'failing' }
   }
-  // Panic mode would not save such a service from a mistyped label.
-  if (best === undefined && (failsClosed(watched.service) || shutsDownSessions(watched.service))) return undefined
-  return { service, why, remedy, health: 'failing' }
+
+  /** Whether the server may work although its container is not ready, so that it is better than no server. */
+  #mayAnswer({ service, hasRun, missingSinceMs }: Watched, phase: Phase | 'missing', nowMs: number): boolean {
+    if (phase === 'missing') return nowMs - missingSinceMs! >= REPLACEMENT_MS
+    const needsProof = phase === 'starting' || phase === 'lingering' || (phase === 'stopped' && !hasRun)
+    return needsProof ? this.#options.passes(service.name) : phase === 'unhealthy' || phase === 'unknown'
+  }
 }

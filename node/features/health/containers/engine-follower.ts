@@ -1,6 +1,6 @@
 /**
  * Keeps a container table current: it subscribes to the engine's events, lists the containers, and inspects the stale
- * ones. After any error it starts over.
+ * ones. After an error of the engine it starts over.
  */
 import { labelKey } from '../../../base/config/container-keys.ts'
 import type { ContainerEngine } from '../../../host/containers/engine.ts'
@@ -12,6 +12,8 @@ const PING_MS = 2_000
 const PODMAN_POLL_MS = 500
 /** Docker drops the events of a slow subscriber without notice. */
 const LIST_MS = 60_000
+/** Inspections that still fail after this time count as a hung engine. It allows for one hung container. */
+const INSPECTIONS_MS_MAX = 8_000
 /** Limits on the labels that are kept as suggestions. */
 const SUGGESTIONS_MAX = 256
 const SUGGESTION = /^[ -~]{1,160}$/u
@@ -28,7 +30,7 @@ export class EngineFollower {
   readonly #engine: Promise<ContainerEngine>
   readonly #nowMs: () => number
   readonly #onChange: () => void
-  #running: Promise<void> | undefined
+  #isRunning = false
   #isSubscribed = false
   #pingDueMs = -Infinity
   #listDueMs = -Infinity
@@ -43,10 +45,10 @@ export class EngineFollower {
   /** Makes the requests that are due. Never rejects. */
   async sync(): Promise<void> {
     const hasWork = this.#isSubscribed && (this.table.stale.size > 0 || this.current !== this.table.selectors)
-    if (this.#running !== undefined || (!hasWork && this.#nowMs() < this.#pingDueMs)) return
-    this.#running = this.#engine.then((engine) => this.#sync(engine)).catch(this.#fail)
-    await this.#running
-    this.#running = undefined
+    if (this.#isRunning || (!hasWork && this.#nowMs() < this.#pingDueMs)) return
+    this.#isRunning = true
+    await this.#engine.then((engine) => this.#sync(engine)).catch(this.#fail)
+    this.#isRunning = false
     this.#onChange()
   }
 
@@ -68,9 +70,12 @@ export class EngineFollower {
       table.invalidate()
       for (const selector of selectors) await engine.list(selector, (one) => table.listed(one))
     }
+    const endMs = this.#nowMs() + INSPECTIONS_MS_MAX
+    const failed = (error: Error): Promise<'failed'> =>
+      this.#nowMs() < endMs ? engine.ping().then(() => 'failed') : Promise.reject(error)
     for (const id of Array.from(table.stale)) {
       const apply = table.inspecting(id)
-      apply(await engine.inspect(id))
+      apply(await engine.inspect(id).catch(failed))
     }
     if (table.hasOverflowed) return this.#fail(new Error(`more than ${CONTAINERS_MAX} containers match`), LIST_MS)
     if (isListDue) await this.#suggest(engine)
@@ -82,9 +87,9 @@ export class EngineFollower {
   async #ping(engine: ContainerEngine): Promise<void> {
     const { isPodman } = await engine.ping()
     this.#pingDueMs = this.#nowMs() + (isPodman ? PODMAN_POLL_MS : PING_MS)
-    for (const selector of isPodman ? this.current : []) {
+    for (const selector of this.current) {
       const best = this.table.best(selector, this.#nowMs())
-      if (best !== undefined) this.table.stale.add(best.id)
+      if (best !== undefined && (isPodman || best.phase === 'unknown')) this.table.stale.add(best.id)
     }
   }
 

@@ -18,6 +18,10 @@ class Site {
   error: Error | undefined
   isPodman = false
   isTested = true
+  passes = false
+  /** The containers whose inspection fails, after `failureMs`. */
+  broken: string[] = []
+  failureMs = 0
   rechecks = 0
   requests = 0
   readonly calls: string[] = []
@@ -31,13 +35,19 @@ class Site {
         ping: () => this.#respond({ isPodman: this.isPodman }),
         subscribe: async (onEvent) => void (this.#onEvent = await this.#respond(onEvent)),
         list: async (_labels, each) => (await this.#respond(this.containers)).forEach(each),
-        inspect: (id) => this.#respond(this.containers.get(id)),
+        inspect: async (id) => {
+          if (!this.broken.includes(id)) return this.#respond(this.containers.get(id))
+          this.#nowMs += this.failureMs
+          throw new Error('no inspection')
+        },
         close: () => this.calls.push('close'),
       }
     },
     nowMs: () => this.#nowMs,
     recheck: () => this.rechecks++,
     isTested: () => this.isTested,
+    passes: () => this.passes,
+    hasHealthyPeer: () => true,
     report: (faults) => (this.#faults = faults),
   })
 
@@ -110,7 +120,7 @@ test.each([
   expect(site.emit('kill', signal).verdict).toBe(verdict)
 })
 
-test('a stop outlasts a late health event, a reload and a reconnect, but not its timeout', async () => {
+test('a stop outlasts a late health event, a reload and a reconnect, and ends five minutes after its timeout', async () => {
   const site = await Site.with([{ health: 'healthy', stopTimeoutMs: 30_000 }])
   expect(await site.emit('kill', TERM).emit('health_status').after()).toBe(STOPPING)
   site.watch.update([{ ...WEB, containers: 'app=web' }])
@@ -118,7 +128,41 @@ test('a stop outlasts a late health event, a reload and a reconnect, but not its
   expect(await site.after(5_000)).toBe(STOPPING)
   site.error = undefined
   expect(await site.after(25_000)).toBe(STOPPING)
-  expect(await site.after(2_000)).toBe('serves')
+  site.passes = true
+  expect(await site.after(2_000)).toBe('failing: container a still runs after its stop signal')
+  expect(await site.after(300_000)).toBe('serves')
+})
+
+test('a stop ends with a start that happened while the engine was away', async () => {
+  const site = await Site.with([{ stopTimeoutMs: 60_000 }])
+  site.error = new Error('away')
+  await site.emit('kill', TERM).emit('die').after()
+  site.set({ startedAt: 'second' }).error = undefined
+  expect(await site.after(3_000)).toBe('serves')
+})
+
+test('panic mode may use a starting container after new checks, but never one that was seen to exit', async () => {
+  const site = Object.assign(await Site.with([{}]), { passes: true })
+  expect(await site.set({ status: 'exited' }).emit('die').after(20_000)).toMatch(/^refused/u)
+  site.isTested = false
+  expect(await site.set({ status: 'running', health: 'starting' }).emit('start').after()).toMatch(/^refused/u)
+  site.isTested = true
+  expect(await site.after()).toBe('failing: container a is starting')
+})
+
+test('a container that cannot be inspected does not hide the others', async () => {
+  const site = Object.assign(await Site.with([{ status: 'paused' }]), { broken: ['b'] })
+  expect(await site.set({ id: 'b' }).after(61_000)).toBe('refused: container a is paused')
+  expect(await site.set({ status: 'exited' }).emit('die').after()).toBe('serves')
+  expect(site.watch.conditions[0]!.text).toContain('container b cannot be inspected')
+  site.broken = []
+  expect([await site.after(3_000), site.watch.conditions]).toEqual(['serves', []])
+})
+
+test('an engine whose inspections all hang is unavailable', async () => {
+  const site = Object.assign(await Site.with(stopped(3)), { broken: ['c0', 'c1', 'c2'], failureMs: 5_000 })
+  await site.after(61_000)
+  expect(site.watch.conditions[0]!.text).toContain('cannot follow Docker or Podman (no inspection)')
 })
 
 test('even an instant restart needs new check results', async () => {
