@@ -73,7 +73,7 @@ function hostWith(protocol: Protocol, changed: Partial<typeof HEALTHY> = {}) {
     }
     return states
   }
-  return { host, run, published: watch.published }
+  return { host, run, watch, published: watch.published }
 }
 
 test.each([
@@ -154,4 +154,12 @@ test('only a new scan that finds the server confirms a socket', async () => {
   expect(await unconfirmedAfterScan(true)).toEqual(['app'])
   expect(await unconfirmedAfterScan(false)).toEqual(['app'])
   expect(await unconfirmedAfterScan(true)).toEqual([])
+})
+
+test('a restart repeats a search that was too early', async () => {
+  const { host, run, watch } = hostWith('tcp', { hasRule: false, listens: false })
+  await run(2)
+  host.hasRule = true
+  watch.restart('app')
+  expect(await run(1)).toEqual(['all'])
 })
