@@ -26,6 +26,8 @@ export interface ContainerPort extends ServiceEndpoint {
   readonly namespaces: readonly number[]
   /** Whether a proxy forwards the connections, rather than DNAT. */
   readonly isProxied: boolean
+  /** The host's address and port, with DNAT. */
+  readonly via?: ServiceEndpoint
 }
 
 /** Probes of the containers behind published ports. */

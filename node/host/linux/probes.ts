@@ -76,7 +76,8 @@ export async function probeByLoopback(
   } else {
     const socket = keepUdpLocal(createSocket(isIpv6Text(address) ? 'udp6' : 'udp4'))
     socket.on('error', onError).on('message', () => resolve('open'))
-    socket.on('connect', () => socket.send(''))
+    // If this host's firewall rejects the datagram, the send fails before the ICMP error is read.
+    socket.on('connect', () => socket.send('', (error) => error && onError(error)))
     socket.bind({ address: source }, () => socket.connect(port, address))
     await promise
     socket.close()

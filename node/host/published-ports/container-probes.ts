@@ -32,6 +32,7 @@ export function containerProbes(sendDatagram: SendDatagram): ContainerProbes & {
     async probe(target, source) {
       if (target.protocol === 'udp') return sendDatagram(target, source)
       const { outcome } = await halfOpenCheck({ timeoutMs: TIMEOUT_MS }, target, target.port)
+      if (outcome === 'refused' && target.via && (await acceptsThroughDnat(target.via))) return 'open'
       return outcome === 'passed' ? 'open' : outcome === 'refused' ? 'closed' : undefined
     },
     async forwardsTo(endpoint, target) {
@@ -60,8 +61,15 @@ function locator(): (endpoint: ServiceEndpoint) => Promise<ContainerPort | undef
     if (to === undefined || [address, '127.0.0.1', '::1'].includes(to.address)) return undefined
     peers ??= peerNamespaces().map((id) => ({ id, addresses: addressesIn(id) }))
     const namespaces = peers.filter(({ addresses }) => addresses.includes(to.address)).map(({ id }) => id)
-    return namespaces.length === 0 ? undefined : { ...to, namespaces, isProxied }
+    return namespaces.length === 0 ? undefined : { ...to, namespaces, isProxied, ...(!isProxied && { via: endpoint }) }
   }
+}
+
+/** The rule may have changed, or this host's firewall may reject only direct connections to the container. */
+async function acceptsThroughDnat(via: ServiceEndpoint): Promise<boolean> {
+  const { address, port } = via
+  const { outcome } = await halfOpenCheck({ timeoutMs: TIMEOUT_MS }, { address, localAddress: address }, port)
+  return outcome === 'passed' && (await dnatTarget(via))?.address !== address
 }
 
 /** Whether a server closes a new connection without any data, after an outgoing connection has failed. */

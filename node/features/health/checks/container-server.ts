@@ -11,12 +11,12 @@ const REFUSAL_MS = { hadSocket: 60_000, otherwise: 15_000 }
 
 /** Allows attempts after pauses of 1, 4, 16, … seconds. */
 export class Backoff {
-  #dueMs = -Infinity
-  #pauseMs = 1_000
+  #takenMs = -Infinity
+  #pauseMs = 250
 
   take(nowMs: number, pauseMsMax = Infinity): boolean {
-    if (nowMs < this.#dueMs) return false
-    this.#dueMs = nowMs + Math.min(this.#pauseMs, pauseMsMax)
+    if (nowMs - this.#takenMs < Math.min(this.#pauseMs, pauseMsMax)) return false
+    this.#takenMs = nowMs
     if (this.#pauseMs < pauseMsMax) this.#pauseMs *= 4
     return true
   }
@@ -38,10 +38,10 @@ export class ContainerServer {
       if (this.state === 'open' && nowMs - this.#answeredMs < OPEN_PROBE_MS) return
       this.state = await probes.probe(target, source)
       this.#answeredMs = nowMs
-    } else if (hasSocket === false) await this.#updateUdp(() => probes.probe(target, source), nowMs)
+    } else await this.#updateUdp(() => probes.probe(target, source), nowMs)
   }
 
-  /** A server may exist without a visible socket, as under gVisor, so datagrams that are not refused become rare. */
+  /** A server may exist without a visible socket, as under gVisor or without eBPF, so unrefused datagrams become rare. */
   async #updateUdp(probe: () => Promise<ProbeResult>, nowMs: number): Promise<void> {
     const lifetimeMs = REFUSAL_MS[this.#socketMs > -Infinity ? 'hadSocket' : 'otherwise']
     const ageMs = nowMs - Math.max(this.#socketMs, this.#answeredMs)

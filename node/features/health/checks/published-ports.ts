@@ -27,6 +27,8 @@ interface Entry {
   readonly endpoint: Endpoint
   /** 0 without a socket on the host. A container that starts again gets new sockets, and may get a new address. */
   readonly socketsId: number
+  /** Whether the sockets are older than the entry. Moving their sessions from a proxy would change a client's address. */
+  readonly isInherited: boolean
   /** Undefined before the first search for the container. */
   searches?: Backoff
   proxyTests?: Backoff
@@ -45,6 +47,7 @@ export class PublishedPorts {
   /** The services with a closed port at the previous scan. Their faults end one scan later. */
   #lastClosed = new Set<string>()
   #scannedMs = -Infinity
+  #hadNoContainers = false
   #updated: Promise<void> | undefined
 
   constructor(probes: ContainerProbes | undefined) {
@@ -56,6 +59,7 @@ export class PublishedPorts {
     const probes = this.#probes
     if (what.services.length === 0 || probes?.mayExist() !== true) {
       for (const map of [this.#entries, this.#servers, this.#closed]) map.clear()
+      this.#hadNoContainers = what.services.length > 0
       return { ...what, listeners }
     }
     const entries = new Map<string, Entry>()
@@ -63,15 +67,17 @@ export class PublishedPorts {
       const { protocol, port, address } = endpoint
       const socketsId = listeners.has(protocol, port, address) ? listeners.idOf(protocol, port) : 0
       const known = this.#entries.get(keyOf(endpoint))
-      entries.set(keyOf(endpoint), known?.socketsId === socketsId ? known : { endpoint, socketsId })
+      const isInherited = known === undefined && !this.#hadNoContainers
+      entries.set(keyOf(endpoint), known?.socketsId === socketsId ? known : { endpoint, socketsId, isInherited })
     }
     const held = [...entries.values()].filter(({ socketsId }) => socketsId !== 0)
     await this.#locate(probes, held, nowMs)
     await this.#probe(probes, held, nowMs)
     await this.#findProxies(probes, held, nowMs)
-    const translated = held.flatMap(({ target, endpoint }) => (target?.isProxied === false ? endpoint : []))
+    const translated = held.flatMap((one) => (one.target?.isProxied === false && !one.isInherited ? one.endpoint : []))
     this.#sessions.follow(translated, nowMs)
     this.#entries = entries
+    this.#hadNoContainers = false
     this.#scannedMs = nowMs
     this.#closed = new Map(held.filter(isClosed).map(({ endpoint }) => [keyOf(endpoint), endpoint]))
     if (this.#closed.size === 0) return { ...what, listeners }
@@ -144,8 +150,14 @@ export class PublishedPorts {
       entry.target?.isProxied !== true &&
       (entry.searches ??= new Backoff()).take(nowMs, isClosed(entry) ? RELOCATE_MS : Infinity)
     const newFirst = entries.toSorted((a, b) => Number('searches' in a) - Number('searches' in b))
-    for (const entry of newFirst.values().filter(isDue).take(LOCATED_PER_SCAN_MAX))
+    for (const entry of newFirst.values().filter(isDue).take(LOCATED_PER_SCAN_MAX)) {
+      const before = placeOf(entry)
       entry.target = await locate(entry.endpoint)
+      if (before === undefined || before === placeOf(entry)) continue
+      // A proxy for the old target may have moved too.
+      for (const one of entries.filter((other) => other.target?.isProxied && placeOf(other) === before))
+        Object.assign(one, { target: undefined, searches: new Backoff(), proxyTests: new Backoff() })
+    }
   }
 
   /** Probes each container port once, however many addresses lead to it. */
@@ -155,7 +167,7 @@ export class PublishedPorts {
     this.#servers = new Map()
     for (const entry of entries) {
       const { target, socketsId, endpoint } = entry
-      const key = `${target && keyOf(target)} ${socketsId}`
+      const key = `${placeOf(entry)} ${socketsId}`
       if (target !== undefined && !this.#servers.has(key)) {
         const server = known.get(key) ?? new ContainerServer()
         this.#servers.set(key, server)
@@ -190,5 +202,6 @@ function* endpointsOf({ services, addressesOf, destinationsOf }: Scan): Generato
 }
 
 const isClosed = ({ server }: Entry): boolean => server?.state === 'closed'
+const placeOf = ({ target }: Entry): string | undefined => target && `${keyOf(target)} ${target.namespaces.join()}`
 const portOf = ({ protocol, port }: OwnService): string => `${protocol}/${port}`
 const keyOf = (endpoint: Endpoint): string => `${portOf(endpoint)} ${endpoint.address}`

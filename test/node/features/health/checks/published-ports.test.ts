@@ -20,7 +20,7 @@ const HEALTHY = {
 
 /** A host that publishes a container's port 8053 as port 53. */
 function hostWith(protocol: Protocol, changed: Partial<typeof HEALTHY> = {}) {
-  const host = { ...HEALTHY, ...changed, searches: 0, probes: 0, nowMs: 0, faults: [] as readonly Fault[] }
+  const host = { ...HEALTHY, ...changed, searches: 0, probes: 0, releases: 0, nowMs: 0, faults: [] as readonly Fault[] }
   let refusedMs = -Infinity
   const isOpen = (address: string): boolean => host.listens && address === host.address
   const containers: ContainerProbes = {
@@ -40,6 +40,7 @@ function hostWith(protocol: Protocol, changed: Partial<typeof HEALTHY> = {}) {
       refusedMs = host.nowMs
       return 'closed'
     },
+    releaseSessions: async () => void host.releases++,
     forwardsTo: async () => host.ipv6 !== 'other program',
   }
   const read = async (): Promise<Listeners> => {
@@ -99,15 +100,15 @@ test.each([
   ['a healthy container', {}, 2, 0],
   ['a server on the host', { hasRule: false, ipv6: 'other program' }, 12, 0],
   ['a server without a visible socket', { sockets: 'hidden' }, 7, 6],
-  ['no eBPF', { sockets: 'unreadable' }, 7, 0],
+  ['no eBPF', { sockets: 'unreadable' }, 7, 6],
 ] as const)('ten minutes with %s cost few searches and datagrams', async (_, changed, searches, probes) => {
   const { host, run } = hostWith('udp', changed)
   expect(await run(600)).toEqual(['none'])
   expect(host).toMatchObject({ searches, probes })
 })
 
-test('a UDP server without a visible socket recovers when the refusals end', async () => {
-  const { host, run } = hostWith('udp', { sockets: 'hidden', listens: false, refusalEveryMs: 10_000 })
+test.each(['hidden', 'unreadable'] as const)('a UDP server with %s sockets recovers', async (sockets) => {
+  const { host, run } = hostWith('udp', { sockets, listens: false, refusalEveryMs: 10_000 })
   expect(await run(60)).toEqual(['all'])
   host.listens = true
   expect(await run(17)).toEqual(['all', 'none'])
@@ -116,11 +117,33 @@ test('a UDP server without a visible socket recovers when the refusals end', asy
 test.each([
   ['a re-created container', 'proxy', 2],
   ['a changed rule', 'other program', 1],
+  ['a changed rule and proxy', 'proxy', 1],
 ] as const)('the new address of %s causes no fault', async (_, ipv6, inode) => {
   const { host, run } = hostWith('udp', { ipv6 })
   await run(5)
   Object.assign(host, { address: '172.18.0.3', inode })
   expect(await run(10)).toEqual(['none'])
+})
+
+test('a changed rule is followed however long the search has paused', async () => {
+  const { host, run } = hostWith('udp', { hasRule: false, ipv6: 'other program' })
+  await run(100)
+  host.hasRule = true
+  await run(300)
+  host.address = '172.18.0.3'
+  expect(await run(10)).toEqual(['none'])
+})
+
+test.each([
+  ['a container that is older than the daemon', {}, {}, false],
+  ['a restarted container', {}, { inode: 2 }, true],
+  ["the host's first container", { hasContainers: false }, { hasContainers: true }, true],
+])('whether the UDP sessions of %s leave docker-proxy', async (_, before, after, isReleased) => {
+  const { host, run } = hostWith('udp', before)
+  await run(20)
+  Object.assign(host, after)
+  await run(20)
+  expect(host.releases > 0).toBe(isReleased)
 })
 
 test('a rule that is added after the socket is found', async () => {
