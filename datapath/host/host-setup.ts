@@ -130,6 +130,8 @@ export interface HostSetup {
    * because the daemon gets no rtnetlink notifications for them. Runs no external command.
    */
   mayHaveChanged(): boolean
+  /** Whether an `update` is urgent, because relayed replies may lack their conntrack zone. Cheap. */
+  mayLackZone?(): boolean
   /**
    * Sets the VIPs that this node announces, and on which interfaces. If the daemon dies and eBPF programs keep
    * forwarding the flows, the kernel answers ARP for these VIPs for a few seconds. It stops answering once another host
@@ -506,6 +508,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       }).then(() => routed.sweep()),
 
     mayHaveChanged: () => untold() !== seen,
+    mayLackZone: () => relayZone.mayBeMissing(),
 
     announced: (announced) =>
       inTurn(async () => {

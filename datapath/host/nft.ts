@@ -248,7 +248,7 @@ function resetTable(
   const marked = `meta mark & ${verdictMark} == ${verdictMark}`
   const unmark = `${marked} meta mark set meta mark & ${others}`
   const acceptMarked = `${unmark} accept;`
-  const zone = zoneRules(traits.tracking?.[name])
+  const zone = zoneRules(name, traits.tracking?.[name])
   const steered = interfaces.map((name) => `"${name}"`).join(', ')
   // Loopback traffic needs no check.
   const acceptLoopback = 'iif lo accept;'

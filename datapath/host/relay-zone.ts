@@ -7,7 +7,7 @@
  */
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
-import { nftGeneration } from '../../system/linux/nft-generation.ts'
+import { hasNftChain, nftGeneration } from '../../system/linux/nft-generation.ts'
 import type { ListedRule, RuleFamily, Tracking } from '../../system/linux/tracking-rules.ts'
 import { legacyTracking, trackingOf } from '../../system/linux/tracking-rules.ts'
 import { isConntrackLoaded, RELAY_ZONE, selectConnections } from '../../system/sockets/conntrack.ts'
@@ -20,7 +20,11 @@ const FAMILIES = ['ip', 'ip6'] as const
 const PROTOCOLS = { tcp: PROTOCOL_TCP, udp: PROTOCOL_UDP }
 /** Netfilter hook priority after the host's raw rules (-300) and before conntrack (-200). */
 const BEFORE_CONNTRACK = -201
+const BEFORE_SNAT = 99
+const TABLE = 'dpr_guard'
 const CHAIN = 'relayed'
+
+const hasZone = (family: RuleFamily): boolean => hasNftChain(family, TABLE, CHAIN)
 
 export type FamilyTracking = Partial<Record<RuleFamily, Tracking>>
 
@@ -28,14 +32,17 @@ export type FamilyTracking = Partial<Record<RuleFamily, Tracking>>
  * Returns the zone's chain, and the verdict for the packet thread's packets in the first output chain. A packet that has
  * a zone ignores `notrack`, so a host with such rules needs a later hook. Other hosts do not pay for one.
  */
-export function zoneRules(tracking: Tracking | undefined): { chains: string[]; verdict: string } {
+export function zoneRules(family: RuleFamily, tracking: Tracking | undefined): { chains: string[]; verdict: string } {
   if (tracking === undefined) return { chains: [], verdict: 'accept' }
   const hook = tracking.isSelective ? `type filter hook output priority ${BEFORE_CONNTRACK}; policy accept;` : ''
   const priority = `${(RELAY_PRIORITY >>> 16).toString(16)}:${(RELAY_PRIORITY & 0xffff).toString(16)}`
+  // A reply is `new` in the zone, so the host's SNAT rules would apply. Netfilter skips them after this null mapping.
+  const keepSource = `hook postrouting priority ${BEFORE_SNAT}; ct zone ${RELAY_ZONE} snat to ${family} saddr;`
   return {
     // Conntrack has seen the requests of this host's own programs.
     chains: [
       `chain ${CHAIN} { ${hook} meta priority ${priority} oif != lo ct state != untracked ct zone set ${RELAY_ZONE}; };`,
+      ...(tracking.hasSnat ? [`chain ${CHAIN}_source { type nat ${keepSource} };`] : []),
     ],
     verdict: tracking.isSelective ? 'accept' : `goto ${CHAIN}`,
   }
@@ -45,8 +52,10 @@ export class RelayZone {
   readonly #commands: HostContext['commands']
   readonly #log: HostLog
   /** What the rules showed at `#version`. */
-  #families: (Tracking & { name: RuleFamily; hasZone: boolean })[] = []
+  #families: (Tracking & { name: RuleFamily })[] = []
   #version = ''
+  /** The ruleset generation after the last write. */
+  #generation: number | undefined
   #isWanted = false
   #isSupported = true
 
@@ -60,11 +69,17 @@ export class RelayZone {
     return this.#isWanted ? JSON.stringify(FAMILIES.map(legacyTracking)) : ''
   }
 
+  /** Whether the ruleset has changed and lacks the zone, as after a firewall reload. Runs no external command. */
+  mayBeMissing(): boolean {
+    return this.#isWanted && nftGeneration() !== this.#generation && !FAMILIES.some(hasZone)
+  }
+
   /**
-   * Calls `write` to install the tables, with the zone if the host needs it and supports it.
+   * Calls `setTables` to install the tables, with the zone if the host needs it and supports it.
    * @throws HostError E_HOST_COMMAND
    */
-  async install(plan: HostPlan, write: (tracking: FamilyTracking) => Promise<void>): Promise<void> {
+  async install(plan: HostPlan, setTables: (tracking: FamilyTracking) => Promise<void>): Promise<void> {
+    const write = (tracking: FamilyTracking) => setTables(tracking).finally(() => (this.#generation = nftGeneration()))
     // The port filter exempts the replies from node IPs from conntrack.
     this.#isWanted = plan.hasFloatingIps === true || (plan.ownAddresses !== undefined && plan.openPorts === undefined)
     if (!this.#isWanted || !this.#isSupported || !isConntrackLoaded()) return write({})
@@ -75,6 +90,7 @@ export class RelayZone {
       ({ name, isUsed }) => isUsed && plan.vips.some((vip) => isIpv6Text(vip) === (name === 'ip6')),
     )
     if (tracked.length === 0) return write({})
+    const hadZone = tracked.every(({ name }) => hasZone(name))
     try {
       await write(Object.fromEntries(tracked.map((family) => [family.name, family])))
     } catch (error) {
@@ -82,7 +98,7 @@ export class RelayZone {
       this.#isSupported = !/not supported|No such file/u.test(String(error))
       return this.#log.warn({ error }, 'cannot give relayed replies a conntrack zone; some clients may miss DNAT')
     }
-    if (tracked.every(({ hasZone }) => hasZone)) return
+    if (hadZone) return
     // A large table takes seconds, which must not delay the steering filters.
     void deleteReplyEntries(plan).catch((error: unknown) =>
       this.#log.warn({ error }, 'cannot delete the conntrack entries of relayed replies'),
@@ -94,13 +110,8 @@ export class RelayZone {
     if (version === this.#version) return
     const json = await this.#commands.run('nft', ['-j', '--terse', 'list', 'ruleset'])
     const rules = (JSON.parse(json) as { nftables: { rule?: ListedRule }[] }).nftables.flatMap(({ rule }) => rule ?? [])
-    const isOwn = ({ table, chain }: ListedRule) => table === 'dpr_guard' && chain === CHAIN
-    const others = rules.filter((rule) => !isOwn(rule))
-    this.#families = FAMILIES.map((name) => ({
-      name,
-      hasZone: rules.some((rule) => rule.family === name && isOwn(rule)),
-      ...trackingOf(others, name, legacyTracking(name)),
-    }))
+    const others = rules.filter(({ table }) => table !== TABLE)
+    this.#families = FAMILIES.map((name) => ({ name, ...trackingOf(others, name, legacyTracking(name)) }))
     this.#version = version
   }
 }

@@ -36,6 +36,8 @@ export class SendBatch {
   sent = 0
   lost = 0
   count = 0
+  /** Whether the fallback socket has accepted a message in the last `flush`. */
+  usedFallback = false
 
   /** The `counts` argument of `add` for each queued message. */
   readonly #counts: Uint8Array
@@ -111,11 +113,14 @@ export class SendBatch {
   flush(fd: number, fallbackFd = -1): void {
     let sent = 0
     let refused = 0
+    this.usedFallback = false
     while (sent < this.count) {
       const next = this.#headersAddress + sent * MMSGHDR_BYTES
       let taken = this.#calls.sendmmsg(fd, next, this.count - sent, libc.MSG_DONTWAIT)
-      if (taken < 0 && fallbackFd >= 0 && this.#calls.errno() === libc.EPERM)
+      if (taken < 0 && fallbackFd >= 0 && this.#calls.errno() === libc.EPERM) {
         taken = this.#calls.sendmmsg(fallbackFd, next, 1, libc.MSG_DONTWAIT)
+        this.usedFallback ||= taken > 0
+      }
       if (taken > 0) {
         sent += taken
         continue

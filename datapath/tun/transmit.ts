@@ -22,6 +22,7 @@ import {
 import type { FlowMirror } from '../kernel/state/flow-mirror.ts'
 import { OUTER_HEADER_BYTES } from '../snapshot.ts'
 import { TokenBucket } from '../token-bucket.ts'
+import { FragmentCopies } from './fragment-copies.ts'
 import { SendBatch } from './send-batch.ts'
 import { put16, put32, u32 } from '../../system/ip/bytes.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, type ResetKind, writeIpv6Reset, writeReset } from '../packet/reset.ts'
@@ -90,6 +91,11 @@ interface RawTransmitterOptions {
   share: number
   /** Maximum ICMP errors per second (RFC 1812, 4.3.2.8). */
   icmpPerSecond: number
+  /**
+   * Sockets for the packets to clients that the firewall has dropped in their own conntrack zone
+   * (../host/relay-zone.ts). It may accept them in the default zone, as part of a flow that began on this host.
+   */
+  defaultZone?: { ipv4: number; ipv6: number }
 }
 
 export interface TransmitterOptions extends RawTransmitterOptions {
@@ -106,11 +112,6 @@ export interface TransmitterOptions extends RawTransmitterOptions {
   clientFd: number
   /** Raw IPv6 socket with user-supplied headers, for packets to clients; -1 on a host without IPv6. */
   rawIpv6Fd: number
-  /**
-   * Sockets for the packets to clients that the firewall has dropped in their own conntrack zone
-   * (../host/relay-zone.ts). It may accept them in the default zone, as part of a flow that began on this host.
-   */
-  defaultZone?: { ipv4: number; ipv6: number }
   /** Raw IP socket for encrypted tunnels. Its descriptor changes when the WireGuard device is re-created. */
   wireguard: Pick<WireguardSocket, 'fd'>
   /** Local MAC by interface index. */
@@ -379,15 +380,19 @@ class RawTransmitter {
   readonly #values: Float64Array
   readonly #nodeAddress: number
   readonly #flushAll: () => void
-  readonly #tap: Pick<RawTransmitterOptions, 'tapFd' | 'tapMac'>
+  readonly #options: RawTransmitterOptions
+  readonly #copies: FragmentCopies
   readonly #calls: libc.PacketCalls
   readonly #errorFrame: NativeMemory
   readonly #cutMemory: NativeMemory
   readonly #cuts: Uint8Array
-  readonly #clear: SendBatch
-  readonly #encrypted: SendBatch
-  readonly #named: SendBatch
-  readonly #ipv6: SendBatch
+  readonly clear: SendBatch
+  /** Batch for the WireGuard socket. */
+  readonly encrypted: SendBatch
+  /** Batch of IPv4 packets from a service address to clients, routed by that source address. */
+  readonly named: SendBatch
+  /** Batch of packets to IPv6 clients. */
+  readonly ipv6: SendBatch
   #cutCount = 0
   #outerId: number
   #fragmentId: number
@@ -400,39 +405,21 @@ class RawTransmitter {
     this.#errorFrame = calls.allocate(IP_AT + IPV6_MTU_MIN)
     this.#cutMemory = calls.allocate(CUTS_MAX * CUT_BYTES)
     this.#cuts = this.#cutMemory.bytes
-    this.#clear = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES, calls)
-    this.#encrypted = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES, calls)
-    this.#named = new SendBatch(NAMED_MAX, SOCKADDR_IN_BYTES, calls, true)
-    this.#ipv6 = new SendBatch(NAMED_MAX, SOCKADDR_IN6_BYTES, calls)
+    this.clear = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES, calls)
+    this.encrypted = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES, calls)
+    this.named = new SendBatch(NAMED_MAX, SOCKADDR_IN_BYTES, calls, true)
+    this.ipv6 = new SendBatch(NAMED_MAX, SOCKADDR_IN6_BYTES, calls)
     this.#core = core
     this.#values = values
     this.#nodeAddress = nodeAddress
     this.#flushAll = flushAll
-    this.#tap = options
+    this.#options = options
+    this.#copies = new FragmentCopies(calls)
     this.#icmpLimit = new TokenBucket(icmpPerSecond, icmpPerSecond)
     // Stagger the workers' IP IDs, so that two fragmentable packets to one peer do not get the same ID (RFC 6864, 4.3).
     this.#outerId = Math.floor(share * 0xffff) + 1
     // Several backend nodes may send fragments from one address to one client.
     this.#fragmentId = (this.#outerId + Math.imul(nodeAddress, 0x9e37)) & 0xffff
-  }
-
-  get clear(): SendBatch {
-    return this.#clear
-  }
-
-  /** Batch for the WireGuard socket. */
-  get encrypted(): SendBatch {
-    return this.#encrypted
-  }
-
-  /** Batch of IPv4 packets from a service address to clients, routed by that source address. */
-  get named(): SendBatch {
-    return this.#named
-  }
-
-  /** Batch of packets to IPv6 clients. */
-  get ipv6(): SendBatch {
-    return this.#ipv6
   }
 
   /** Releases the header buffers after all batches have been sent. */
@@ -462,6 +449,8 @@ class RawTransmitter {
       this.#fragments(slot, slotAddress, innerMtu, outerBytes)
       return
     }
+    if (packet.isReply && (packet.moreFragments || packet.fragmentOffset > 0))
+      return this.#replyFragment(1, slot.subarray(packet.offset, packet.offset + packet.totalBytes))
     const outerAt = packet.offset - outerBytes
     if (outerBytes > 0) this.#outer(slot, outerAt, packet.totalBytes)
     this.#batchFor(slot, packet.offset, outerBytes).add(slotAddress + outerAt, packet.totalBytes + outerBytes)
@@ -499,16 +488,27 @@ class RawTransmitter {
     for (let i = 0; i * payloadMax < whole; i++) {
       const at = this.#nextCut()
       const headerBytes = writeFragmentHeader(slot, packet, payloadMax, i, this.#cuts, at + outerBytes)
-      const start = i * payloadMax
-      this.#cut(
-        at,
-        outerBytes,
-        headerBytes,
-        slotAddress + packet.offset + packet.headerBytes + start,
-        Math.min(payloadMax, whole - start),
-        i === 0 ? 1 : 0,
-      )
+      const start = packet.offset + packet.headerBytes + i * payloadMax
+      const bytes = Math.min(payloadMax, whole - i * payloadMax)
+      const counts = i === 0 ? 1 : 0
+      if (!packet.isReply) this.#cut(at, outerBytes, headerBytes, slotAddress + start, bytes, counts)
+      else this.#replyFragment(counts, this.#cuts.subarray(at, at + headerBytes), slot.subarray(start, start + bytes))
     }
+  }
+
+  /** Sends a fragment alone, because sendmmsg(2) reports only the error of its first message. */
+  #replyFragment(counts: 0 | 1, head: Uint8Array, tail?: Uint8Array): void {
+    const { destination, id, isIpv6 } = this.#core.packet
+    const { bytes, address } = this.#copies.memory
+    const copy = this.#copies.add(destination, id, head, tail)
+    this.#flushAll()
+    const batch = this.#batchFor(bytes, copy.at, 0)
+    batch.add(address + copy.at, copy.bytes, 0, 0, counts)
+    this.#flushAll()
+    if (!batch.usedFallback) return
+    for (const one of this.#copies.earlier(destination, id))
+      this.#batchFor(bytes, one.at, 0).add(address + one.at, one.bytes, 0, 0, 0)
+    batch.flush(this.#options.defaultZone![isIpv6 ? 'ipv6' : 'ipv4'])
   }
 
   /**
@@ -554,7 +554,7 @@ class RawTransmitter {
       ? this.#toMember(outerBytes)
       : packet.own !== undefined || packet.isIpv6
         ? this.#toClient(this.#cuts, at, from)
-        : this.#addressed(this.#clear, packet.source)
+        : this.#addressed(this.clear, packet.source)
     const header = this.#cutMemory.address + outerAt
     batch.add(header, outerBytes + headerBytes, slotAddress + packet.offset, quoted, 0)
   }
@@ -590,7 +590,7 @@ class RawTransmitter {
    */
   #toServer(length: number): void {
     const { bytes, address } = this.#errorFrame
-    const { tapFd, tapMac } = this.#tap
+    const { tapFd, tapMac } = this.#options
     bytes.set(tapMac, FRAME_AT)
     bytes.set(tapMac, FRAME_AT + MAC_BYTES)
     put16(bytes, FRAME_AT + ETHERTYPE_AT, this.#core.packet.isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
@@ -634,7 +634,7 @@ class RawTransmitter {
 
   /** Allocates a header buffer and returns its offset. Flushes first if a batch is full. */
   #nextCut(): number {
-    const isFull = this.#clear.full || this.#encrypted.full || this.#named.full || this.#ipv6.full
+    const isFull = this.clear.full || this.encrypted.full || this.named.full || this.ipv6.full
     if (this.#cutCount === CUTS_MAX || isFull) this.#flushAll()
     return this.#cutCount++ * CUT_BYTES
   }
@@ -653,7 +653,7 @@ class RawTransmitter {
     const { packet, routing } = this.#core
     const { member } = packet
     const isEncrypted = outerBytes > 0 && routing.encrypted[member] === 1
-    return this.#addressed(isEncrypted ? this.#encrypted : this.#clear, routing.address[member]!)
+    return this.#addressed(isEncrypted ? this.encrypted : this.clear, routing.address[member]!)
   }
 
   /**
@@ -662,11 +662,11 @@ class RawTransmitter {
    */
   #toClient(bytes: Uint8Array, at: number, from: number): SendBatch {
     if (!isIpv6Packet(bytes, at)) {
-      const batch = this.#addressed(this.#named, u32(bytes, at + IPV4_DESTINATION))
+      const batch = this.#addressed(this.named, u32(bytes, at + IPV4_DESTINATION))
       batch.from(from)
       return batch
     }
-    const batch = this.#ipv6
+    const batch = this.ipv6
     if (batch.full) this.#flushAll()
     const to = batch.count * SOCKADDR_IN6_BYTES
     batch.addresses[to] = libc.AF_INET6

@@ -24,6 +24,7 @@ import { socketError } from '../linux/arp-socket.ts'
 import {
   IcmpSocket,
   ignoreCachedPathMtu,
+  openRawSocket,
   ProbeReplySocket,
   RELAY_PRIORITY,
   routeAsFrom,
@@ -67,23 +68,17 @@ function openSocket(domain: number, protocol: number, what: string): number {
   return fd
 }
 
-/** Opens a socket for packets to IPv4 clients. */
-function openIpv4Socket(): number {
-  const fd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
-  libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
-  ignoreCachedPathMtu(fd, libc.AF_INET)
-  return fd
-}
-
-/** Opens a socket for packets to IPv6 clients. @returns -1 on a host without IPv6 */
-function openIpv6Socket(): number {
-  const kind = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
-  const fd = libc.socket(libc.AF_INET6, kind, libc.IPPROTO_RAW)
-  if (fd < 0) return fd
-  descriptors.push(fd)
-  libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
-  ignoreCachedPathMtu(fd, libc.AF_INET6)
-  return fd
+/** Opens the sockets for packets to clients. `ipv6` is -1 on a host without IPv6. */
+function openClientSockets(priority: number): { ipv4: number; ipv6: number } {
+  const ipv4 = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
+  const ipv6 = openRawSocket(libc.IPPROTO_RAW, libc.AF_INET6)
+  if (ipv6 >= 0) descriptors.push(ipv6)
+  for (const fd of ipv6 < 0 ? [ipv4] : [ipv4, ipv6]) {
+    libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
+    libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_PRIORITY, priority)
+    ignoreCachedPathMtu(fd, fd === ipv4 ? libc.AF_INET : libc.AF_INET6)
+  }
+  return { ipv4, ipv6 }
 }
 
 function openSockets(): WorkerIo['sockets'] {
@@ -94,12 +89,10 @@ function openSockets(): WorkerIo['sockets'] {
   const rawFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
   // The mark exempts the datapath's own RSTs from RST suppression.
   libc.setIntOption(rawFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
-  const [clientFd, rawIpv6Fd] = [openIpv4Socket(), openIpv6Socket()]
-  for (const fd of [clientFd, rawIpv6Fd]) libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_PRIORITY, RELAY_PRIORITY)
-  const defaultZone = { ipv4: openIpv4Socket(), ipv6: openIpv6Socket() }
+  const { ipv4: clientFd, ipv6: rawIpv6Fd } = openClientSockets(RELAY_PRIORITY)
   routeAsFrom(rawFd, nodeAddress)
   const wireguard = keep(new WireguardSocket(SEND_BUFFER_BYTES))
-  return { packetFd, rawFd, clientFd, rawIpv6Fd, defaultZone, wireguard }
+  return { packetFd, rawFd, clientFd, rawIpv6Fd, defaultZone: openClientSockets(0), wireguard }
 }
 
 function openLead(): LeadIo {

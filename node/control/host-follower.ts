@@ -42,7 +42,7 @@ const COMPARE_MS = 600_000
 const NOTIFIED_CHECK_INTERVAL_MS = 5_000
 
 export interface HostFollowerOptions {
-  host: Pick<HostSetup, 'announced' | 'mayHaveChanged' | 'update'>
+  host: Pick<HostSetup, 'announced' | 'mayHaveChanged' | 'mayLackZone' | 'update'>
   datapath: Pick<Datapath, 'setLinks'>
   control: Pick<ControlPlane, 'setAccepted'> & {
     readonly clusterState: Pick<ClusterState, 'plan' | 'wanted' | 'announced' | 'addresses'>
@@ -153,7 +153,7 @@ export class HostFollower {
     this.#noteAnnounced(attachments)
     if (!this.#stopping) void this.#routed?.follow()
     if (plan === this.#plan && attachments === this.#attachments) {
-      const isChanged = changeCount !== this.#changeCount
+      const isChanged = changeCount !== this.#changeCount || this.#host.mayLackZone?.() === true
       if (nowMs - this.#checkedMs < (isChanged ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return
       // Skip the first check: the host has just been set up.
       const isFirst = this.#checkedMs === -Infinity

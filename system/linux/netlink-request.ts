@@ -1,5 +1,5 @@
 /** Sends a cheap netlink request of which only one attribute of each response matters. */
-import { eachAttribute, encodeRequest, query, readMessages, withSocket } from './netlink.ts'
+import { attributeAt, encodeRequest, query, readMessages, withSocket } from './netlink.ts'
 
 const NETLINK_GET_STRICT_CHK = 12
 /** Enough for about 10,000 links. */
@@ -16,16 +16,14 @@ export function requestAttribute(
   path: readonly number[],
 ): Uint8Array[] {
   const values: Uint8Array[] = []
-  const collect = (view: DataView, start: number, end: number, depth: number): void =>
-    eachAttribute(view, start, end, (found, from, bytes) => {
-      if (found !== path[depth]) return
-      if (depth < path.length - 1) collect(view, from, from + bytes, depth + 1)
-      else values.push(new Uint8Array(view.buffer, view.byteOffset + from, bytes).slice())
-    })
+  const collect = ({ buffer, byteOffset }: DataView, start: number, end: number): void => {
+    const value = attributeAt(Buffer.from(buffer, byteOffset).subarray(start, end), ...path)
+    if (value !== undefined) values.push(Uint8Array.from(value))
+  }
   const request = (sequence: number): Uint8Array => encodeRequest(type, flags, sequence, header, ...attributes)
   withSocket(protocol, [NETLINK_GET_STRICT_CHK], (fd) =>
     query(fd, request, DATAGRAMS_MAX, (view, bytes, dump) =>
-      readMessages(view, bytes, dump, (_, body, end) => collect(view, body + header.length, end, 0)),
+      readMessages(view, bytes, dump, (_, body, end) => collect(view, body + header.length, end)),
     ),
   )
   return values

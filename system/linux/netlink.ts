@@ -24,6 +24,7 @@ export const NLMSG_HEADER_BYTES = 16
 export const ATTRIBUTE_HEADER_BYTES = 4
 /** Mask for an attribute's type. Bits 14 and 15 are flags. */
 export const NLA_TYPE_MASK = 0x3fff
+const NLA_F_NESTED = 0x8000
 /** Maximum size of a response datagram. */
 const DATAGRAM_BYTES_MAX = 32_768
 const SOL_NETLINK = 270
@@ -63,6 +64,14 @@ export function encodeAttribute(type: number, value: Uint8Array): Buffer {
 export function u32Attribute(type: number, value: number, order: 'host' | 'network' = 'host'): Buffer {
   const bytes = Uint8Array.of(value, value >>> 8, value >>> 16, value >>> 24)
   return encodeAttribute(type, order === 'host' ? bytes : bytes.toReversed())
+}
+
+export function textAttribute(type: number, text: string): Buffer {
+  return encodeAttribute(type, Buffer.from(`${text}\0`, 'latin1'))
+}
+
+export function nestedAttribute(type: number, attributes: readonly Uint8Array[]): Buffer {
+  return encodeAttribute(type | NLA_F_NESTED, Buffer.concat(attributes))
 }
 
 /** Progress of one dump. */
@@ -157,6 +166,15 @@ export function eachAttribute(
     see(datagram.getUint16(at + 2, true) & NLA_TYPE_MASK, at + ATTRIBUTE_HEADER_BYTES, length - ATTRIBUTE_HEADER_BYTES)
     at += (length + 3) & ~3
   }
+}
+
+/** Returns the value of the first attribute of a type. Further types select the attributes nested in it. */
+export function attributeAt(attributes: Buffer, ...[wanted, ...inner]: readonly number[]): Buffer | undefined {
+  let value: Buffer | undefined
+  eachAttribute(new DataView(attributes.buffer, attributes.byteOffset), 0, attributes.length, (type, from, bytes) => {
+    if (type === wanted) value ??= attributes.subarray(from, from + bytes)
+  })
+  return value && inner.length > 0 ? attributeAt(value, ...inner) : value
 }
 
 export function u16le(bytes: Uint8Array, at: number): number {

@@ -5,35 +5,29 @@
  *   request    nlmsghdr 16 | nfgenmsg 4: family, version, resource
  *   response   nlmsghdr 16 | nfgenmsg 4 | NFTA_GEN_ID: 32 bits in network byte order | …
  */
+import { u32 } from '../ip/bytes.ts'
 import * as libc from './libc.ts'
-import { eachAttribute, encodeRequest, fixedHeader, NLM_F_ACK, query, readMessages, withSocket } from './netlink.ts'
+import { fixedHeader, NLM_F_ACK, textAttribute } from './netlink.ts'
+import { requestAttribute } from './netlink-request.ts'
 
-/** Kernel ABI constants: nftables message types 15 and 16 of nfnetlink subsystem 10. */
-const NFT_NEWGEN = (10 << 8) | 15
+/** Kernel ABI constants: nftables message types 4 and 16 of nfnetlink subsystem 10. */
+const NFT_GETCHAIN = (10 << 8) | 4
 const NFT_GETGEN = (10 << 8) | 16
 const NFGENMSG_BYTES = 4
-const NFTA_GEN_ID = 1
+const NFTA = { generation: 1, table: 1, chain: 3 }
+const REQUEST = { protocol: libc.NETLINK_NETFILTER, flags: NLM_F_ACK, header: fixedHeader(NFGENMSG_BYTES) }
 
 /**
  * Reads the ruleset generation. Does not block: the kernel builds the response during the send call and takes no lock.
  * @returns undefined if the kernel has no nftables or the request fails
  */
 export function nftGeneration(): number | undefined {
-  let generation: number | undefined
-  withSocket(libc.NETLINK_NETFILTER, [], (fd) => {
-    // The response is one message followed by an ACK.
-    query(fd, requestGeneration, 1, (datagram, bytes, dump) => {
-      readMessages(datagram, bytes, dump, (type, body, end) => {
-        if (type !== NFT_NEWGEN) return
-        eachAttribute(datagram, body + NFGENMSG_BYTES, end, (attribute, from, length) => {
-          if (attribute === NFTA_GEN_ID && length === 4) generation = datagram.getUint32(from)
-        })
-      })
-    })
-  })
-  return generation
+  const [value] = requestAttribute({ ...REQUEST, type: NFT_GETGEN }, [], [NFTA.generation])
+  return value && u32(value, 0)
 }
 
-function requestGeneration(sequence: number): Uint8Array {
-  return encodeRequest(NFT_GETGEN, NLM_F_ACK, sequence, fixedHeader(NFGENMSG_BYTES))
+export function hasNftChain(family: 'ip' | 'ip6', table: string, chain: string): boolean {
+  const header = fixedHeader(NFGENMSG_BYTES, family === 'ip' ? libc.AF_INET : libc.AF_INET6)
+  const names = [textAttribute(NFTA.table, table), textAttribute(NFTA.chain, chain)]
+  return requestAttribute({ ...REQUEST, type: NFT_GETCHAIN, header }, names, [NFTA.chain]).length > 0
 }

@@ -12,13 +12,13 @@ export interface Tracking {
   isUsed: boolean
   /** Whether rules may exempt some packets from conntrack, or give them a zone. */
   isSelective: boolean
+  hasSnat: boolean
 }
 
 /** A rule in the output of `nft -j list ruleset`. */
 export interface ListedRule {
   family: string
   table: string
-  chain: string
   expr: unknown
 }
 
@@ -28,20 +28,22 @@ const TRACKS =
 const SELECTS = /"notrack":|"key":"zone"/u
 
 export function trackingOf(rules: readonly ListedRule[], family: RuleFamily, legacy: Tracking): Tracking {
-  let { isUsed, isSelective } = legacy
+  let { isUsed, isSelective, hasSnat } = legacy
   for (const rule of rules) {
     if (rule.family !== family && rule.family !== 'inet') continue
     const text = JSON.stringify(rule.expr)
     isUsed ||= TRACKS.test(text)
     isSelective ||= SELECTS.test(text) || (rule.table === 'raw' && text.includes('"xt":'))
+    hasSnat ||= /"(?:snat|masquerade)":/u.test(text) || (rule.table === 'nat' && text.includes('"xt":'))
   }
-  return { isUsed, isSelective }
+  return { isUsed, isSelective, hasSnat }
 }
 
 /** Estimates what the iptables-legacy rules do from the loaded tables and extensions. Runs no external command. */
 export function legacyTracking(family: RuleFamily): Tracking {
   const read = (kind: string) => readTextOr(`/proc/net/${family}_tables_${kind}`)
   const tables = read('names')
-  const isUsed = /^nat$/mu.test(tables) || (tables !== '' && /^(?:conntrack|state)$/mu.test(read('matches')))
-  return { isUsed, isSelective: /^raw$/mu.test(tables) }
+  const hasSnat = /^nat$/mu.test(tables)
+  const isUsed = hasSnat || (tables !== '' && /^(?:conntrack|state)$/mu.test(read('matches')))
+  return { isUsed, isSelective: /^raw$/mu.test(tables), hasSnat }
 }

@@ -156,8 +156,8 @@ async function sendLoopbackDatagram(): Promise<boolean> {
 
 /** Kernel ABI constants: conntrack message types 0 to 2 of nfnetlink subsystem 1. */
 export const CT_NEW = 0x100
-const CT_GET = 0x101
-const CT_DELETE = 0x102
+export const CT_GET = 0x101
+export const CT_DELETE = 0x102
 const NFGENMSG_BYTES = 4
 const IPPROTO_TCP = 6
 const CTA_TUPLE_ORIG = 1

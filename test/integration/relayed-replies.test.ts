@@ -11,6 +11,7 @@ import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { untilPasses } from '../patience.ts'
 import { sh, untilConverged } from './hosts.ts'
+import { enableUfw } from './matrix/firewalls.ts'
 
 const PEER = join(import.meta.dirname, 'relayed-replies.py')
 const HOSTS = ['h1', 'h2']
@@ -21,13 +22,15 @@ const CHECKED = [
   { protocol: 'udp', check: { type: 'udp', send: 'ping' } },
 ]
 const ALL = ['tcp', 'udp', 'fragments']
+const UDP = ['udp', 'fragments']
 /** A relayed SYN-ACK is invalid, because conntrack has not seen the SYN. */
 const SYN_ACKS = 'tcp flags & (syn | ack) == syn | ack accept'
 const ROWS = [
   { name: 'no output rules', output: 'accept', port: 80, kinds: ALL },
   { name: 'untracked packets are dropped', output: 'ct state untracked drop; accept', port: 80, kinds: ALL },
   { name: 'only new and established', output: `${SYN_ACKS}; ct state new,established accept`, port: 80, kinds: ALL },
-  { name: 'only established', output: 'ct state established,related accept', port: 81, kinds: ['udp'] },
+  { name: 'only established', output: 'ct state established,related accept', port: 81, kinds: UDP },
+  { name: 'masquerading', output: 'accept', port: 81, kinds: ALL, snat: 'oif eth0 th sport 81 masquerade random' },
   { name: 'only untracked', output: 'ct state untracked accept', port: 81, kinds: ALL, raw: 'th sport 81 notrack' },
   { name: "another port's notrack rule", output: 'accept', port: 80, kinds: ALL, raw: 'th sport 81 notrack' },
 ]
@@ -64,7 +67,8 @@ describe.each(['tun', 'bpf'] as const)('%s datapath', (datapath) => {
   // The eBPF datapath leaves only a few replies to the packet thread.
   const rows = datapath === 'tun' ? ROWS : ROWS.slice(0, 1)
 
-  it.each(rows)('clients keep their ports and reach the server: $name', async ({ output, port, kinds, raw = '' }) => {
+  it.each(rows)('clients keep their ports and reach the server: $name', async (row) => {
+    const { output, port, kinds, raw = '', snat = '' } = row
     await sh(
       lab,
       'h1',
@@ -72,13 +76,28 @@ describe.each(['tun', 'bpf'] as const)('%s datapath', (datapath) => {
         chain published { type nat hook prerouting priority -100; meta l4proto { tcp, udp } th dport 80 redirect to 8080; }
         chain early { type filter hook output priority raw; ${raw}
         }
+        chain leaving { type nat hook postrouting priority 100; ${snat}
+        }
         chain replies { ${output}; drop; }
         chain output { type filter hook output priority 0; oif eth0 meta l4proto { tcp, udp } th sport ${port} jump replies; }
-      }'
-      # The daemon notices a link change sooner than a ruleset change.
-      ip link add nudge type veth; ip link delete nudge`,
+      }'`,
     )
-    await untilPasses(() => sh(lab, 'h1', 'nft list table ip6 dpr_guard'))
+    await moveFlows(port, kinds)
+  })
+
+  // Last, because the legacy rules stay.
+  it.each(datapath === 'tun' ? ['nft', 'legacy'] : [])('ufw with iptables-%s denies outgoing flows', async (kind) => {
+    await sh(lab, 'h1', 'nft flush ruleset')
+    const setUp = `for tool in iptables ip6tables; do
+        for suffix in '' -save -restore; do ln -sf xtables-${kind}-multi /usr/sbin/$tool$suffix; done
+      done
+      ufw default deny outgoing`
+    await enableUfw(lab, 'h1', ['81', `out to ${lab.host('h2').address}`], setUp)
+    await moveFlows(81, UDP)
+  })
+
+  async function moveFlows(port: number, kinds: readonly string[]): Promise<void> {
+    await untilPasses(() => sh(lab, 'h1', 'nft list chain ip6 dpr_guard relayed'))
     const first = (sourcePort += 20)
     // The second group begins on h2, so h1 has no entries for it. Port 81 has only flows that begin on h1.
     const groups = port === 80 ? [first, first + 10] : [first]
@@ -91,5 +110,5 @@ describe.each(['tun', 'bpf'] as const)('%s datapath', (datapath) => {
         }
       }
     }
-  })
+  }
 })

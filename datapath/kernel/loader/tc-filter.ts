@@ -11,13 +11,14 @@ import { HostError } from '../../../system/errors.ts'
 import { getSystemErrorMessage } from 'node:util'
 import * as libc from '../../../system/linux/libc.ts'
 import {
-  eachAttribute,
-  encodeAttribute,
+  attributeAt,
   encodeRequest,
+  nestedAttribute,
   NLM_F_ACK,
   NLMSG_ERROR,
   NLMSG_HEADER_BYTES,
   query,
+  textAttribute,
   u32Attribute,
   withSocket,
 } from '../../../system/linux/netlink.ts'
@@ -42,7 +43,6 @@ const TCA_BPF_NAME = 7
 const TCA_BPF_FLAGS = 8
 const TCA_BPF_ID = 11
 const TCA_BPF_FLAG_ACT_DIRECT = 1
-const NLA_F_NESTED = 0x8000
 const TCMSG_BYTES = 20
 /** Offset of the attributes in a filter message. */
 const FILTER_ATTRIBUTES_AT = NLMSG_HEADER_BYTES + TCMSG_BYTES
@@ -107,40 +107,28 @@ export function removeFilter(place: FilterPosition): NetlinkAck {
 
 /** Returns the ID of the eBPF program at a filter position, or undefined if there is none. */
 export function filterProgram(place: FilterPosition): number | undefined {
-  const options = filterOptions(place)
-  return options && valueOf(options, TCA_BPF_ID)?.readUInt32LE(0)
+  return filterOption(place, TCA_BPF_ID)?.readUInt32LE(0)
 }
 
 /** Returns the name of the eBPF filter at a position, even a third-party one, or undefined if there is none. */
 export function filterName(place: FilterPosition): string | undefined {
-  const options = filterOptions(place)
-  return options && valueOf(options, TCA_BPF_NAME)?.toString('latin1').replace(/\0.*$/su, '')
+  return filterOption(place, TCA_BPF_NAME)?.toString('latin1').replace(/\0.*$/su, '')
 }
 
-function filterOptions(place: FilterPosition): Buffer | undefined {
+function filterOption(place: FilterPosition, type: number): Buffer | undefined {
   const reply = exchange(encode(RTM_GETTFILTER, 0, place))
   if (!Buffer.isBuffer(reply) || reply.length < FILTER_ATTRIBUTES_AT) return undefined
   if (reply.readUInt16LE(4) !== RTM_NEWTFILTER) return undefined
-  return valueOf(reply.subarray(FILTER_ATTRIBUTES_AT, reply.readUInt32LE(0)), TCA_OPTIONS)
-}
-
-/** Returns the value of the first attribute of a type. */
-function valueOf(attributes: Buffer, wanted: number): Buffer | undefined {
-  let value: Buffer | undefined
-  const view = new DataView(attributes.buffer, attributes.byteOffset, attributes.length)
-  eachAttribute(view, 0, attributes.length, (type, from, bytes) => {
-    if (type === wanted) value ??= attributes.subarray(from, from + bytes)
-  })
-  return value
+  return attributeAt(reply.subarray(FILTER_ATTRIBUTES_AT, reply.readUInt32LE(0)), TCA_OPTIONS, type)
 }
 
 export function encodePut(place: FilterPosition, programFd: number, name: string): Buffer {
-  const options = Buffer.concat([
+  const options = nestedAttribute(TCA_OPTIONS, [
     u32Attribute(TCA_BPF_FD, programFd),
     textAttribute(TCA_BPF_NAME, name),
     u32Attribute(TCA_BPF_FLAGS, TCA_BPF_FLAG_ACT_DIRECT),
   ])
-  return encode(RTM_NEWTFILTER, NLM_F_CREATE, place, encodeAttribute(TCA_OPTIONS | NLA_F_NESTED, options))
+  return encode(RTM_NEWTFILTER, NLM_F_CREATE, place, options)
 }
 
 export function encodeRemove(place: FilterPosition): Buffer {
@@ -153,7 +141,8 @@ export function decodeNetlinkAck(reply: Buffer): NetlinkAck {
     throw new Error('rtnetlink reply is not an acknowledgment')
   const errno = Math.abs(reply.readInt32LE(NLMSG_HEADER_BYTES))
   const attributes = reply.subarray(ACK_ATTRIBUTES_AT, reply.readUInt32LE(0))
-  const message = (reply.readUInt16LE(6) & NLM_F_ACK_TLVS) === 0 ? undefined : valueOf(attributes, NLMSGERR_ATTR_MSG)
+  const message =
+    (reply.readUInt16LE(6) & NLM_F_ACK_TLVS) === 0 ? undefined : attributeAt(attributes, NLMSGERR_ATTR_MSG)
   return { errno, reason: message?.subarray(0, -1).toString('latin1') ?? describe(errno) }
 }
 
@@ -192,8 +181,4 @@ function encode(type: number, flags: number, place: FilterPosition, ...attribute
   tcmsg.writeUInt16BE(place.isIpv6 === true ? ETH_P_IPV6 : ETH_P_IP, 16)
   tcmsg.writeUInt16LE(place.priority, 18)
   return encodeRequest(type, NLM_F_ACK | flags, 0, tcmsg, textAttribute(TCA_KIND, KIND), ...attributes)
-}
-
-function textAttribute(type: number, text: string): Buffer {
-  return encodeAttribute(type, Buffer.from(`${text}\0`, 'latin1'))
 }

@@ -11,9 +11,9 @@ import { formatIp, ipBytes, isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { isAddressMissing } from '../../../system/linux/local-address.ts'
-import { encodeAttribute, fixedHeader, NLM_F_ACK } from '../../../system/linux/netlink.ts'
+import { encodeAttribute, fixedHeader, nestedAttribute as nested, NLM_F_ACK } from '../../../system/linux/netlink.ts'
 import { requestAttribute } from '../../../system/linux/netlink-request.ts'
-import { isTracking } from '../../../system/sockets/conntrack.ts'
+import { CT_DELETE, CT_GET, isTracking } from '../../../system/sockets/conntrack.ts'
 import { ADDRESS_BYTES, familyOf, socketAddress } from '../checks/half-open-check.ts'
 import { markLocal } from '../checks/local-socket.ts'
 
@@ -22,10 +22,7 @@ const SOURCE_PORT = 9
 const NUMBERS = { tcp: PROTOCOL_TCP, udp: PROTOCOL_UDP }
 const HEADERS = { tcp: { bytes: 20, checksum: 16 }, udp: { bytes: 8, checksum: 6 } }
 /** From <linux/netfilter/nfnetlink_conntrack.h>. The type of a destination follows that of its source. */
-const CT_GET = 0x101
-const CT_DELETE = 0x102
 const CTA = { original: 1, reply: 2, ip: 1, proto: 2, ipv4Source: 1, ipv6Source: 3, protocol: 1, sourcePort: 2 }
-const NLA_F_NESTED = 0x8000
 
 const packet = new libc.NativeMemory(HEADERS.tcp.bytes)
 
@@ -45,10 +42,6 @@ export async function dnatTarget(endpoint: ServiceEndpoint): Promise<ServiceEndp
   const [toPort] = requestAttribute({ ...request, type: CT_GET }, [tuple], [CTA.reply, CTA.proto, CTA.sourcePort])
   requestAttribute({ ...request, type: CT_DELETE }, [tuple], [])
   return toAddress && toPort ? { protocol, address: formatIp(toAddress), port: u16(toPort, 0) } : endpoint
-}
-
-function nested(type: number, attributes: readonly Uint8Array[]): Uint8Array {
-  return encodeAttribute(type | NLA_F_NESTED, Buffer.concat(attributes))
 }
 
 /** Sends a SYN or an empty datagram from the address to itself. */

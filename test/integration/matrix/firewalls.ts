@@ -44,11 +44,16 @@ async function runFirewall(lab: Lab, host: string, script: string, isLoaded: str
   await untilPasses(() => sh(lab, host, isLoaded.replace('SCRATCH', scratch)), { everyMs: 200 })
 }
 
-/** Enables ufw with its default policies. @param rule arguments of `ufw allow` */
-export function enableUfw(lab: Lab, host: string, rules: readonly string[]): Promise<void> {
+/**
+ * Enables ufw with its default policies.
+ * @param rules arguments of `ufw allow`
+ * @param setUp shell commands to run first
+ */
+export function enableUfw(lab: Lab, host: string, rules: readonly string[], setUp = ''): Promise<void> {
   const allowed = [`${GOSSIP_PORT}`, `${WIREGUARD_PORT}/udp`, `${VPN_PORT}/udp`, ...rules]
   const script = `
     cp /usr/share/ufw/ufw.conf /usr/share/ufw/iptables/*.rules /etc/ufw/
+    ${setUp}
     ${allowed.map((rule) => `ufw allow ${rule}`).join('\n')}
     ufw --force enable
     touch /scratch/enabled

@@ -28,6 +28,7 @@ let knownAs: string
 let news = 0
 let isPlaceholderGone = false
 let isTouched = false
+let lacksZone = false
 let failure: Error | undefined
 let told: string[]
 let follower: HostFollower
@@ -49,6 +50,7 @@ beforeEach(() => {
     host: {
       announced: async () => undefined,
       mayHaveChanged: () => isTouched,
+      mayLackZone: () => lacksZone,
       update: async ({ vips }) => tell('host', vips),
     },
     datapath: {
@@ -139,6 +141,15 @@ test('a failed host update raises a warning and is retried after a second', asyn
   await vi.advanceTimersByTimeAsync(1_000)
   expect((await follow()).map((line) => line.split(':')[0])).toEqual(['members', 'published', 'host', 'accepts'])
   expect(warnings.texts).toEqual([])
+})
+
+test('a missing conntrack zone does not wait for the periodic check', async () => {
+  await follow()
+  await vi.advanceTimersByTimeAsync(5_000)
+  lacksZone = true
+  const updates = [await follow(), await follow()]
+  lacksZone = false
+  expect(updates).toEqual([['host: 10.1.0.101'], []])
 })
 
 test('removed configuration is restored after a rate-limited netlink notification or a periodic check', async () => {

@@ -15,6 +15,10 @@ it.each([
   ['notrack', 'inet', 'filter', { notrack: null }, false, true],
   ["iptables' CT target", 'ip', 'raw', { xt: { type: 'target', name: 'CT' } }, false, true],
 ])('%s', (_name, family, table, statement, isUsed, isSelective) => {
-  const rules = [{ family, table, chain: 'c', expr: [statement] }]
-  expect(trackingOf(rules, 'ip', { isUsed: false, isSelective: false })).toEqual({ isUsed, isSelective })
+  const rules = [{ family, table, expr: [statement] }]
+  expect(trackingOf(rules, 'ip', { isUsed: false, isSelective: false, hasSnat: false })).toEqual({
+    isUsed,
+    isSelective,
+    hasSnat: table === 'nat',
+  })
 })
