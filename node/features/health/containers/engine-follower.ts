@@ -71,8 +71,11 @@ export class EngineFollower {
       for (const selector of selectors) await engine.list(selector, (one) => table.listed(one))
     }
     const endMs = this.#nowMs() + INSPECTIONS_MS_MAX
-    const failed = (error: Error): Promise<'failed'> =>
-      this.#nowMs() < endMs ? engine.ping().then(() => 'failed') : Promise.reject(error)
+    const failed = async (error: Error): Promise<'failed'> => {
+      if (this.#nowMs() >= endMs) throw error
+      await engine.ping()
+      return 'failed'
+    }
     for (const id of Array.from(table.stale)) {
       const apply = table.inspecting(id)
       apply(await engine.inspect(id).catch(failed))
