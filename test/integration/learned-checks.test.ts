@@ -53,7 +53,7 @@ it('a deploy that adds a password stops at the first node, until another node ac
   const stopped = await deploy('h1', '--health-timeout', '5s')
   expect(stopped.code).toBe(101)
   expect(stopped.stderr).toContain(
-    'status 401 instead of status 200; if that is intended, run dpr health accept tcp/80',
+    'status 401 instead of status 200); if that is intended, run dpr health accept tcp/80',
   )
   expect((await dpr('h2', 'health', 'accept')).stdout).toBe('tcp/80: accepted status 401 (seen on h1)\n')
   expect(JSON.parse((await dpr('h1', 'health', 'accept', '--json')).stdout)).toMatchObject({ accepted: [] })

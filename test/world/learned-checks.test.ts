@@ -5,6 +5,7 @@ import type { AcceptJson } from '../../node/base/schema/deploy-api.ts'
 import type { WebResponse } from '../../node/host/checks/check-basics.ts'
 import { DeployClient } from '../../node/interfaces/api/deploy-client.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
+import { withScriptedPeer } from './scripted-peer.ts'
 
 type Status = WebResponse['status']
 const LONG = { tags: 'long' }
@@ -25,6 +26,23 @@ function respond(c: Cluster, status: Status, ...names: readonly string[]): void 
   for (const name of names) c.node(name).response = { status }
 }
 
+/** Runs a script on a site whose nodes have joined one after the other. */
+function growing(statuses: Status[], script: (c: Cluster) => Promise<void>): Promise<void> {
+  const setup = site(statuses)
+  let starts: (() => void)[] = []
+  const prepare = (c: Cluster) => {
+    setup.prepare!(c)
+    starts = c.names.slice(1).map((name) => c.node(name).hold('daemon'))
+  }
+  return inCluster({ ...setup, prepare }, async (c) => {
+    for (const start of starts) {
+      start()
+      await c.pass(10_000)
+    }
+    await script(c)
+  })
+}
+
 async function failing(c: Cluster, names = c.running): Promise<string> {
   const statuses = await Promise.all(names.map((name) => c.status(name)))
   return names.filter((_, i) => statuses[i]!.checks.some(({ health }) => health !== 'healthy')).join()
@@ -37,7 +55,7 @@ async function after(c: Cluster, status: Status, ...names: readonly string[]): P
   return failing(c)
 }
 
-/** Deploys a release that returns a status. @returns the error, or the warnings and the last line of the output */
+/** Deploys a release that returns a status. @returns the error, or the warnings, any advice and the last line */
 function deploy(c: Cluster, name: string, status: Status, then?: () => unknown): Promise<string> {
   const said: string[] = []
   const run = async () => {
@@ -58,14 +76,14 @@ function deploy(c: Cluster, name: string, status: Status, then?: () => unknown):
     say: (text) => said.push(text),
   })
   return client.run().then(
-    () => said.filter((text) => /^warning|complete/u.test(text)).join('\n'),
+    () => said.filter((text) => /^warning|complete|accept/u.test(text)).join('\n'),
     (error: Error) => `${errnoOf(error)} ${error.message}`,
   )
 }
 
 const accept = (c: Cluster, name: string, body = {}) => c.post<AcceptJson>(name, 'health/accept', body)
 const DONE = 'deploy complete'
-const STOPPED = /^E_DEPLOY_UNHEALTHY .* instead of status \d+; .* dpr health accept web/u
+const STOPPED = /^E_DEPLOY_UNHEALTHY .* instead of status \d+\); .* dpr health accept web/u
 
 it('a changed node fails only while a peer responds as before', () =>
   inCluster(site([200, 200]), async (c) => {
@@ -132,14 +150,22 @@ describe('the verdict', LONG, () => {
       expect([await after(c, 200, 'h1', 'h2'), await after(c, 404, 'h1')]).toEqual(['', 'h1'])
     }))
 
-  it.each<Status[]>([
-    [200, 404],
-    [200, 404, 404],
-  ])('spares a 404 site with one default page, case %#', (...statuses) =>
-    inCluster(site(statuses), async (c) => {
-      expect([await failing(c), await after(c, 404, 'h1'), await c.warnings()]).toEqual(['', '', ''])
-    }),
-  )
+  it('spares a 404 site that a node with a default page joins', () =>
+    growing([404, 200], async (c) => {
+      expect([await failing(c), await after(c, 404, 'h2'), await c.warnings()]).toEqual(['', '', ''])
+    }))
+
+  it('fails the nodes that join one working node without their application, also after its outage', () =>
+    growing([200, 404, 404], async (c) => {
+      expect([await failing(c), await after(c, 404, 'h1'), await after(c, 200, 'h1')]).toEqual(['h2,h3', '', 'h2,h3'])
+      expect([await after(c, 200, 'h2', 'h3'), await c.warnings()]).toEqual(['', ''])
+    }))
+
+  it('has no witness in an older peer, which an acceptance does not reach', () =>
+    withScriptedPeer(site([200, 200, 200]), async (c) => {
+      expect([await after(c, 401, 'h1'), await after(c, 401, 'h2')]).toEqual(['h1', ''])
+      expect(await accept(c, 'h1')).toMatchObject({ accepted: [{ nodes: ['h1', 'h2'] }], unreached: ['h3'] })
+    }))
 
   it('comes from the peers if a node has no usable history', () =>
     inCluster(site([200, 200, 200]), async (c) => {
@@ -178,6 +204,48 @@ describe('a deploy', LONG, () => {
       expect(await deploy(c, 'h1', 200, () => c.pass(3_000).then(() => respond(c, 404, 'h1')))).toMatch(STOPPED)
     }))
 
+  it('gives no advice and raises no warning while a good release starts', () =>
+    inCluster(site([200]), async (c) => {
+      let warnings = 'unread'
+      const start = async () => {
+        await c.pass(1_500)
+        warnings = await c.warnings()
+        respond(c, 200, 'h1')
+      }
+      expect(await deploy(c, 'h1', 404, start)).toBe(DONE)
+      expect(warnings).not.toMatch(/unread|404/u)
+    }))
+
+  it('stops a crash of a site that has just come up', () =>
+    inCluster(site([404, 404]), async (c) => {
+      // The 404 is old, so its replacement has the longest probation.
+      for (const { name, disk } of c.site.nodes) {
+        disk.set(FILE, Buffer.from(String(disk.get(FILE)).replaceAll(/"sinceMs":[\d.]+/gu, '"sinceMs":0')))
+        c.powerOff(name)()
+      }
+      await c.pass(8_000)
+      await after(c, 200, 'h1', 'h2')
+      expect(await deploy(c, 'h1', 404)).toMatch(STOPPED)
+      expect(await c.warnings()).toContain('instead of status 200)), which blocks')
+      expect([await deploy(c, 'h1', 200), await after(c, 404, 'h1')]).toEqual([DONE, 'h1'])
+    }))
+
+  it('may remove a maintenance page that hides a password prompt', () =>
+    inCluster(site([401]), async (c) => {
+      await after(c, 200, 'h1')
+      expect(await deploy(c, 'h1', 401)).toBe(DONE)
+    }))
+
+  it.each(['', '{"version":1,"services":[["web"]]}'])('is protected again after the corrupt file %j', (content) =>
+    inCluster(site([200]), async (c) => {
+      c.node('h1').disk.set(FILE, Buffer.from(content))
+      c.powerOff('h1')()
+      await c.pass(10_000)
+      expect(String(c.node('h1').disk.get(FILE))).toContain('"status":200')
+      expect(await deploy(c, 'h1', 404)).toMatch(STOPPED)
+    }),
+  )
+
   it('only warns without the key', () =>
     inCluster(site([200], { learn: false }), async (c) => {
       expect(await deploy(c, 'h1', 404)).toMatch(
@@ -205,6 +273,39 @@ describe('an acceptance', LONG, () => {
       await accept(c, 'h2', { service: 'web', status: 404 })
       expect([await deploy(c, 'h1', 404), await deploy(c, 'h1', 200)]).toEqual([DONE, DONE])
       expect(await after(c, 404, 'h1', 'h2')).toBe('h1,h2')
+    }))
+
+  it('is refused while nodes have different changes, unless it names the status', () =>
+    inCluster(site([200, 200, 200]), async (c) => {
+      respond(c, 'closed', 'h3')
+      await after(c, 401, 'h1')
+      await expect(accept(c, 'h2')).rejects.toThrow('h1 (web: status 401), h3 (web: a closed connection)')
+      await accept(c, 'h2', { status: 401 })
+      expect(await after(c, 401, 'h1')).toBe('h3')
+    }))
+
+  it('can run on several nodes at once', () =>
+    inCluster(site([200, 200, 200]), async (c) => {
+      await after(c, 401, 'h1')
+      const all = await Promise.all([accept(c, 'h1'), accept(c, 'h2'), accept(c, 'h3', { status: 403 })])
+      expect(all.flatMap(({ unreached }) => unreached)).toEqual([])
+      expect([await after(c, 403, 'h2'), await after(c, 401, 'h3'), await c.warnings()]).toEqual(['', '', ''])
+    }))
+
+  it('applies with a full disk, and is stored later', () =>
+    inCluster(site([200, 200]), async (c) => {
+      const { disk } = c.node('h1')
+      disk.set = () => {
+        throw Object.assign(new Error('no space left on device'), { code: 'ENOSPC' })
+      }
+      expect(await after(c, 401, 'h1')).toBe('h1')
+      await accept(c, 'h2')
+      expect(await after(c, 401, 'h1')).toBe('')
+      expect(await c.warnings()).toContain('no space left')
+      Reflect.deleteProperty(disk, 'set')
+      await c.pass(6_000)
+      expect(await c.warnings()).toBe('')
+      expect(String(disk.get(FILE))).toContain('"normal":{"status":401')
     }))
 
   it('is refused for an unknown service or a server error', () =>

@@ -50,6 +50,8 @@ export interface DeployJson {
   services?: string[]
   /** In `checking`: the extra time for which checks with `learn` must pass. Clients add it to their timeout. */
   watchMs?: number
+  /** In `checking`: what the operator can do if the wait times out. */
+  advice?: string
   /** In `done`: the changed responses of checks without `learn`. Absent if there are none. */
   warnings?: string[]
 }

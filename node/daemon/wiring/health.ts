@@ -45,7 +45,8 @@ export function wireHealth(wiring: Wiring, core: Core) {
       log,
     })
   const clusterState = () => control.clusterState
-  const responses = new ResponseWatch({ ...saved.stored, membership, clusterState, nowMs: boottimeMs })
+  const isStopped = (service: string): boolean => health.containerFault(service) !== undefined
+  const responses = new ResponseWatch({ ...saved.stored, membership, clusterState, isStopped, nowMs: boottimeMs })
   undo.add('normal responses', () => responses.close())
   const health = new HealthWatch({
     responses,

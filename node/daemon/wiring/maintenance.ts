@@ -102,7 +102,7 @@ export function wireDeploys(
     services: serviceDrain,
     self: () => control.record.undrained(control.clusterState.self),
     health,
-    changes: () => responses.changes(),
+    responses,
     listeners: host.sockets.listeners(),
     nowMs: host.clock.boottimeMs,
     isExiting,

@@ -159,7 +159,7 @@ export class DeployClient {
         if (errnoOf(error) === 'E_DEPLOY_CANCELED') throw error
         throw new NodeError('E_DEPLOY_UNHEALTHY', (error as Error).message, { cause: error })
       })
-      const { failure, waitingFor, watchMs = 0 } = this.#state!
+      const { failure, waitingFor, advice, watchMs = 0 } = this.#state!
       if (phase === 'done') return
       this.#refuseIfUndrained()
       if (phase === 'failed') throw new NodeError('E_DEPLOY_UNHEALTHY', failure!)
@@ -174,7 +174,7 @@ export class DeployClient {
         if (phase !== undefined && nowMs() >= endMs + watchMs)
           throw new NodeError(
             'E_DEPLOY_UNHEALTHY',
-            `not healthy after ${duration(healthMs)}: ${waitingFor ?? 'no results yet'}`,
+            `not healthy after ${duration(healthMs)}: ${waitingFor ?? 'no results yet'}${advice ? `; ${advice}` : ''}`,
           )
       }
       await pause()
@@ -198,7 +198,7 @@ export class DeployClient {
   /** @returns the phase, or undefined if the daemon has become unreachable since the first step */
   async #send(step: DeployStep, reason?: Error): Promise<DeployPhase | undefined> {
     const { post, force, services, nowMs } = this.#options
-    const why = reason && { why: reason.message.slice(0, WHY_CHARACTERS_MAX) }
+    const why = reason && { why: reason.message.replace(`; ${this.#state?.advice}`, '').slice(0, WHY_CHARACTERS_MAX) }
     const sent = post({ id: this.#options.id, step, force, ...(services && step === 'drain' && { services }), ...why })
     const state = await (this.#state === undefined ? sent : unlessUnreachable(sent))
     if (state === undefined) return undefined

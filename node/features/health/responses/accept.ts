@@ -13,7 +13,7 @@ type Cluster = Pick<Membership, 'ask' | 'members'>
 
 /**
  * @param status the status to accept, instead of the changed responses
- * @throws NodeError E_USAGE if the service has no `web` check
+ * @throws NodeError E_USAGE if the service has no `web` check, or if nodes have different changes
  */
 export async function acceptResponses(
   cluster: Cluster,
@@ -29,6 +29,7 @@ export async function acceptResponses(
         rows.flatMap(({ response, isChanged }) => (isChanged ? { service, response, node } : [])),
       ),
   )
+  if (status === undefined) refuseIfDifferent(changed)
   const wanted: Acceptance[] =
     status === undefined ? changed : names.map((service) => ({ service, response: { status, defects: [] } }))
   const keyOf = ({ service, response }: Acceptance): string => `${service} ${responseText(response)}`
@@ -45,6 +46,23 @@ export async function acceptResponses(
     unreached: namesOf(missed),
     validForMs: ACCEPTANCE_MS,
   }
+}
+
+/** One of several different changes is probably a fault, which must not become normal on all nodes. */
+function refuseIfDifferent(changed: readonly (Acceptance & { node: string })[]): void {
+  const nodes = [...Map.groupBy(changed, ({ node }) => node)].map(([node, some]) => {
+    const texts = some.map(({ service, response }) => `${service}: ${responseText(response)}`)
+    return { node, texts: [...new Set(texts)].toSorted() }
+  })
+  const groups = [...Map.groupBy(nodes, ({ texts }) => texts.join()).values()]
+  if (groups.length <= 1) return
+  const shown = groups.map((some) => `${someOf(namesOf(some))} (${someOf(some[0]!.texts)})`).toSorted()
+  const remedy = 'select the intended change with a service name or --status, or repair the broken nodes first'
+  throw new NodeError('E_USAGE', `nothing accepted, because the changes differ: ${someOf(shown)}`, { remedy })
+}
+
+export function acceptAdvice(services: readonly string[]): string {
+  return `if that is intended, run dpr health accept${services.length === 1 ? ` ${services[0]}` : ''}`
 }
 
 export function broadcast(cluster: Cluster, type: 'accept' | 'revoke', all: readonly Acceptance[]) {

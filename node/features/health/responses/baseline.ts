@@ -21,8 +21,8 @@ export const baselineSchema = z.object({
   sinceMs: z.number(),
   /** The previous normal response, if the operator has accepted this one. */
   replaced: responseSchema.optional(),
-  /** The number of peers from which `normal` is borrowed. Absent once the local server has given that response. */
-  lenders: z.number().optional(),
+  /** Set while `normal` is that of the peers, and the local server has not given it. */
+  isBorrowed: z.boolean().optional(),
   /** Accepted responses that the server has not given yet. */
   accepted: z.array(z.object({ response: responseSchema, atMs: z.number() })).optional(),
 })
@@ -43,8 +43,14 @@ function isAccepted({ normal, accepted = [] }: Baseline, given: Response, nowMs:
   )
 }
 
+/** A crashing release must not pass for a rollback. */
 function isRollback({ replaced, sinceMs }: Baseline, response: Response, nowMs: number): boolean {
-  return isSame(response, replaced) && isRecent(sinceMs, nowMs)
+  return isSame(response, replaced) && !isMissing(response) && isRecent(sinceMs, nowMs)
+}
+
+/** Whether a response is typical of a proxy without its application. */
+function isMissing({ status }: Response): boolean {
+  return status === 404 || typeof status !== 'number'
 }
 
 /** A clock that is set back must not prolong an acceptance without limit. */
@@ -73,12 +79,14 @@ export interface Observation {
   /** How long the server has given this response. */
   forMs: number
   nowMs: number
-  /** The reports of the peers that check the same page. */
+  /** The reports of the peers that check the same page, and have not borrowed their baselines. */
   peers: readonly Report[]
   /** Whether all nodes should give the same response at all addresses. */
   isUniform: boolean
   /** Whether the server is suspected of being broken, as during a deploy. Only acceptances apply then. */
   isSuspect: boolean
+  /** Whether a deploy is about to run its command. The release must be as good as this response. */
+  isBeforeDeploy?: boolean
 }
 
 /** Returns the baseline after a response; the same object if nothing has changed. */
@@ -88,30 +96,28 @@ export function afterResponse(baseline: Baseline | undefined, observation: Obser
   const isStable = forMs >= STABLE_MS
   const mayLearn = isStable && !isSuspect
   if (baseline === undefined) return borrowed(observation) ?? (mayLearn ? learned : undefined)
-  const { normal, lenders } = baseline
+  const { normal, isBorrowed = false } = baseline
   const accepted = withoutAcceptance(baseline, response).accepted
   if (isRollback(baseline, response, nowMs)) return isStable ? { ...learned, accepted } : baseline
   if (!isChange(response, normal)) {
-    const isDue = lenders !== undefined || (!isSame(response, normal) && forMs >= probationMs(baseline, observation))
+    const isDue = isBorrowed || (!isSame(response, normal) && forMs >= probationMs(baseline, observation))
     return mayLearn && isDue ? { ...learned, accepted } : baseline
   }
-  if (isAccepted(baseline, response, nowMs)) return isStable ? { ...learned, accepted, replaced: normal } : baseline
-  if (peers.some(({ rows }) => rows.some((row) => row.isAccepted && isSame(response, row.response))))
-    return withAcceptance(baseline, response, nowMs)
-  const alike = peers.filter(({ rows }) => rows.every((row) => isSame(response, row.normal))).length
-  if (lenders !== undefined) {
-    const again = borrowed(observation)
-    if (again !== undefined) return again.lenders > lenders ? { ...baseline, ...again } : baseline
-    return mayLearn && (alike > 0 || !observation.isUniform || !mayBorrow(response)) ? learned : baseline
+  if (isAccepted(baseline, response, nowMs))
+    return isStable ? { ...learned, accepted, replaced: isBorrowed ? undefined : normal } : baseline
+  const alike = peers.filter(({ rows }) => rows.every((row) => isSame(response, row.normal)))
+  if (alike.some(({ rows }) => rows.some((row) => row.isAccepted))) return withAcceptance(baseline, response, nowMs)
+  if (isBorrowed) {
+    if (borrowed(observation) !== undefined) return baseline
+    return mayLearn && (alike.length > 0 || !observation.isUniform || !mayBorrow(response)) ? learned : baseline
   }
   // This node was the exception, for example with a web server's default page, and now responds like the others.
-  return mayLearn && alike > peers.length / 2 ? learned : baseline
+  return mayLearn && alike.length > peers.length / 2 ? learned : baseline
 }
 
-function probationMs({ normal, sinceMs }: Baseline, { response, forMs, nowMs }: Observation): number {
-  if (classOf(response) === classOf(normal)) return 0
-  const wasMissing = normal.status === 404 || typeof normal.status !== 'number'
-  return wasMissing ? Math.min(PROBATION_MS, PROBATION_PART * (nowMs - forMs - sinceMs)) : PROBATION_MS
+function probationMs({ normal, sinceMs }: Baseline, { response, forMs, nowMs, isBeforeDeploy }: Observation): number {
+  if (classOf(response) === classOf(normal) || (isBeforeDeploy && normal.status !== 401)) return 0
+  return isMissing(normal) ? Math.min(PROBATION_MS, PROBATION_PART * (nowMs - forMs - sinceMs)) : PROBATION_MS
 }
 
 /** Whether a first response suggests that the node has joined before its application was ready. */
@@ -120,9 +126,9 @@ export function mayBorrow(response: Response): boolean {
 }
 
 /** Returns the normal response of most peers, if it is better than this server's first response. */
-function borrowed({ response, peers, isUniform, nowMs }: Observation): (Baseline & { lenders: number }) | undefined {
+function borrowed({ response, peers, isUniform, nowMs }: Observation): Baseline | undefined {
   if (!isUniform || !mayBorrow(response)) return undefined
   const lenders = peers.filter(({ rows }) => rows.every(({ normal }) => !mayBorrow(normal)))
   if (lenders.length <= peers.length / 2) return undefined
-  return { normal: lenders[0]!.rows[0]!.normal, sinceMs: nowMs, lenders: lenders.length }
+  return { normal: lenders[0]!.rows[0]!.normal, sinceMs: nowMs, isBorrowed: true }
 }

@@ -6,7 +6,7 @@ import { parseJson } from '../../../base/bounded-json.ts'
 import { responseSchema } from './response.ts'
 
 const LIMITS = { bytes: 65_536, values: 8_192 }
-/** Services per message, and distinct rows per report. The longest reply takes under 60 KB. */
+/** Services per message, and distinct rows per report. The longest reply fits in `LIMITS`. */
 const BATCH_MAX = 32
 export const ROWS_MAX = 4
 const TIMEOUT_MS = 3_000
@@ -21,11 +21,13 @@ const reportSchema = z.object({
   page: z.number(),
   /** Whether the checks pass, and the node is not drained. */
   isServing: z.boolean(),
+  /** Whether the node has no baseline of its own, and so no vote on what is normal. */
+  isBorrowed: z.boolean().optional(),
   rows: z
     .array(
       z.object({
         response: responseSchema,
-        /** Equals `response` until the node has learned from its own server. */
+        /** Equals `response`, unless that is worse than the baseline. */
         normal: responseSchema,
         isChanged: z.boolean(),
         /** Whether `response` is normal because the operator has accepted it. */

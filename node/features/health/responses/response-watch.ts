@@ -12,12 +12,12 @@ import type { CheckResult, CheckSpec } from '../../../host/checks/check-basics.t
 import { schemeOf } from '../../../host/checks/web-check.ts'
 import { serviceName, type OwnService, type Service } from '../../../state/services/service.ts'
 import type { CheckStatus, RunServiceCheck } from '../checks/health-checks.ts'
-import { broadcast } from './accept.ts'
+import { acceptAdvice, broadcast } from './accept.ts'
 import { BaselineFile, type BaselineFileParts, type BaselineKey } from './baseline-file.ts'
 import { afterResponse, hasChanged, isWitness, mayBorrow, withAcceptance, withoutAcceptance } from './baseline.ts'
 import { encode, ROWS_MAX, TOPIC_RESPONSES, type Acceptance, type Report, type Request } from './messages.ts'
 import { PeerReports, type PeerReportsParts } from './peer-reports.ts'
-import { isSame, responseText, type Response } from './response.ts'
+import { changeText, isChange, isSame, responseText, type Response } from './response.ts'
 
 /** These statuses depend on the load, so the previous response still applies. */
 const INCONCLUSIVE: readonly unknown[] = [408, 429]
@@ -31,6 +31,8 @@ const CONDITIONS_MAX = 64
 
 export interface ResponseWatchParts extends BaselineFileParts, PeerReportsParts {
   membership: Pick<Membership, 'ask' | 'onAsk' | 'members'>
+  /** Whether a service's containers are not ready. Its response is then neither learned nor offered for acceptance. */
+  isStopped: (service: string) => boolean
 }
 
 export interface ResponseChange {
@@ -38,8 +40,10 @@ export interface ResponseChange {
   isIpv6: boolean
   /** Whether the check has `learn`. */
   isEnforced: boolean
-  /** Names both responses, and what the operator can do. */
+  /** Names both responses. */
   text: string
+  /** Also names the service, and what the operator can do. */
+  warning: string
 }
 
 /** A check's latest response. */
@@ -86,6 +90,12 @@ export class ResponseWatch {
     this.#deploy = deploy
   }
 
+  /** Ends the probation of improved responses, so that a deploy's release is compared with them. */
+  beforeDeploy(services: readonly string[] | undefined): void {
+    for (const { latest } of this.#current(services && new Set(services)))
+      if (!this.#isChanged(latest)) this.#learn(latest, [], { isBeforeDeploy: true })
+  }
+
   normalOf(service: string, address: string): string | undefined {
     const latest = this.#service(service) && this.#latest.get(service)?.get(address)
     const baseline = latest && this.#baselines.get(latest)
@@ -98,19 +108,18 @@ export class ResponseWatch {
       const { service, isIpv6 } = latest
       const isEnforced = this.#service(service)?.check?.learn === true
       const advice = isEnforced ? '' : '; to let such a change fail checks and deploys, add learn: true to the check'
-      const text = `${this.#changeText(latest)}; if that is intended, run dpr health accept ${service}${advice}`
-      return { service, isIpv6, isEnforced, text }
+      const text = this.#changeText(latest)
+      const warning = `the check of ${service} gets ${text}; ${acceptAdvice([service])}${advice}`
+      return { service, isIpv6, isEnforced, text, warning }
     })
   }
 
   get conditions(): Condition[] {
-    const texts = new Map(this.changes().map(({ service, text }) => [service, text]))
-    return [...texts].slice(0, CONDITIONS_MAX).map(([service, text]) => ({
-      code: 'response-changed',
-      key: service,
-      related: { service: [service] },
-      text: `the check of ${service} gets ${text}`,
-    }))
+    // A proxy has no route while a deploy replaces the application.
+    const isDown = (service: string) => this.#deployOf(service)?.failure === null || this.#parts.isStopped(service)
+    const texts = new Map(this.changes().flatMap((one) => (isDown(one.service) ? [] : [[one.service, one.warning]])))
+    const shown = [...texts].slice(0, CONDITIONS_MAX)
+    return shown.map(([key, text]) => ({ code: 'response-changed', key, related: { service: [key] }, text }))
   }
 
   close(): Promise<void> {
@@ -157,15 +166,14 @@ export class ResponseWatch {
     const reports = all.filter(({ isIpv6 }) => isIpv6 === latest.isIpv6)
     const isStarting = isUnusual && reports.length === 0 && nowMs() - this.#startedMs! < STARTUP_MS
     const awaitsPeers = isStarting && membership.members().some(({ self, status }) => !self && status !== 'left')
-    if (!awaitsPeers) this.#learn(latest, reports, isNamed)
+    if (!awaitsPeers) this.#learn(latest, reports, { isNamed })
     if (!spec.learn || !isBalanced || !this.#isChanged(latest)) return undefined
-    const { normal, lenders } = this.#baselines.get(latest)!
-    // A single lender may be the broken node, or malicious.
-    const fails = lenders !== 1 && (awaitsPeers || reports.some((report) => isWitness(report, normal)))
+    const { normal } = this.#baselines.get(latest)!
+    const fails = awaitsPeers || reports.some((report) => isWitness(report, normal))
     return fails ? { outcome: 'failed', why: this.#changeText(latest) } : undefined
   }
 
-  #learn(latest: Latest, reports: readonly Report[], isNamed: boolean): void {
+  #learn(latest: Latest, reports: readonly Report[], { isNamed = false, isBeforeDeploy = false }): void {
     const { service, response, page } = latest
     const deploy = this.#deployOf(service)
     if (deploy?.phase === 'running') return
@@ -177,10 +185,11 @@ export class ResponseWatch {
       response,
       forMs: this.#parts.nowMs() - (latest.sinceMs ?? Infinity),
       nowMs: Date.now(),
-      peers: reports.filter((report) => report.page === page),
+      peers: reports.filter((report) => report.page === page && !report.isBorrowed),
       // Another address that works suggests that the addresses have different sites.
       isUniform: isNamed && others.every((other) => other.isIpv6 !== latest.isIpv6 || mayBorrow(other.response)),
-      isSuspect: deploy !== undefined || (!before && others.some(isKnownChange)),
+      isSuspect: deploy !== undefined || this.#parts.isStopped(service) || (!before && others.some(isKnownChange)),
+      isBeforeDeploy,
     })
     if (after === undefined) return
     this.#baselines.set(latest, after)
@@ -217,16 +226,19 @@ export class ResponseWatch {
 
   #reportOf(checks: readonly { latest: Latest; isHealthy: boolean }[]): Report {
     const { service, isIpv6, page } = checks[0]!.latest
+    const isStopped = this.#parts.isStopped(service)
     const all = checks.map(({ latest }) => {
       const [{ response }, baseline] = [latest, this.#baselines.get(latest)]
-      const normal = baseline === undefined || baseline.lenders !== undefined ? response : baseline.normal
-      const isAccepted = baseline?.replaced !== undefined && isSame(response, normal)
-      return { response, normal, isChanged: this.#isChanged(latest), isAccepted }
+      const normal = baseline && isChange(response, baseline.normal) ? baseline.normal : response
+      const isAccepted = baseline?.replaced !== undefined && isSame(response, baseline.normal)
+      return { response, normal, isChanged: !isStopped && this.#isChanged(latest), isAccepted }
     })
     const distinct = [...new Map(all.map((row) => [JSON.stringify(row), row])).values()]
     const rows = distinct.toSorted((a, b) => Number(b.isChanged) - Number(a.isChanged)).slice(0, ROWS_MAX)
     const isDrained = this.#parts.clusterState().own.drained || this.#deployOf(service) !== undefined
-    return { service, isIpv6, page, rows, isServing: !isDrained && checks.every(({ isHealthy }) => isHealthy) }
+    const isServing = !isDrained && !isStopped && checks.every(({ isHealthy }) => isHealthy)
+    const isBorrowed = checks.every(({ latest }) => this.#baselines.get(latest)?.isBorrowed)
+    return { service, isIpv6, page, rows, isServing, isBorrowed }
   }
 
   /** Returns the latest responses at the addresses that are still checked. */
@@ -244,9 +256,8 @@ export class ResponseWatch {
   }
 
   #changeText(latest: Latest): string {
-    const { normal, lenders } = this.#baselines.get(latest)!
-    const source = lenders === undefined ? '' : ' as on other nodes'
-    return `${responseText(latest.response)} instead of ${responseText(normal)}${source}`
+    const { normal, isBorrowed } = this.#baselines.get(latest)!
+    return `${changeText(latest.response, normal)}${isBorrowed ? ' as on other nodes' : ''}`
   }
 
   /** Returns a configured service if it has a `web` check. */

@@ -49,6 +49,12 @@ function hasNewDefect(response: Response, other: Response): boolean {
   return response.defects.some((defect) => !other.defects.includes(defect))
 }
 
+/** Formats `status 404 instead of status 200`. Only new defects are named. */
+export function changeText({ status, defects }: Response, normal: Response): string {
+  const added = defects.filter((defect) => !normal.defects.includes(defect))
+  return `${responseText({ status, defects: added })} instead of ${responseText({ ...normal, defects: [] })}`
+}
+
 /** Formats `status 200 with an expired certificate`. OpenSSL reports every expired certificate as untrusted too. */
 export function responseText({ status, defects }: Response): string {
   const shown = DEFECTS.filter((one) => defects.includes(one) && !(one === 'untrusted' && defects.includes('expired')))

@@ -8,6 +8,7 @@ import { votersOf } from '../../../state/quorum.ts'
 import { NodeError } from '../../../base/errors.ts'
 import type { EventLog } from '../../../base/event-log.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
+import type { ResponseWatch } from '../../health/responses/response-watch.ts'
 import { deployRecordSchema, type DeployParts, type DeployRecord, type StepRequest } from './deploy.ts'
 import { FreshHealth, type FreshHealthParts } from './fresh-health.ts'
 import { requireLocalService } from './local-service.ts'
@@ -30,7 +31,7 @@ export interface DeploysOptions extends StateOptions {
   /** This node, with the real health of its withdrawn services. */
   self: FreshHealthParts['self']
   health: Pick<HealthWatch, 'update' | 'status' | 'checkScope' | 'unconfirmed' | 'containerFault'>
-  changes: FreshHealthParts['changes']
+  responses: Pick<ResponseWatch, 'changes' | 'beforeDeploy'>
   /** `close` closes it. */
   listeners: ListenerSource
   /** Monotonic clock, ms. */
@@ -65,7 +66,7 @@ export class Deploys {
       clusterState: () => control.clusterState,
       self,
       watch: health,
-      changes: options.changes,
+      changes: () => options.responses.changes(),
       readListeners: () => (this.#reading = this.#listeners.read(['tcp', 'udp'])),
       nowMs: options.nowMs,
     })
@@ -116,6 +117,7 @@ export class Deploys {
   step(request: StepRequest): DeployJson {
     const { clusterState } = this.#options.control
     if (request.id !== this.json?.id) for (const name of request.services ?? []) requireLocalService(clusterState, name)
+    if (this.json?.phase === 'starting') this.#options.responses.beforeDeploy(this.json.services)
     try {
       const deploy = this.#participant.deploy.step(request)
       return { ...deploy, ...this.#health.notesOn(deploy) }

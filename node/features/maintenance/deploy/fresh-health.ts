@@ -11,6 +11,7 @@
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
 import type { DeployJson } from '../../../base/schema/deploy-api.ts'
+import { acceptAdvice } from '../../health/responses/accept.ts'
 import type { ResponseChange } from '../../health/responses/response-watch.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { reachesServicePort } from '../../health/checks/checked-port.ts'
@@ -66,13 +67,14 @@ export class FreshHealth {
   }
 
   /** Returns what a deploy's client must know about learned responses. */
-  notesOn({ phase, services }: DeployJson): Pick<DeployJson, 'watchMs' | 'warnings'> {
-    if (phase === 'checking' && this.#learning(services).length > 0) return { watchMs: WATCH_MS + STABLE_MS }
-    const changes = phase === 'done' ? this.#parts.changes() : []
-    const warnings = changes
-      .filter(({ service }) => services?.includes(service) ?? true)
-      .map(({ service, text }) => `the check of ${service} gets ${text}`)
-    for (const name of phase === 'done' ? (services ?? this.#local().map(({ service }) => service.name)) : []) {
+  notesOn({ phase, services }: DeployJson): Pick<DeployJson, 'watchMs' | 'advice' | 'warnings'> {
+    const changes = this.#parts.changes().filter(({ service }) => services?.includes(service) ?? true)
+    const learning = phase === 'checking' ? this.#learning(services) : []
+    const changed = learning.filter((name) => changes.some(({ service }) => service === name))
+    const advice = changed.some((name) => !this.#parts.watch.containerFault(name)) && { advice: acceptAdvice(changed) }
+    if (phase !== 'done') return learning.length > 0 ? { watchMs: WATCH_MS + STABLE_MS, ...advice } : {}
+    const warnings = changes.map(({ warning }) => warning)
+    for (const name of services ?? this.#local().map(({ service }) => service.name)) {
       const why = this.#parts.watch.containerFault(name)
       if (why !== undefined) warnings.push(`${name} is still unhealthy, because ${why}`)
     }

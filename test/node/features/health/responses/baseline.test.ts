@@ -7,7 +7,7 @@ import {
   withAcceptance,
 } from '../../../../../node/features/health/responses/baseline.ts'
 import { askInBatches, encode, readReports, ROWS_MAX } from '../../../../../node/features/health/responses/messages.ts'
-import { isChange, responseSchema } from '../../../../../node/features/health/responses/response.ts'
+import { changeText, isChange, responseSchema } from '../../../../../node/features/health/responses/response.ts'
 
 const DAY_MS = 86_400_000
 const ALONE = { peers: [], isUniform: true, isSuspect: false }
@@ -45,6 +45,12 @@ it.each([
   expect(after?.normal).toEqual(parse(isLearned ? '200' : from))
 })
 
+it('the text of a change names only new defects', () => {
+  expect(changeText(parse('404 wrong-name untrusted'), parse('200 wrong-name'))).toBe(
+    'status 404 with an untrusted certificate instead of status 200',
+  )
+})
+
 it('an accepted status covers the known defects of the certificate, and expires', () => {
   const baseline = withAcceptance(baselineOf('200 untrusted'), parse('401'), 0)
   expect(hasChanged(baseline, parse('401 untrusted'), 1)).toBe(false)
@@ -52,10 +58,21 @@ it('an accepted status covers the known defects of the certificate, and expires'
   expect(hasChanged(baseline, parse('401 untrusted'), ACCEPTANCE_MS)).toBe(true)
 })
 
-it('the replaced response stays healthy only for a while', () => {
-  const accepted = withAcceptance(baselineOf('404'), parse('403'), 0)
+it.each([
+  ['stays healthy for a while', '401', [false, true]],
+  ['is a change if it looks like a crash', '404', [true, true]],
+])('the replaced response %s', (_, from, expected) => {
+  const accepted = withAcceptance(baselineOf(from), parse('403'), 0)
   const after = afterResponse(accepted, { ...ALONE, response: parse('403'), forMs: 2_000, nowMs: 0 })!
-  expect([1, ACCEPTANCE_MS].map((nowMs) => hasChanged(after, parse('404'), nowMs))).toEqual([false, true])
+  expect([1, ACCEPTANCE_MS].map((nowMs) => hasChanged(after, parse(from), nowMs))).toEqual(expected)
+})
+
+it("a peer's accepted 404 at one address excuses no 404 at another", () => {
+  const rowOf = (text: string) => ({ response: parse(text), normal: parse(text), isChanged: false })
+  const rows = ['200', '404'].map((text) => ({ ...rowOf(text), isAccepted: text === '404' }))
+  const peers = [{ service: 'web', isIpv6: false, page: 0, isServing: true, rows }]
+  const baseline = baselineOf('200')
+  expect(afterResponse(baseline, { ...ALONE, peers, response: parse('404'), forMs: 2_000, nowMs: 1 })).toBe(baseline)
 })
 
 it('no claim of a peer affects a server whose response is unchanged', () => {
@@ -74,7 +91,7 @@ it('the longest reports of a full batch fit in one reply', async () => {
   const all = await askInBatches({ ask: async () => reply }, 'h2', names, (services) => {
     reply = encode(
       services.flatMap((service) =>
-        [false, true].map((isIpv6) => ({ service, isIpv6, page: 2 ** 32, isServing: false, rows })),
+        [false, true].map((isIpv6) => ({ service, isIpv6, page: 2 ** 32, isServing: false, isBorrowed: false, rows })),
       ),
     )
     expect(readReports(reply)).toBeDefined()
