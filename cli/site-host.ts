@@ -4,15 +4,20 @@ import { WEB_PORTS } from '../node/base/config/ports.ts'
 import { hostName } from '../node/base/config/values.ts'
 import { NodeError } from '../node/base/errors.ts'
 
+/** Whether `dpr init` gives one of these services a web check. */
+export function hasWebCheck({ services }: ConfigFile): boolean {
+  return services.some(({ protocol, port = 0 }) => protocol === 'tcp' && WEB_PORTS.has(port))
+}
+
 /** @throws NodeError E_USAGE unless `host` is a host name, and one of the services gets a web check */
-export function validateSiteHost(host: string, { services }: ConfigFile): void {
+export function validateSiteHost(host: string, config: ConfigFile): void {
   if (!hostName.safeParse(host).success) {
     const meant = URL.parse(host.includes('://') ? host : `http://${host}`)?.hostname
     throw new NodeError('E_USAGE', `--host is ${JSON.stringify(host)}, which is not a host name`, {
       remedy: hostName.safeParse(meant).success ? `use ${meant}` : 'use one name, such as www.example.org',
     })
   }
-  if (services.some(({ protocol, port = 0 }) => protocol === 'tcp' && WEB_PORTS.has(port))) return
+  if (hasWebCheck(config)) return
   throw new NodeError('E_USAGE', `--host needs a service on a web port (${[...WEB_PORTS.keys()].join(', ')})`, {
     remedy: `omit it, and set check: { type: web, host: ${host}, learn: true } in the configuration`,
   })

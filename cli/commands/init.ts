@@ -28,7 +28,7 @@ import {
 } from '../host-guesses.ts'
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
-import { requireSiteHost, validateSiteHost } from '../site-host.ts'
+import { hasWebCheck, requireSiteHost, validateSiteHost } from '../site-host.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
@@ -118,6 +118,8 @@ export default class Init extends Command {
         `encryption is set to cross-segment because ${remote.join(', ')} is on another subnet; this needs wireguard-tools`,
       )
     }
+    if (flags.host === undefined && hasWebCheck(config))
+      this.log('the web checks request an IP address: if the site needs its name, repeat with --force --host NAME')
     if (hasPlaceholder) {
       this.log('publishedRanges is a placeholder: replace it with your VIP range before starting')
     } else if (config.publishedRanges.length > 0 && flags['published-ranges'] === undefined) {

@@ -142,11 +142,12 @@ describe('dpr init', () => {
 
   test('--host names the site in the web checks, and is compared in a second run', async () => {
     const withHost = (host: string) => init(...ADDRESS, '--services', 'tcp/80,tcp/443,tcp/25', '--host', host)
-    await withHost('www.example.org')
+    expect((await withHost('www.example.org')).stdout).not.toContain('--host')
     const { services } = loadConfig({ file: config, env: {}, flags: {} })
     expect(services.map(({ check }) => check?.host)).toEqual(['www.example.org', 'www.example.org', undefined])
     expect((await withHost('www.example.org')).stdout).toMatch(/^nothing to do/u)
     expect((await withHost('shop.example.org')).stderr.join(' ')).toContain('no check has host shop.example.org')
+    expect((await init(...ADDRESS, '--force')).stdout).toContain('--host NAME')
   })
 
   test.each([
