@@ -7,7 +7,7 @@ import { isIPv6 } from 'node:net'
 import { encode, RECURSION_DESIRED, type Packet } from 'dns-packet'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { verdictOn, type CheckResult, type CheckSpec } from './check-basics.ts'
-import { responseText } from './response-text.ts'
+import { responseExcerpt } from './response-excerpt.ts'
 import { tcpExchangeCheck } from './tcp-exchange-check.ts'
 import { udpCheck } from './udp-check.ts'
 
@@ -75,7 +75,7 @@ async function exchange(spec: CheckSpec, attempt: Attempt, port: number, signal:
   const judge = (response: Buffer): CheckResult =>
     dnsVerdict(response.subarray(length.length), id, name) ?? {
       outcome: 'failed',
-      why: `not a DNS response: ${responseText(response)}`,
+      why: `not a DNS response: ${responseExcerpt(response)}`,
     }
   return (protocol === 'tcp' ? tcpExchangeCheck : udpCheck)(request, attempt, port, signal, judge)
 }

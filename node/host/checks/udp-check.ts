@@ -4,7 +4,7 @@ import { isIPv6 } from 'node:net'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
 import { keepUdpLocal } from './local-socket.ts'
-import { responseText } from './response-text.ts'
+import { responseExcerpt } from './response-excerpt.ts'
 
 /**
  * Each run has its own connected socket. The kernel therefore reports ICMP port unreachable, drops datagrams from other
@@ -52,5 +52,5 @@ export function verdictOnResponse(response: Buffer, { expectHex = '' }: CheckSpe
   if (response.includes(Buffer.from(expectHex, 'hex'))) {
     return { outcome: 'passed', answer: `${response.length}-byte response` }
   }
-  return { outcome: 'failed', why: `unexpected response: ${responseText(response)}` }
+  return { outcome: 'failed', why: `unexpected response: ${responseExcerpt(response)}` }
 }

@@ -9,7 +9,7 @@ const UNPRINTABLE = /[[\p{C}\p{Zl}\p{Zp}\ufffd]--[\t\n\r]]+/gv
 const WORDS = /[\x20-\x7e]{12}/u
 
 /** Returns quoted text, or hex if there is no text. A binary part, such as the header of a MySQL error, becomes `·`. */
-export function responseText(response: Buffer): string {
+export function responseExcerpt(response: Buffer): string {
   const more = (shown: number): string => (response.length > shown ? '…' : '')
   // With `stream`, a character that the limit has cut is left out.
   const raw = new TextDecoder().decode(response.subarray(0, TEXT_BYTES_MAX), {

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { responseText } from '../../../../node/host/checks/response-text.ts'
+import { responseExcerpt } from '../../../../node/host/checks/response-excerpt.ts'
 
 const BLOCKED = "Host '10.1.0.1' is blocked because of many connection errors; unblock with 'mariadb-admin flush-hosts'"
 
@@ -12,5 +12,5 @@ test.each([
   ['binary data', Buffer.from('4450818200010000', 'hex'), 'hex 4450818200010000'],
   ['long binary data', Buffer.alloc(33), `hex ${'00'.repeat(32)}…`],
 ])('%s', (_, response, text) => {
-  expect(responseText(response)).toBe(text)
+  expect(responseExcerpt(response)).toBe(text)
 })
