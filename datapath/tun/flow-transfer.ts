@@ -352,7 +352,7 @@ export class WorkerFlowTransfer {
   }
 
   nextSequences(asked: FlowTuples, where: FlowsPlace): FlowSequences {
-    const { flows, flowMisses } = this.#core
+    const { flows, flowMisses, routing } = this.#core
     const nowMs = this.#clock()
     return Uint32Array.from({ length: tupleCount(asked) }, (_, i) => {
       const [client, published, ports] = [clientOf(asked, i), publishedOf(asked, i), portsOf(asked, i)]
@@ -362,7 +362,10 @@ export class WorkerFlowTransfer {
       const held = flowMisses.asked.sequenceOf(this.#hashOf(client, published, ports), client, published, ports)
       // A stale or closed entry may have the sequence number of an earlier connection.
       if (entry < 0 || flowMisses.isStale(entry) || (held !== 0 && flows.state[entry]! >= FIN)) return held
-      return isHere ? 0 : this.#core.nextSequenceOf(entry) || held
+      if (isHere) return 0
+      // So may an open entry that is unused since a failover, because its flow can have closed through another node.
+      if (held !== 0 && flows.seenAtMs(entry) < routing.oursSince(published)) return held
+      return this.#core.nextSequenceOf(entry) || held
     })
   }
 

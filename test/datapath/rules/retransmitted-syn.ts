@@ -108,6 +108,18 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
     expect([...transfer.nextSequences(h.core.flowMisses.asked.drain()!, 'elsewhere')]).toEqual([8])
   })
 
+  it('a lookup for an open flow from before a failback knows the sequence number of the held packet', () => {
+    const h = halfOpen({})
+    expect(h.send(data())).toBe('mac b')
+    for (const role of ['other', 'announcer'] as const) {
+      pass(h, 1_000)
+      h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, role, flowMisses: { do: 'ask' } })) })
+    }
+    expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: 2 ** 30, acknowledgement: 1 }))).toBe('hold')
+    const transfer = new WorkerFlowTransfer(h.core, h.shared.values, () => h.nowMs)
+    expect([...transfer.nextSequences(h.core.flowMisses.asked.drain()!, 'elsewhere')]).toEqual([2 ** 30])
+  })
+
   it.each<[number, FlowState, string]>([
     [C, 'established', 'ipip c'],
     [B, 'half-open', 'mac b'],
