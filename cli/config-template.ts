@@ -80,7 +80,7 @@ ${floatingIpsText(config)}
 # fails on a timeout or a 5xx status; with learn, also if this node no longer gives its normal response. It needs
 # host: www.example.org to reach a virtual host, and path: /healthz requests another page. A service can also have a
 # name, port ranges, its own vips, nodes and policy, affinity: client, allow and deny lists (docs/services.md), and
-# containers (docs/docker.md). Check type dns passes on any DNS response; with host, that name must resolve.
+# containers (docs/docker.md). Check type dns accepts any DNS response; with host, that name must resolve.
 services: ${flow(serviceTableOf(config).all.map((service) => checked(service, host)))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress and those in the subnets of the VIPs,

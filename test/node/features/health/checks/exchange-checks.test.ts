@@ -174,7 +174,7 @@ describe.each(['udp', 'tcp'])('a dns check over %s', (protocol) => {
 
   const NAMED = 'type: dns, host: a.test'
   it.each<[string, string, Packet, RegExp]>([
-    ['passes on REFUSED', 'type: dns', { flags: 5 }, /^passed/u],
+    ['accepts REFUSED', 'type: dns', { flags: 5 }, /^passed/u],
     ['fails on an echo', 'type: dns', { type: 'query' }, /^failed,not a DNS response/u],
     ['passes if the name resolves', NAMED, { answers: [{ name: 'a.test', type: 'A', data: HERE }] }, /^passed/u],
     ['fails if the name has no address', NAMED, {}, /^failed,a.test does not resolve: no A record/u],
