@@ -11,6 +11,7 @@ type ServiceEntry = ConfigFile['services'][number]
 /** Whether each top-level key is shared, or which of its nested keys are. */
 const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = {
   gossip: ['port', 'mdns', 'preset', 'allow'],
+  operatorKeys: true,
   publishedRanges: true,
   publishNodeAddress: true,
   anycast: true,

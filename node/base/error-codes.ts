@@ -291,6 +291,12 @@ export const ERROR_GROUPS = {
       meaning: 'All reachable seed nodes rejected this cluster key.',
       remedy: 'copy the cluster key file from a node of the cluster, or correct gossip.seeds',
     },
+    E_OPERATOR_KEY: {
+      exitCode: 94,
+      meaning: 'The operator key is missing, invalid or readable by other users, or a node does not trust it.',
+      remedy:
+        'run the command on the node that has operator.key, or pass --key; docs/operator-key.md shows how to create a key',
+    },
     E_NAMES_KEY: {
       exitCode: 89,
       meaning:

@@ -37,6 +37,8 @@ const RESTART_LEASE_MS_MAX = 600_000
  * that fails with the primary key is retried with every additional key.
  */
 const OTHER_KEYS_MAX = 3
+/** Enough for one key per operator of a team. */
+const OPERATOR_KEYS_MAX = 16
 /**
  * Maximum slow start duration (ten minutes). To give a node fewer flows for a longer time, lower its `capacity`
  * instead.
@@ -140,6 +142,25 @@ export const configSchema = a.section({
     is: 'file that contains the shared cluster key. Must have mode 0600 and the same content on every node',
     reload: true,
   }),
+  operatorKeys: key(
+    a
+      .list(`list of at most ${OPERATOR_KEYS_MAX} public keys`, a.operatorKey, '["ed25519:…"]')
+      .max(OPERATOR_KEYS_MAX, { error: `list at most ${OPERATOR_KEYS_MAX} keys` })
+      .optional(),
+    {
+      otherwise: 'none; `dpr init` writes one on the first node, and `dpr join` copies the list',
+      is:
+        'public [operator keys](../operator-key.md) whose holders may change the services and the cluster key of this ' +
+        'node. Must be the same on every node',
+      reload: true,
+      flag: {
+        name: 'operator-keys',
+        commands: ['init'],
+        kind: 'list',
+        summary: 'comma-separated public operator keys to trust, instead of generating one',
+      },
+    },
+  ),
   gossip: a
     .section({
       port: key(a.integer(1, 65_535).default(7_600), {

@@ -373,6 +373,12 @@ export const peerId = text(
   'use a node id as shown by dpr peers --json: 52 characters that start with 12D3KooW',
   (value) => PEER_ID.test(value),
 )
+export const OPERATOR_KEY_PREFIX = 'ed25519:'
+export const operatorKey = text(
+  'public operator key',
+  `use a public key as dpr config keygen prints it: ${OPERATOR_KEY_PREFIX} and 43 more characters`,
+  (value) => /^ed25519:[\w-]{43}$/u.test(value),
+)
 export const segmentNameValue = ascii(
   'up to 64 printable characters',
   'use 1 to 64 printable characters without spaces',
