@@ -54,7 +54,7 @@ const SLOW_UNIT = [
   'test/gossip/links/{key-rotation,loopback}.test.ts',
   // These load a cloud SDK, or start processes that load the whole program.
   'test/node/host/dns/cloudflare.test.ts',
-  'test/cli/{bench,called-as,daemon-flags,debugger,dpr,init,join,top/terminal}.test.ts',
+  'test/cli/{bench,called-as,daemon-flags,debugger,dpr,init,join,operator-key,top/terminal}.test.ts',
   // These wait for real timers or child processes.
   'test/node/{host/process/exits,base/log-output}.test.ts',
   'test/datapath/host/guard.test.ts',

@@ -10,6 +10,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   token: () => import('./commands/token.ts'),
   join: () => import('./commands/join.ts'),
   'config:check': () => import('./commands/config/check.ts'),
+  'config:keygen': () => import('./commands/config/keygen.ts'),
   doctor: () => import('./commands/doctor.ts'),
   'node:start': () => import('./commands/node/start.ts'),
   'node:drain': () => import('./commands/node/drain.ts'),

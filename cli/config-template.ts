@@ -46,6 +46,9 @@ privateAddress: ${config.privateAddress}
 # Shared cluster key. Copy the same file to every node, with mode 0600.
 clusterKeyFile: ${flow(config.clusterKeyFile)}
 
+# Public keys whose holders may change the services of all nodes with dpr config apply (docs/operator-key.md).
+${config.operatorKeys === undefined ? '# operatorKeys: ["ed25519:…"]' : `operatorKeys: ${flow(config.operatorKeys)}`}
+
 gossip:
   port: ${gossip.port}
   # Peers to contact at startup, as HOST:PORT. One reachable seed is enough; the others are retried forever. If the
@@ -81,6 +84,7 @@ ${floatingIpsText(config)}
 # host: www.example.org to reach a virtual host, and path: /healthz requests another page. A service can also have a
 # name, port ranges, its own vips, nodes and policy, affinity: client, allow and deny lists (docs/services.md), and
 # containers (docs/docker.md). Check type dns accepts any DNS response; with host, that name must resolve.
+# After the first dpr config apply, the shared services replace this list; dpr config show prints them.
 services: ${flow(serviceTableOf(config).all.map((service) => checked(service, host)))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress and those in the subnets of the VIPs,

@@ -37,15 +37,11 @@ export async function readOperatorKey(path = operatorKeyFileBeside()): Promise<K
   return parseKey(decodeText(bytes), 'standard input')
 }
 
-export function generateOperatorKey(): KeyObject {
-  return generateKeyPairSync('ed25519').privateKey
-}
-
 /** Generates the key if the file is missing, and otherwise reads it. @throws NodeError */
 export function ensureOperatorKey(path: string): { key: KeyObject; isNew: boolean } {
   if (!existsSync(path)) {
     try {
-      const key = generateOperatorKey()
+      const key = generateKeyPairSync('ed25519').privateKey
       writeFileAtomic(path, key.export({ type: 'pkcs8', format: 'pem' }), { mode: 0o600, exclusive: true })
       return { key, isNew: true }
     } catch (error) {

@@ -1,15 +1,16 @@
 /**
- * `dpr init`: writes a configuration file and, on the first node, generates the cluster key. Flags are validated like
- * configuration keys before anything is written. The command is idempotent, so that scripts can repeat it.
+ * `dpr init`: writes a configuration file and, on the first node, generates the cluster key and the operator key. Flags
+ * are validated like configuration keys before anything is written. The command is idempotent, so that scripts can
+ * repeat it.
  *
  * Without VIP flags or floating IPs, the command configures node-IP mode, which works on any network. If another flag
  * conflicts with node-IP mode, the command configures floating-VIP mode with a placeholder VIP range.
  */
 import { existsSync } from 'node:fs'
 import { networkInterfaces } from 'node:os'
-import { join, resolve } from 'node:path'
+import { dirname, join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
-import { items, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
+import { items, loadValidSections, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import { makeDirectory } from '../../node/host/files/directory.ts'
 import { problemsOf } from '../../node/base/errors.ts'
 import { isIn, parseIp, parseIpBlock } from '../../node/base/config/ip.ts'
@@ -27,20 +28,22 @@ import {
   type HostNetwork,
 } from '../host-guesses.ts'
 import { hostKeys, sameAnswers } from '../node-config.ts'
+import { ensureOperatorKey, operatorKeyFileBeside } from '../operator-key.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { hasWebCheck, requireSiteHost, validateSiteHost } from '../site-host.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
+import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
 
 export default class Init extends Command {
   static override summary = 'Create a commented configuration file and a cluster key.'
   static override description =
-    'On the first node, this generates the cluster key. On every other node, use dpr join instead, or copy ' +
-    'cluster.key into the directory first. An existing key is validated and kept, even with --force. If an existing ' +
-    'configuration matches the flags, nothing changes.'
+    'On the first node, this generates the cluster key and the operator key. On every other node, use dpr join ' +
+    'instead, or copy cluster.key into the directory first. An existing key is validated and kept, even with ' +
+    '--force. If an existing configuration matches the flags, nothing changes.'
   static override examples = [
     '<%= config.bin %> init --services tcp/80,tcp/443 --host www.example.org',
     '<%= config.bin %> init --services tcp/80,tcp/443 --seeds 203.0.113.7',
@@ -86,9 +89,8 @@ export default class Init extends Command {
     } as const
     const config: ConfigFile = { ...given, encryption, ...newKeys }
     if (flags.host !== undefined) validateSiteHost(flags.host, config)
-    const text = renderConfig(config, hasPlaceholder, flags.host)
     // Validate the text with the daemon's parser before writing it.
-    parseConfig(text, configFile)
+    parseConfig(renderConfig(config, hasPlaceholder, flags.host), configFile)
 
     if (!flags.force && existsSync(configFile)) {
       const present = sameAnswers(configFile, answers, given)
@@ -96,12 +98,16 @@ export default class Init extends Command {
       return this.log(`nothing to do: ${configFile} already exists, for ${present.name} at ${hostAddress(present)}`)
     }
     refuseUnsupportedInterface(config)
+    // The operator key comes first: once the cluster key exists, a repeated run no longer founds a cluster.
+    const { operatorKeys, note } = chooseOperatorKeys(configFile, given.operatorKeys, !existsSync(keyFile))
     const isNew = ensureKey(dir, keyFile)
+    const text = renderConfig({ ...config, operatorKeys }, hasPlaceholder, flags.host)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
     const start = isInOwnContainer() ? START_CONTAINER : `run ${startCommand(configFile)}`
     this.log(`${configFile} written: review it, run dpr doctor, then ${start}`)
     this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
+    if (note !== undefined) this.log(note)
     if (config.publishNodeAddress === true || config.floatingIps !== undefined) {
       const how = vpn ? `through ${vpn.interface}, which must encrypt it,` : 'unencrypted'
       const passedOn =
@@ -150,6 +156,24 @@ function ensureKey(dir: string, keyFile: string): boolean {
   makeDirectory(dir, 0o755)
   if (isNew) createClusterKeyFile(linuxFiles, keyFile)
   return isNew
+}
+
+/** Takes the keys of the flag, of the file that is overwritten, or of operator.key, which only a founder generates. */
+function chooseOperatorKeys(
+  configFile: string,
+  given: ConfigFile['operatorKeys'],
+  isFounder: boolean,
+): Pick<ConfigFile, 'operatorKeys'> & { note?: string } {
+  const listed = given ?? loadValidSections(configFile, {}).operatorKeys
+  if (listed !== undefined) return { operatorKeys: listed }
+  const file = operatorKeyFileBeside(configFile)
+  if (!isFounder && !existsSync(file)) {
+    return { note: 'no operator key is trusted: to use dpr config apply, set operatorKeys (docs/operator-key.md)' }
+  }
+  makeDirectory(dirname(file), 0o755)
+  const { key, isNew } = ensureOperatorKey(file)
+  const written = 'written: it authorizes dpr config apply on all nodes, so keep it secret and back it up'
+  return { operatorKeys: [publicKeyOf(key)], note: `${file} ${isNew ? written : 'kept'}` }
 }
 
 /**

@@ -12,6 +12,7 @@ import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import type { StatusJson } from '../../../node/base/schema/control-api.ts'
 import { setNonlocalBind } from '../../../node/host/boot/nonlocal-bind.ts'
 import { deleteClusterFiles } from '../../cluster-files.ts'
+import { operatorKeyFileBeside } from '../../operator-key.ts'
 import { configFlags } from '../../socket-flags.ts'
 import { failIfCut, resultText, stopFlags, stopNode } from './stop.ts'
 
@@ -20,7 +21,7 @@ const SUFFIX = '.removed'
 export default class NodeRemove extends Command {
   static override summary = 'Remove this node from the cluster permanently.'
   static override description =
-    `Stops the node like dpr node stop, then appends ${SUFFIX} to the names of the configuration and the cluster ` +
+    `Stops the node like dpr node stop, then appends ${SUFFIX} to the names of the configuration and the ` +
     'keys, so that the node does not rejoin at the next boot. Deletes the saved members, policy, bans, fixed shares and deploys of the ' +
     'cluster, and keeps the node id.'
   static override examples = ['<%= config.bin %> node remove', '<%= config.bin %> node remove --wait-for-dns']
@@ -36,7 +37,8 @@ export default class NodeRemove extends Command {
     const stopped = await stopNode(this, { ...flags, socket, json: false })
     this.log(resultText(stopped))
     // The configuration comes first: once it is gone, the node cannot return, and a second run finishes the rest.
-    const renamed = [file, config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles].filter((path) =>
+    const operatorKey = operatorKeyFileBeside(file)
+    const renamed = [file, config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles, operatorKey].filter((path) =>
       existsSync(path),
     )
     for (const path of renamed) {
@@ -48,6 +50,9 @@ export default class NodeRemove extends Command {
     this.log(
       `${config.name} is removed, and does not rejoin at boot. The renamed key is still valid: delete it if this host is given away.`,
     )
+    if (existsSync(operatorKey + SUFFIX)) {
+      this.log(`${operatorKey}${SUFFIX} still controls the services of the cluster: move it off this host.`)
+    }
     const { floatingIps } = config
     if (floatingIps !== undefined && floatingIps.provider !== 'hook' && existsSync(floatingIps.keyFile)) {
       this.log(`${floatingIps.keyFile} still has the provider's credentials: delete it too.`)

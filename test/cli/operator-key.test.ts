@@ -1,0 +1,95 @@
+/** Which commands create, keep and copy the operator key. */
+import { chmodSync, copyFileSync, existsSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, expect, test } from 'vitest'
+import { joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
+import { decodeToken } from '../../cli/join/token.ts'
+import { ensureOperatorKey, readOperatorKey } from '../../cli/operator-key.ts'
+import { loadConfig, parseConfig } from '../../node/base/config/config.ts'
+import { publicKeyOf, signText, verifyText } from '../../node/features/configuration/operator-key.ts'
+import { scratchDirectory } from '../scratch.ts'
+import { runDpr, runScript } from './run-dpr.ts'
+
+function host() {
+  const dir = scratchDirectory('operator-key')
+  const file = join(dir, 'config.yaml')
+  const init = async (...flags: string[]) => {
+    const { exitCode, stderr } = await runDpr(['init', '--dir', dir, '--node-address', '10.1.0.1', ...flags])
+    expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [] })
+    return loadConfig({ file, env: {}, flags: {} }).operatorKeys
+  }
+  return { dir, file, key: join(dir, 'operator.key'), init }
+}
+
+describe('dpr init', () => {
+  test('creates the key on the founding node, and still trusts it after it was moved away', async () => {
+    const { init, key } = host()
+    const trusted = await init()
+    expect(trusted).toEqual([publicKeyOf(await readOperatorKey(key))])
+    expect(statSync(key).mode & 0o777).toBe(0o600)
+    rmSync(key)
+    expect([await init('--force'), existsSync(key)]).toEqual([trusted, false])
+  })
+
+  test('creates none beside a copied cluster key, with --key-only or with --operator-keys', async () => {
+    const [first, second, third] = [host(), host(), host()]
+    await runDpr(['init', '--dir', first.dir, '--key-only'])
+    copyFileSync(join(first.dir, 'cluster.key'), join(second.dir, 'cluster.key'))
+    expect(await second.init()).toBeUndefined()
+    const given = publicKeyOf(ensureOperatorKey(host().key).key)
+    expect(await third.init('--operator-keys', given)).toEqual([given])
+    expect([first, second, third].filter(({ key }) => existsSync(key))).toEqual([])
+  })
+
+  test('trusts the key of an interrupted run', async () => {
+    const { init, file } = host()
+    const trusted = await init()
+    rmSync(file)
+    expect(await init()).toEqual(trusted)
+  })
+})
+
+test('a token gives a joining node the public key, and not the private one', async () => {
+  const { init, dir, file, key } = host()
+  const trusted = await init()
+  writeFileSync(file, readFileSync(file, 'utf8').replace('/var/lib/dpr', dir))
+  const token = decodeToken((await runDpr(['token', '--config', file, '--socket', join(dir, 'none')])).stdout)
+  const joined = joinedConfig(token, '/etc/dpr/cluster.key', { name: 'h2', 'node-address': '10.1.0.2' }, {})
+  expect(parseConfig(renderJoinedConfig(joined), 'h2').operatorKeys).toEqual(trusted)
+  expect(JSON.stringify(token)).not.toContain(readFileSync(key, 'utf8').split('\n')[1])
+})
+
+describe('dpr config keygen', () => {
+  test('never replaces a key, and reads it from standard input without its line breaks', async () => {
+    const { key } = host()
+    const keygen = async () => JSON.parse((await runDpr(['config', 'keygen', '--key', key, '--json'])).stdout)
+    const [first, second] = [await keygen(), await keygen()]
+    expect([first.created, second]).toEqual([true, { ...first, created: false }])
+    const piped = await runScript(`tr '\\n' ' ' <${key} | $DPR config keygen --key -`)
+    expect(piped.stdout.trim()).toBe(first.publicKey)
+  })
+
+  test.each([
+    ['other content', (key: string) => writeFileSync(key, 'secret'), 'does not contain an operator key'],
+    ['mode 0644', (key: string) => chmodSync(key, 0o644), 'accessible to other users'],
+  ])('refuses a file with %s', async (_name, damage, message) => {
+    const { key } = host()
+    ensureOperatorKey(key)
+    damage(key)
+    const { exitCode, stderr } = await runDpr(['config', 'keygen', '--key', key])
+    expect([exitCode, stderr.join()]).toEqual([94, expect.stringContaining(message)])
+  })
+})
+
+test('a signature holds for one text, purpose and signer', () => {
+  const [{ key }, other] = [ensureOperatorKey(host().key), publicKeyOf(ensureOperatorKey(host().key).key)]
+  const signed = signText(key, 'document', 'text')
+  const trusted = [signed.signer, other]
+  expect([
+    verifyText(signed, 'document', trusted),
+    verifyText(signed, 'document', [other]),
+    verifyText(signed, 'rotation', trusted),
+    verifyText({ ...signed, text: 'test' }, 'document', trusted),
+    verifyText({ ...signed, signer: other }, 'document', trusted),
+  ]).toEqual(['valid', 'untrusted', 'forged', 'forged', 'forged'])
+})
