@@ -458,6 +458,21 @@ export const ERROR_GROUPS = {
       meaning: 'The node is not removed from the member list because its host may still serve connections.',
       remedy: 'wait for its daemon to return, then run dpr node stop on that node; --force breaks its connections',
     },
+    E_APPLY_REFUSED: {
+      exitCode: 95,
+      meaning: 'The services were not changed, because a node cannot apply or store the change, or is too old.',
+      remedy: 'fix the cause and run the command again, or leave the node out with --skip',
+    },
+    E_APPLY_CONFLICT: {
+      exitCode: 96,
+      meaning: 'A concurrent change of the services has won, and replaces this change on all nodes.',
+      remedy: 'merge your change into the output of dpr config show, and apply it again',
+    },
+    E_APPLY_UNCONFIRMED: {
+      exitCode: 97,
+      meaning: 'A change of the services was submitted, but a node has not confirmed that it is in force.',
+      remedy: 'the nodes continue by themselves; check dpr status --cluster and dpr config show',
+    },
     E_BAN_REFUSED: {
       exitCode: 110,
       meaning: 'Nothing was banned, because a block covers an address of a node or is too wide.',
