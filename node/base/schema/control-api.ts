@@ -124,6 +124,8 @@ export interface ReloadJson {
   needRestart: string[]
   /** Changed keys that take effect only after `dpr policy reset`. Absent if there are none. */
   overridden?: string[]
+  /** Edited keys that the shared document replaces: `services`. Absent if there are none. */
+  notInForce?: string[]
 }
 
 export type ServiceHealth = 'healthy' | 'failing' | 'refused'
