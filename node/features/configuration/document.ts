@@ -5,7 +5,7 @@
 import { createHash, type KeyObject } from 'node:crypto'
 import { z } from 'zod'
 import { nodeName } from '../../base/config/values.ts'
-import { signText, type SignedText } from './operator-key.ts'
+import { signedTextSchema, signText, type SignedText } from './operator-key.ts'
 
 /** Maximum size of the services as JSON. It equals the limit of a configuration file. */
 export const SERVICES_BYTES_MAX = 1_048_576
@@ -15,7 +15,7 @@ export const BODY_BYTES_MAX = 2 * SERVICES_BYTES_MAX + 64
 export const ANCESTORS_MAX = 32
 
 const hash = z.string().regex(/^[0-9a-f]{32}$/u)
-const headerSchema = z.object({
+export const headerSchema = z.object({
   version: z.int().min(1),
   /** The signer's wall clock, which orders concurrent changes. */
   signedAtMs: z.int().min(0).max(8.64e15),
@@ -31,14 +31,12 @@ const services = z.array(z.unknown()).nullable()
 const bodySchema = z.object({ services, previous: services })
 
 /** `hash` identifies the document. */
-export type DocumentHeader = z.output<typeof headerSchema> & { readonly hash: string }
+export type DocumentHeader = z.output<typeof headerSchema> & { readonly hash: string; readonly signer: string }
 export type DocumentBody = z.output<typeof bodySchema>
 
 /** A document as it is stored and sent. */
-export interface SignedDocument {
-  readonly header: SignedText
-  readonly body: string
-}
+export const signedDocumentSchema = z.object({ header: signedTextSchema, body: z.string() })
+export type SignedDocument = z.output<typeof signedDocumentSchema>
 
 export interface SharedDocument extends DocumentHeader, DocumentBody {
   readonly signed: SignedDocument
@@ -66,13 +64,14 @@ export function signDocument(
 /** Does not verify the signature. @returns undefined if the header is malformed */
 export function parseHeader({ text, signer }: SignedText): DocumentHeader | undefined {
   const header = headerSchema.safeParse(jsonOf(text)).data
-  return header && { ...header, hash: sha256(signer + text).slice(0, 32) }
+  return header && { ...header, signer, hash: sha256(signer + text).slice(0, 32) }
 }
 
 /** Does not verify the signature. @returns undefined if the document is malformed, or the body is not that of the header */
 export function parseSignedDocument(signed: SignedDocument): SharedDocument | undefined {
   const header = parseHeader(signed.header)
   if (header?.bodySha256 !== sha256(signed.body)) return undefined
+  if (header.bodyBytes !== Buffer.byteLength(signed.body)) return undefined
   const body = bodySchema.safeParse(jsonOf(signed.body)).data
   return body && { ...header, ...body, signed }
 }
@@ -81,6 +80,20 @@ export function parseSignedDocument(signed: SignedDocument): SharedDocument | un
 export function isNewer(a: DocumentHeader, b: DocumentHeader): boolean {
   if (a.version !== b.version) return a.version > b.version
   return a.signedAtMs === b.signedAtMs ? a.hash > b.hash : a.signedAtMs > b.signedAtMs
+}
+
+/** Whether `next` was provably signed without knowledge of `replaced`. */
+export function isConcurrent(next: DocumentHeader, replaced: DocumentHeader): boolean {
+  return next.version - replaced.version <= ANCESTORS_MAX && !next.ancestors.includes(replaced.hash)
+}
+
+/** `version 7 (applied on web1 at 2026-01-02T03:04:05Z)` */
+export function describeDocument({
+  version,
+  by,
+  signedAtMs,
+}: Pick<DocumentHeader, 'version' | 'by' | 'signedAtMs'>): string {
+  return `version ${version} (applied on ${by} at ${new Date(signedAtMs).toISOString().replace(/\.\d+/u, '')})`
 }
 
 function sha256(text: string): string {
