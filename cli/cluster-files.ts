@@ -3,10 +3,12 @@ import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { NodeError, errnoOf } from '../node/base/errors.ts'
 
-/** Members, the cluster-wide policy, bans, weights and deploys. The node's identity is not among them. */
+/** Members, the cluster-wide policy and services, bans, weights and deploys, but not the node's identity. */
 const FILES = [
   'members.json',
   'settings.json',
+  'document.json',
+  'lost-services.yaml',
   'bans.json',
   'weights.json',
   'responses.json',

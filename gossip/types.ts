@@ -169,6 +169,12 @@ export interface Unfit {
   unrouted?: AddressSet
 }
 
+/** Identifies a shared document. Without one, the version is 0 and the hash is empty. */
+export interface DocumentRecord {
+  version: number
+  hash: string
+}
+
 /** The metadata that a member gossips about itself. It changes rarely and is signed with the member's identity key. */
 export interface MemberRecord {
   id: string
@@ -254,6 +260,8 @@ export interface MemberRecord {
   floatingIps?: FloatingIpsRecord
   /** Absent if no address can move, and in older versions. */
   unfit?: Unfit
+  /** The shared document that the member holds. Absent in older versions. */
+  document?: DocumentRecord
   draining: boolean
   /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number

@@ -215,6 +215,8 @@ export function wrongField(
       v === undefined ||
       (isRecord(v) &&
         [v['cutOff'], v['lacksBackend'], v['unconfirmed'] ?? [], v['unrouted'] ?? []].every(isAddressSet)),
+    document: (v) =>
+      v === undefined || (isRecord(v) && isInteger(v['version'], 0, Number.MAX_SAFE_INTEGER) && isText(v['hash'], 64)),
     draining: (v) => typeof v === 'boolean',
     restartLeaseMs: (v) => isInteger(v, 0, RESTART_LEASE_MS_MAX),
     capacity: (v) => isNumber(v, Number.MIN_VALUE, 1e6),
@@ -354,6 +356,9 @@ function freezeRecord(map: MemberRecord): MemberRecord {
         ...(map.unfit.unconfirmed && { unconfirmed: frozenSet(map.unfit.unconfirmed) }),
         ...(map.unfit.unrouted && { unrouted: frozenSet(map.unfit.unrouted) }),
       }),
+    }),
+    ...(map.document !== undefined && {
+      document: Object.freeze({ version: map.document.version, hash: escapeToken(map.document.hash) }),
     }),
     draining: map.draining,
     restartLeaseMs: map.restartLeaseMs,

@@ -297,6 +297,11 @@ export const ERROR_GROUPS = {
       remedy:
         'run the command on the node that has operator.key, or pass --key; docs/operator-key.md shows how to create a key',
     },
+    E_DOCUMENT_REFUSED: {
+      exitCode: 109,
+      meaning: 'The shared document has a wrong signature, is too large, or does not follow the version in force.',
+      remedy: 'nothing has changed; check dpr config show, then run dpr config apply again',
+    },
     E_NAMES_KEY: {
       exitCode: 89,
       meaning:

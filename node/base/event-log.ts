@@ -68,6 +68,7 @@ export const EVENT_TYPES = [
   // Cluster-wide settings.
   'policy',
   'ban',
+  'document',
   // Conditions that have no event type of their own.
   'condition-raised',
   'condition-cleared',

@@ -106,6 +106,7 @@ export interface ControlPlaneOptions {
   /** Whether the operator had drained this node before the daemon restarted. */
   drained?: boolean
   verdicts?: RecordPublisherOptions['verdicts']
+  document?: RecordPublisherOptions['document']
   programs?: RecordPublisherOptions['programs']
   floatingIps?: RecordPublisherOptions['floatingIps']
   /**

@@ -8,7 +8,13 @@ import type { SimulatedNode } from '../machine/node.ts'
 const JOURNAL = '/run/dpr/host.json'
 const FSYNC_MS = 5
 
-export function simulatedFiles({ disk, bootId, filters }: SimulatedNode): Files {
+export function simulatedFiles(node: SimulatedNode): Files {
+  const { disk, bootId, filters } = node
+  const store = (path: string, data: string | Uint8Array): void => {
+    if (node.isDiskFull && !path.startsWith('/run/'))
+      throw new NodeError('E_FILE_UNWRITABLE', `cannot write ${path} (ENOSPC)`)
+    disk.set(path, Buffer.from(data))
+  }
   const read = (path: string): Buffer => {
     if (path === JOURNAL)
       return Buffer.from(JSON.stringify({ bootId, addresses: [...filters.loopback].map(formatIpv4) }))
@@ -24,11 +30,11 @@ export function simulatedFiles({ disk, bootId, filters }: SimulatedNode): Files 
     exists: (path) => disk.has(path),
     write(path, data, { exclusive }) {
       if (exclusive === true && disk.has(path)) throw new NodeError('E_FILE_EXISTS', `${path} already exists`)
-      disk.set(path, Buffer.from(data))
+      store(path, data)
     },
     async replace(path, data) {
       await new Promise((resolve) => setTimeout(resolve, FSYNC_MS))
-      disk.set(path, Buffer.from(data))
+      store(path, data)
     },
     remove: (path) => void disk.delete(path),
     quarantine: (path) => void disk.delete(path),

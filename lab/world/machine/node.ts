@@ -41,6 +41,8 @@ export class SimulatedNode {
   response: WebResponse = { status: 200 }
   /** Whether an operator has taken the node out of service. */
   isDrained = false
+  /** Whether writes outside /run fail. */
+  isDiskFull = false
   readonly #world: World
   readonly #random: Random
   readonly #holds = { power: 0, daemon: 0, server: 0 }

@@ -487,6 +487,39 @@ export const RAISED_CONDITIONS = {
     'The node does not support the policy of the cluster',
     'upgrade DPR on that node',
   ),
+  'document-conflict': warning(
+    'node',
+    'A change of the shared document lost to a concurrent change',
+    'compare with `dpr config show`, then run `dpr config apply` with the services that you want',
+    { hasEvent: true },
+  ),
+  'document-damaged': warning(
+    'node',
+    'The stored shared document is unusable, and no peer has supplied it yet',
+    'start a peer, or run `dpr config apply`',
+  ),
+  'document-signer-removed': warning(
+    'node',
+    'The key that signed the shared document is no longer trusted',
+    'check `dpr config show`, then run `dpr config apply` with a trusted key',
+  ),
+  'document-unapplied': warning(
+    'node',
+    'The node cannot fully apply the shared document',
+    "correct the node's configuration and reload it, or apply other services",
+  ),
+  'document-unfetched': warning(
+    'node',
+    'A peer advertises a newer shared document, but does not deliver it',
+    'run `dpr status` on that peer',
+    { delayMs: 5_000 },
+  ),
+  'document-unsupported': warning('cluster', 'A member is too old for the shared document', 'upgrade DPR on that node'),
+  'document-untrusted': warning(
+    'node',
+    "A peer's shared document is signed with a key that the node does not trust",
+    'only if the key is yours, add it to `operatorKeys` and run `dpr node reload`',
+  ),
   'restart-needed': warning('node', 'A reloaded setting needs a restart', 'restart the daemon', {
     textAdvises: true,
     hasEvent: true,

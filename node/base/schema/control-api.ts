@@ -533,4 +533,13 @@ export interface StatusJson {
    * load source `requests`, it is overloaded only while admission control refuses connections.
    */
   overloadedForMs?: number | null
+  /** Older daemons omit this field. */
+  configuration?: ConfigurationJson
+}
+
+export interface ConfigurationJson {
+  /** Where the node's services come from. */
+  source: 'file' | 'document' | 'kubernetes'
+  /** The node's shared document. After `dpr config reset`, there is one although the source is `file`. */
+  document: { version: number; hash: string; by: string; signedAtMs: number; inForce: boolean; saved: boolean } | null
 }

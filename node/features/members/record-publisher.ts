@@ -33,6 +33,7 @@ export interface RecordPublisherOptions {
   /** What the previous daemon advertised for the services that have a gate. */
   verdicts?: Pick<OwnState, 'health' | 'ipv6Health' | 'terms'> | undefined
   floatingIps?: FloatingIpsRecord | undefined
+  document?: OwnState['document']
   /** With the eBPF datapath: whether the previous daemon has left its programs on the host. */
   programs?: 'inherited' | 'new' | undefined
   /** Public key of the WireGuard device, if there is one. */
@@ -62,13 +63,13 @@ export class RecordPublisher {
   #published: OwnRecord | undefined
 
   constructor(options: RecordPublisherOptions) {
-    const { config, services, attachments, drained, wireguardKey, floatingIps } = options
+    const { config, services, attachments, drained, wireguardKey, floatingIps, document } = options
     this.#options = options
     this.#services = services
     this.#config = config
     this.#attachments = attachments
     const hasPrograms = options.programs === 'inherited'
-    this.#own = { ...STARTING, ...options.verdicts, drained, wireguardKey, floatingIps, hasPrograms }
+    this.#own = { ...STARTING, ...options.verdicts, drained, wireguardKey, floatingIps, document, hasPrograms }
   }
 
   get config(): Config {
@@ -179,6 +180,11 @@ export class RecordPublisher {
   setTerms(terms: ReadonlyMap<string, number>): void {
     this.#publishChange({ terms })
     this.#options.changed()
+  }
+
+  /** @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed */
+  setDocument(document: OwnState['document']): void {
+    this.#publishChange({ document })
   }
 
   setFloatingIps(floatingIps: FloatingIpsRecord): void {

@@ -14,6 +14,8 @@ const SECRETS = ['identity.key', 'wireguard.key', 'console.token', 'console-prox
 const STATE_FILES = [
   'bans.json',
   'deploy.json',
+  'document.json',
+  'lost-services.yaml',
   'deploy-grant.json',
   'weights.json',
   'incarnation.json',

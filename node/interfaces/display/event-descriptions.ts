@@ -60,6 +60,7 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   restored: { says: 'an ejected node was restored' },
   'load-source': { says: 'the load source changed, failed or recovered' },
   policy: { says: "the cluster's balancing policy was changed" },
+  document: { says: 'the shared document changed' },
   ban: { says: 'clients were banned or unbanned on this node' },
 }
 
