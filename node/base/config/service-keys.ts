@@ -1,4 +1,5 @@
 /** Defines the keys of `services`. Rules that involve several keys are in service-rules.ts. */
+import { z } from 'zod'
 import { POLICY_NAMES } from '../../../policy/types.ts'
 import { containersSchema } from './container-keys.ts'
 import { key } from './key-notes.ts'
@@ -6,6 +7,8 @@ import * as a from './values.ts'
 
 /** Maximum number of services. The member record and the eBPF datapath have space for this many. */
 export const SERVICES_MAX = 1_024
+/** Maximum size of the services in a shared document, as JSON. It equals the limit of a configuration file. */
+export const SERVICES_BYTES_MAX = 1_048_576
 /** Maximum lengths of the lists in one service. service-rules.ts limits the totals. */
 export const PORTS_MAX = 64
 export const VIPS_MAX = 256
@@ -15,7 +18,7 @@ export const PREFIXES_MAX = 1_024
 const ARGUMENTS_MAX = 32
 
 /** Health check of a service. service-rules.ts validates which keys apply to which check type. */
-const check = a.section({
+export const checkSchema = a.section({
   type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'dns', 'program', 'missing']), {
     is:
       'health check type. `tcp`: the server accepts a connection. `web`: a GET request (with TLS on ports 443 and ' +
@@ -95,6 +98,28 @@ const check = a.section({
   ),
 })
 
+/** Includes the default names of services, such as `tcp/443@10.1.0.101`. */
+export const CHECK_NAME = /^[A-Za-z\d][\w./@:-]{0,62}$/u
+
+export const checksSchema = key(
+  z
+    .record(z.string().regex(CHECK_NAME), checkSchema, {
+      error: ({ code }) =>
+        code === 'invalid_key'
+          ? 'name the check like a service, such as primary or tcp/5432'
+          : 'use a mapping: { primary: { type: program, command: /usr/local/bin/is-primary } }',
+    })
+    .describe('mapping of names to checks')
+    .optional(),
+  {
+    otherwise: 'none',
+    is:
+      '[named checks](../health-checks.md#named-checks) of this node, with the keys of `services[].check`. A service ' +
+      'refers to one with `check: { use: NAME }`',
+    reload: true,
+  },
+)
+
 /** A list of 1 to `max` items. An empty list is an error, because it could mean all or none. */
 function some<Item extends Parameters<typeof a.list>[1]>(what: string, max: number, item: Item, example: string) {
   return a
@@ -169,7 +194,7 @@ const service = a.service({
     is: 'clients that may not connect, even if `allow` lists them',
   }),
   containers: containersSchema,
-  check: check.optional(),
+  check: checkSchema.optional(),
 })
 
 export const servicesSchema = key(
