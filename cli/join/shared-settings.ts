@@ -32,6 +32,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   exits: true,
   name: false,
   labels: false,
+  checks: false,
   nodeAddress: false,
   nodeAddressIpv6: false,
   reachedAt: false,

@@ -12,7 +12,7 @@ import { floatingIpsSchema } from './floating-ip-keys.ts'
 import { key, NOTES, type KeyNotes } from './key-notes.ts'
 import { kubernetesSchema } from './kubernetes-keys.ts'
 import { dockerSchema } from './container-keys.ts'
-import { servicesSchema } from './service-keys.ts'
+import { checksSchema, servicesSchema } from './service-keys.ts'
 import * as a from './values.ts'
 import { defaultWireguardDevice } from './wireguard-device.ts'
 
@@ -282,6 +282,7 @@ export const configSchema = a.section({
   /** If the section is set, the node serves VIPs that a provider's API moves. */
   floatingIps: floatingIpsSchema.optional(),
   services: servicesSchema,
+  checks: checksSchema,
   docker: dockerSchema.optional(),
   /** If the section is set, the services and VIPs come from the Kubernetes API. */
   kubernetes: kubernetesSchema.optional(),
@@ -685,13 +686,14 @@ export function knownKeys(at: readonly PropertyKey[]): string[] {
   for (const step of at) {
     if (schema instanceof z.ZodObject) schema = bare(schema.shape[String(step)])
     else if (schema instanceof z.ZodArray) schema = bare(schema.element)
+    else if (schema instanceof z.ZodRecord) schema = bare(schema.valueType)
     else return []
   }
   return schema instanceof z.ZodObject ? Object.keys(schema.shape) : []
 }
 
 /** Strips the optional and default wrappers from a schema. */
-function bare(schema: unknown): unknown {
+export function bare(schema: unknown): unknown {
   const wrapped = schema instanceof z.ZodDefault || schema instanceof z.ZodPrefault || schema instanceof z.ZodOptional
   return wrapped ? bare(schema.unwrap()) : schema
 }
