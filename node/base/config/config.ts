@@ -12,9 +12,11 @@ import { nearest } from './did-you-mean.ts'
 import type { KeyFlag } from './key-notes.ts'
 import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, kubernetesConfigSchema, type ConfigFile } from './keys.ts'
 import { withPoolRanges } from './kubernetes-keys.ts'
+import { splitReference, withNamedCheck } from './named-checks.ts'
 import type { KeyPath, RuleProblem, Sections } from './rule.ts'
 import { checkRules } from './rules.ts'
 import { formatService, remedyForService } from './service-syntax.ts'
+import { isMapping, withStandardSpelling } from './spellings.ts'
 import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
@@ -54,7 +56,7 @@ export function loadValidSections(path: string, env: Environment): Sections & Pi
   const sectionsOf = (text: string): Sections => {
     const file = parseYaml(text, () => path)
     if ('problems' in file) return sectionsOf('{}')
-    return wellFormedSections(withOptionalRanges(applyOverrides(file.value, file.place, env, {}).value))
+    return readSections(withOptionalRanges(applyOverrides(file.value, file.place, env, {}).value)).sections
   }
   const runtimeDirectory = configSchema.shape.runtimeDirectory.parse(undefined)
   try {
@@ -76,10 +78,7 @@ export function configFileOf(env: Environment): string {
  * @throws NodeError E_CONFIG_INVALID with all errors
  */
 export function parseConfig(text: string, name: string, env: Environment = {}, flags: FlagValues = {}): ConfigFile {
-  const at = (offset: number): string => {
-    const before = text.slice(0, offset)
-    return `${name}:${before.split('\n').length}:${offset - before.lastIndexOf('\n')}`
-  }
+  const at = locator(text, name)
   const examineText = (written: RepairedText): Examined => examine(written, at, env, flags)
   const found = examineText(asWritten(text))
   if (found.config !== undefined) return found.config
@@ -95,25 +94,51 @@ interface Examined extends Verdict {
   config?: ConfigFile
 }
 
-type At = (offset: number) => string
+/** Formats an offset in a text as `FILE:LINE:COLUMN`. */
+export type At = (offset: number) => string
+
+export function locator(text: string, name: string): At {
+  return (offset) => {
+    const before = text.slice(0, offset)
+    return `${name}:${before.split('\n').length}:${offset - before.lastIndexOf('\n')}`
+  }
+}
 
 function examine({ text, origin }: RepairedText, at: At, env: Environment, flags: FlagValues): Examined {
   const file = parseYaml(text, (offset) => at(origin(offset)))
   if ('problems' in file) return { ...file, isYaml: false }
   const { value: overridden, place, unread } = applyOverrides(file.value, file.place, env, flags)
   const value = withPoolRanges(withOptionalRanges(overridden))
-  const whole = (valueAt(value, ['kubernetes']) === undefined ? configSchema : kubernetesConfigSchema).safeParse(value)
-  const problems = [
-    ...unread,
-    ...firstAtEachPlace(whole.error?.issues ?? []).flatMap((issue) => issueProblems(issue, issue.path, value, place)),
-    ...checkRules(wellFormedSections(value)).map((found) => ruleProblem(found, value, place)),
-  ]
-  const config = problems.length === 0 && whole.data !== undefined ? withPlaceholder(whole.data) : undefined
+  const { plain, sections, unresolved } = readSections(value)
+  const whole = (valueAt(value, ['kubernetes']) === undefined ? configSchema : kubernetesConfigSchema).safeParse(plain)
+  const findings = [...(whole.error?.issues ?? []), ...unresolved, ...checkRules(sections)]
+  const problems = [...unread, ...describeFindings(findings, value, place)]
+  const config =
+    problems.length === 0 && whole.data !== undefined
+      ? withPlaceholder({ ...whole.data, services: sections.services ?? whole.data.services })
+      : undefined
   return {
     ...(config !== undefined && { config: deepFreeze(withAdaptedDevice(config, value)) }),
     problems,
     isYaml: true,
   }
+}
+
+/** Returns the valid sections with their named checks resolved, and the tree without references for the schema. */
+function readSections(value: unknown): { plain: unknown; sections: Sections; unresolved: RuleProblem[] } {
+  const written = valueAt(value, ['services'])
+  const split = Array.isArray(written) ? written.map(splitReference) : []
+  const plain = split.length === 0 ? value : { ...(value as object), services: split.map(({ rest }) => rest) }
+  const sections = wellFormedSections(plain)
+  const unresolved = split.flatMap(({ problems }) => problems)
+  const checks = new Map(Object.entries(sections.checks ?? {}))
+  sections.services &&= sections.services.map((entry, index) => {
+    const { service, problems } = withNamedCheck({ service: entry, use: split[index]!.use, index }, checks, sections)
+    // Malformed `checks` have their own errors.
+    if ('checks' in sections) unresolved.push(...problems)
+    return service
+  })
+  return { plain, sections, unresolved }
 }
 
 /** `publishedRanges` may be omitted if the `floatingIps` section is set. */
@@ -132,19 +157,6 @@ function withAdaptedDevice(config: ConfigFile, given: unknown): ConfigFile {
 }
 
 /**
- * Keeps only the first validation error for each key. A value of the wrong type also fails the key's other checks, and
- * those errors add no information.
- */
-function firstAtEachPlace(issues: readonly z.core.$ZodIssue[]): z.core.$ZodIssue[] {
-  const places = new Map<string, z.core.$ZodIssue>()
-  for (const issue of issues) {
-    const place = JSON.stringify(issue.path)
-    if (!places.has(place)) places.set(place, issue)
-  }
-  return [...places.values()]
-}
-
-/**
  * Returns the top-level sections that pass schema validation, with defaults applied. The rules in rules.ts run only on
  * these sections.
  */
@@ -158,40 +170,49 @@ function wellFormedSections(value: unknown): Sections {
   return sections
 }
 
-function invalid(name: string, problems: readonly Problem[]): NodeError {
-  const count = problems.length === 1 ? 'one problem' : `${problems.length} problems`
+export function invalid(name: string, problems: readonly Problem[]): NodeError {
+  const count =
+    problems.length === 1
+      ? 'one problem'
+      : `${problems.length > PROBLEMS_SHOWN_MAX ? `over ${PROBLEMS_SHOWN_MAX}` : problems.length} problems`
   return new NodeError('E_CONFIG_INVALID', `${name}: ${count}`, { problems: problems.slice(0, PROBLEMS_SHOWN_MAX) })
 }
 
-function deepFreeze<T>(value: T): T {
+export function deepFreeze<T>(value: T): T {
   if (typeof value !== 'object' || value === null) return value
   for (const child of Object.values(value)) deepFreeze(child)
   return Object.freeze(value)
 }
 
-function readText(path: string): string {
+export function readText(
+  path: string,
+  kind: 'configuration' | 'services' = 'configuration',
+  bytesMax = CONFIG_BYTES_MAX,
+): string {
+  const remedy = `give the path of the ${kind} file`
   let descriptor: number | undefined
   try {
     // Without O_NONBLOCK, opening a named pipe blocks until a writer opens it, which would hang a start or reload.
     descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
     const stats = fstatSync(descriptor)
     if (!stats.isFile() && !stats.isDirectory()) {
-      throw new NodeError('E_CONFIG_MISSING', `${path} is not a regular file`, {
-        remedy: 'give the path of the configuration file',
-      })
+      throw new NodeError('E_CONFIG_MISSING', `${path} is not a regular file`, { remedy })
     }
-    if (stats.size > CONFIG_BYTES_MAX) {
-      throw new NodeError('E_CONFIG_INVALID', `${path} is too large (${stats.size} bytes, limit ${CONFIG_BYTES_MAX})`, {
-        remedy: 'give the path of the configuration file',
+    if (stats.size > bytesMax) {
+      throw new NodeError('E_CONFIG_INVALID', `${path} is too large (${stats.size} bytes, limit ${bytesMax})`, {
+        remedy: kind === 'services' ? `shorten it, or ${remedy}` : remedy,
       })
     }
     return decodeText(readFileSync(descriptor))
   } catch (error) {
     if (error instanceof NodeError) throw error
     const errno = errnoOf(error) ?? 'error'
-    const what =
-      errno === 'ENOENT' ? `no configuration file at ${escapeInvisible(path)}` : `cannot read ${path} (${errno})`
-    throw new NodeError('E_CONFIG_MISSING', what, { cause: error, ...remedyForUnreadable(errno) })
+    const what = errno === 'ENOENT' ? `no ${kind} file at ${escapeInvisible(path)}` : `cannot read ${path} (${errno})`
+    throw new NodeError('E_CONFIG_MISSING', what, {
+      cause: error,
+      ...(kind === 'services' && { remedy }),
+      ...remedyForUnreadable(errno),
+    })
   } finally {
     if (descriptor !== undefined) closeSync(descriptor)
   }
@@ -199,7 +220,7 @@ function readText(path: string): string {
 
 // -- YAML parsing and source locations --------------------------------------------------------------------------------
 
-interface Place {
+export interface Place {
   /** Returns the location of a value: `FILE:LINE:COLUMN`, `from DPR_NAME` or `from --name`. */
   where(at: KeyPath): string
   /** Returns the location of the key rather than its value. Used to report unknown keys. */
@@ -212,7 +233,7 @@ interface Place {
 }
 
 /** Parses YAML. On a syntax error, returns only the errors, because nothing else can be validated. */
-function parseYaml(text: string, at: At): { value: unknown; place: Place } | { problems: Problem[] } {
+export function parseYaml(text: string, at: At): { value: unknown; place: Place } | { problems: Problem[] } {
   const document = parseDocument(text, { prettyErrors: false })
   const broken = (offset: number, why: string): Problem => ({
     message: `${at(offset)}: this is not valid YAML (${why})`,
@@ -303,8 +324,8 @@ function startOf(node: unknown): number | undefined {
 
 /**
  * Applies environment variables and flags to a copy of the parsed file. An empty variable is ignored, but an empty flag
- * overrides the file. Returns the new tree, a `Place` that reports the origin of each value, and errors for overrides
- * that could not be applied.
+ * overrides the file. Returns the new tree in standard spelling, a `Place` that reports the origin of each value, and
+ * errors for overrides that could not be applied.
  */
 function applyOverrides(value: unknown, place: Place, env: Environment, flags: FlagValues) {
   const origins = new Map<string, string>()
@@ -337,7 +358,7 @@ function applyOverrides(value: unknown, place: Place, env: Environment, flags: F
     whereKey: (path) => overridden(path) ?? place.whereKey(path),
     decimal: (path) => place.decimal(path),
   }
-  return { value: tree, place: combined, unread }
+  return { value: withStandardSpelling(configSchema, tree), place: combined, unread }
 }
 
 /**
@@ -346,7 +367,7 @@ function applyOverrides(value: unknown, place: Place, env: Environment, flags: F
  */
 function misspeltServices(given: string, where: string): Problem[] {
   return items(given).flatMap((item) => {
-    const remedy = /^(?:tcp|udp)\/\d+$/u.test(item) ? undefined : remedyForService(item, formatService)
+    const remedy = /^(?:tcp|udp)\/\d+$/iu.test(item) ? undefined : remedyForService(item, formatService)
     return remedy === undefined ? [] : [{ message: `${where}: ${shown(item)} is not a valid service`, remedy }]
   })
 }
@@ -385,10 +406,31 @@ export function items(given: string): string[] {
 
 // -- error messages, formatted as LOCATION: KEY is VALUE; FIX ---------------------------------------------------------
 
+/** An error that the schema or a rule has found. */
+export type Finding = z.core.$ZodIssue | RuleProblem
+
+/** Describes the findings, up to one more than are shown. @param tree the values as written, with their references */
+export function describeFindings(findings: readonly Finding[], tree: unknown, place: Place): Problem[] {
+  const seen = new Set<string>()
+  const describe = (found: Finding): Problem[] => {
+    if ('because' in found) return [ruleProblem(found, tree, place)]
+    // A value of the wrong type also fails the key's other checks, and those errors add no information.
+    const key = JSON.stringify(found.path)
+    if (seen.has(key)) return []
+    seen.add(key)
+    return issueProblems(found, found.path, tree, place)
+  }
+  return findings
+    .values()
+    .flatMap(describe)
+    .take(PROBLEMS_SHOWN_MAX + 1)
+    .toArray()
+}
+
 /** Converts one schema issue to errors. An issue about unknown keys yields one error per key. */
 function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, place: Place): Problem[] {
   if (issue.code === 'unrecognized_keys') {
-    return issue.keys.map((key) => unknownKeyProblem(key, path, place))
+    return issue.keys.slice(0, PROBLEMS_SHOWN_MAX + 1).map((key) => unknownKeyProblem(key, path, place))
   }
   const value = valueAt(tree, path)
   const key = keyText(path)
@@ -409,12 +451,21 @@ function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, pl
 function ruleProblem(found: RuleProblem, tree: unknown, place: Place): Problem {
   const { path, because, remedy } = found
   const value = valueAt(tree, path)
-  const what = value === undefined && because === '' ? 'missing' : `${shown(value)}, ${because}`
+  const use = path[2] === 'check' && value === undefined ? valueAt(tree, path.with(-1, 'use')) : undefined
+  // The values of a named check may be secret.
+  const what =
+    use !== undefined
+      ? because === ''
+        ? `missing in the check ${shown(use)}`
+        : `set by the check ${shown(use)}, ${because}`
+      : value === undefined && because === ''
+        ? 'missing'
+        : `${shown(value)}, ${because}`
   return { message: `${place.where(path)}: ${keyText(path)} is ${what}`, remedy }
 }
 
 function unknownKeyProblem(key: string, parent: KeyPath, place: Place): Problem {
-  const known = knownKeys(parent)
+  const known = [...knownKeys(parent), ...(parent[2] === 'check' ? ['use'] : [])]
   const guess = nearest(key, known)
   const path = [...parent, key]
   const decimal = place.decimal(path)
@@ -427,16 +478,18 @@ function unknownKeyProblem(key: string, parent: KeyPath, place: Place): Problem 
   let remedy = `use one of ${known.join(', ')}`
   // The user wrote a dotted key such as `gossip.port`. Messages and the manual use that notation, but the file needs
   // nested keys.
-  if (inner.length > 0 && known.includes(section!)) remedy = `nest ${inner.join('.')} under ${section}`
+  if (inner.length > 0 && known.includes(section!)) remedy = `nest ${shortened(inner.join('.'))} under ${section}`
   else if (sections.length > 0) remedy = `indent it under ${sections.join(' or ')}`
   else if (guess !== undefined) remedy = `did you mean ${keyText([...parent, guess])}?`
   return { message: `${place.whereKey(path)}: ${keyText(path)} is not a known key`, remedy }
 }
 
 /** Formats a key path for messages, such as `gossip.seeds[0]`. */
-function keyText(path: KeyPath): string {
+export function keyText(path: KeyPath): string {
   return path
-    .map((step, index) => (typeof step === 'number' ? `[${step}]` : `${index === 0 ? '' : '.'}${String(step)}`))
+    .map((step, index) =>
+      typeof step === 'number' ? `[${step}]` : `${index === 0 ? '' : '.'}${shortened(String(step))}`,
+    )
     .join('')
 }
 
@@ -451,6 +504,18 @@ export function valueAt(tree: unknown, path: KeyPath): unknown {
 
 function shown(value: unknown): string {
   if (typeof value === 'number') return String(value)
-  const text = escapeInvisible(JSON.stringify(value) ?? String(value))
+  // Each value takes a character, so the rest is never shown. It may be circular, or nested too deeply for the stack.
+  let count = 0
+  const head = (one: unknown): unknown => {
+    if (count++ > VALUE_CHARACTERS_MAX) return 0
+    if (Array.isArray(one)) return one.slice(0, VALUE_CHARACTERS_MAX).map(head)
+    if (!isMapping(one)) return one
+    return Object.fromEntries(Object.entries(one).map(([key, child]) => [key, head(child)]))
+  }
+  return shortened(JSON.stringify(head(value)) ?? 'undefined')
+}
+
+function shortened(whole: string): string {
+  const text = escapeInvisible(whole.slice(0, VALUE_CHARACTERS_MAX + 1))
   return text.length > VALUE_CHARACTERS_MAX ? `${text.slice(0, VALUE_CHARACTERS_MAX)}…` : text
 }

@@ -45,8 +45,10 @@ export function portsOfEntry({ port, ports }: PortKeys): PortRange[] {
  * port and VIP, so that it stays the same when the operator adds more.
  */
 export function nameOfEntry(entry: PortKeys): string {
-  const { name, protocol, vips } = entry
-  const port = portsOfEntry(entry).slice(0, 1).map(formatPortRange).join()
+  const { name, protocol, ports, vips } = entry
+  const port = portsOfEntry({ ...entry, ports: ports?.slice(0, 1) })
+    .map(formatPortRange)
+    .join()
   return name ?? `${protocol}/${port}${vips === undefined ? '' : `@${vips[0]}`}`
 }
 

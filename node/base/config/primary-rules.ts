@@ -18,22 +18,24 @@ const needsTcp = eachService(({ protocol, onMarkedDown }) =>
     : [],
 )
 
-const targetPortFits = eachService((service, { services = [], publishNodeAddress }) => {
-  const { targetPort } = service
-  if (targetPort === undefined) return []
-  const ports = portsOfEntry(service)
-  if (ports.length > 1 || ports.some(({ first, last }) => first < last))
-    return problem('targetPort', 'but the service has several ports or a range', 'use one service for each port')
-  if (hasPort(ports, targetPort) && service.vips === undefined) return []
-  const isAtNodeIps = (other: typeof service) => other.protocol === service.protocol && other.vips === undefined
-  if (
-    publishNodeAddress !== true ||
-    !services.some((other) => isAtNodeIps(other) && hasPort(portsOfEntry(other), targetPort))
-  )
-    return []
-  const because = 'which is a service port at the node IPs, where direct connections to the server must stay untouched'
-  return problem('targetPort', because, 'move the other service to another port')
-})
+const targetPortFits: Rule = (sections) => {
+  const { services = [], publishNodeAddress } = sections
+  const atNodeIps = services
+    .filter(({ vips }) => publishNodeAddress === true && vips === undefined)
+    .map((service) => ({ protocol: service.protocol, ports: portsOfEntry(service) }))
+  return eachService((service) => {
+    const { targetPort } = service
+    if (targetPort === undefined) return []
+    const ports = portsOfEntry(service)
+    if (ports.length > 1 || ports.some(({ first, last }) => first < last))
+      return problem('targetPort', 'but the service has several ports or a range', 'use one service for each port')
+    if (hasPort(ports, targetPort) && service.vips === undefined) return []
+    if (!atNodeIps.some((other) => other.protocol === service.protocol && hasPort(other.ports, targetPort))) return []
+    const because =
+      'which is a service port at the node IPs, where direct connections to the server must stay untouched'
+    return problem('targetPort', because, 'move the other service to another port')
+  })(sections)
+}
 
 /** Replication connects to the server's port at a node IP, so in node-IP mode clients need another port. */
 const sparesReplication = eachService((service, { publishNodeAddress }) => {
@@ -47,11 +49,11 @@ const sparesReplication = eachService((service, { publishNodeAddress }) => {
 })
 
 const nodesFit = eachService(({ nodes, backups = [], mode, failback }) => [
-  ...backups.flatMap((backup, place) =>
-    nodes?.includes(backup)
-      ? { path: ['backups', place], because: 'which nodes lists too', remedy: 'list a node in only one of the two' }
-      : [],
-  ),
+  ...[...new Set(backups).intersection(new Set(nodes))].slice(0, 1).map((both) => ({
+    path: ['backups', backups.indexOf(both)],
+    because: 'which nodes lists too',
+    remedy: 'list a node in only one of the two',
+  })),
   ...(mode === 'active-passive' && nodes === undefined
     ? problem('nodes', '', 'list the nodes in the order in which they become active')
     : []),
@@ -82,7 +84,7 @@ const needsBpf = eachService((service, { datapath }) =>
     : [],
 )
 
-const gatesFit: Rule = ({ services = [] }) => {
+export const gatesFit: Rule = ({ services = [] }) => {
   const { length } = services.filter(hasGate)
   if (length <= ROLES_MAX) return []
   const because = `with ${length} services that have mode, backups, failClosed, onMarkedDown or targetPort, but the limit is ${ROLES_MAX}`
@@ -97,5 +99,4 @@ export const PRIMARY_RULES: readonly Rule[] = [
   nodesFit,
   modeReplacesPolicy,
   needsBpf,
-  gatesFit,
 ]

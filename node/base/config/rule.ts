@@ -7,6 +7,7 @@ import type { configSchema } from './keys.ts'
 export type KeyPath = readonly PropertyKey[]
 
 export type Sections = Partial<z.output<typeof configSchema>>
+export type ServiceEntry = NonNullable<Sections['services']>[number]
 
 export interface RuleProblem {
   path: KeyPath
@@ -54,9 +55,7 @@ export function repeated<Item>(
 }
 
 /** Builds a rule that checks each service separately. Paths are relative to the service. */
-export function eachService(
-  rule: (service: NonNullable<Sections['services']>[number], sections: Sections) => RuleProblem[],
-): Rule {
+export function eachService(rule: (service: ServiceEntry, sections: Sections) => RuleProblem[]): Rule {
   return (sections) =>
     (sections.services ?? []).flatMap((service, index) =>
       rule(service, sections).map((problem) => ({ ...problem, path: ['services', index, ...problem.path] })),

@@ -1,7 +1,7 @@
 /** Validation rules for `services`: ports, VIPs, limits and health checks. */
 import { readEndpoint } from '../../../gossip/endpoint.ts'
 import { formatPortRange, hasPort, nameOfEntry, overlaps, portsOfEntry, type PortRange } from './ports.ts'
-import { PRIMARY_RULES } from './primary-rules.ts'
+import { gatesFit, PRIMARY_RULES } from './primary-rules.ts'
 import {
   blockContains,
   eachService,
@@ -11,6 +11,7 @@ import {
   type Rule,
   type RuleProblem,
   type Sections,
+  type ServiceEntry,
 } from './rule.ts'
 
 const SSH_PORT = 22
@@ -35,8 +36,6 @@ const NOT_WITH_NAT = [
   'onMarkedDown',
   'targetPort',
 ] as const
-
-type ServiceEntry = NonNullable<Sections['services']>[number]
 
 /** One port or range of a service. */
 interface Frontend {
@@ -90,17 +89,20 @@ const vipsAreInRanges = eachService(({ vips }, { publishedRanges, floatingIps })
   ),
 ])
 
+const NAT_REMEDY = 'use another addressing mode on every node'
+
+const natServicesFit: Rule = ({ addressing, services = [] }) =>
+  addressing === 'nat' && services.length > NAT_SERVICES_MAX
+    ? [{ path: ['addressing'], because: `which supports at most ${NAT_SERVICES_MAX} services`, remedy: NAT_REMEDY }]
+    : []
+
 const natHasPlainPorts: Rule = (sections) => {
   if (sections.addressing !== 'nat') return []
-  const remedy = 'use another addressing mode on every node'
-  if ((sections.services?.length ?? 0) > NAT_SERVICES_MAX) {
-    return [{ path: ['addressing'], because: `which supports at most ${NAT_SERVICES_MAX} services`, remedy }]
-  }
   return eachService((service) =>
     NOT_WITH_NAT.filter((key) => service[key] !== undefined).map((key) => ({
       path: [key],
       because: 'but addressing nat does not support this key',
-      remedy: `remove it, or ${remedy}`,
+      remedy: `remove it, or ${NAT_REMEDY}`,
     })),
   )(sections)
 }
@@ -112,14 +114,17 @@ const namesOnce: Rule = ({ services }) =>
     (index) => ['services', index, 'name'],
   )
 
+const frontendsFit: Rule = ({ services = [] }) => {
+  const total = services.reduce((sum, { ports, vips }) => sum + (ports?.length ?? 1) * (vips?.length ?? 1), 0)
+  if (total <= FRONTENDS_MAX) return []
+  const because = `with ${total} combinations of a VIP and a port or range, but the limit is ${FRONTENDS_MAX}`
+  return [{ path: ['services'], because, remedy: 'merge ports into ranges, or remove vips from some services' }]
+}
+
 /** A port belongs to one service per VIP. A service that lists a VIP overrides a service without `vips` there. */
-const portsOnce: Rule = ({ services }) => {
-  const frontends = frontendsOf(services)
-  const total = frontends.reduce((sum, { service }) => sum + (service.vips?.length ?? 1), 0)
-  if (total > FRONTENDS_MAX) {
-    const because = `with ${total} combinations of a VIP and a port or range, but the limit is ${FRONTENDS_MAX}`
-    return [{ path: ['services'], because, remedy: 'merge ports into ranges, or remove vips from some services' }]
-  }
+const portsOnce: Rule = (sections) => {
+  if (frontendsFit(sections).length > 0) return []
+  const frontends = frontendsOf(sections.services)
   const scoped = frontends.flatMap((frontend) =>
     [...new Set(frontend.service.vips ?? [''])].map((vip) => ({ frontend, vip })),
   )
@@ -173,24 +178,42 @@ const accessListsFit: Rule = ({ services = [] }) => {
   ]
 }
 
-/** In node-IP mode, a service must not use a port that the host itself needs on the node IP. */
-const ownPortsStay: Rule = (sections) => {
-  const { publishNodeAddress, services, gossip, tunnels, wireguard, metrics, console, nodeAddress, nodeAddressIpv6 } =
-    sections
-  if (publishNodeAddress !== true) return []
+/** The ports on which DPR listens at the node IP. */
+function ownPorts({ gossip, tunnels, wireguard, metrics, console, nodeAddress, nodeAddressIpv6 }: Sections) {
   const portOf = (listen: string | undefined): number | undefined => {
     const { address = '', port } = readEndpoint(listen ?? '') ?? {}
     return [nodeAddress, nodeAddressIpv6, ...EVERYWHERE].includes(address) ? port : undefined
   }
-  const taken = [
-    { protocol: 'tcp', port: SSH_PORT, by: 'SSH (logins would be load balanced across nodes)' },
+  return [
     { protocol: 'tcp', port: gossip?.port, by: 'gossip' },
     { protocol: 'udp', port: wireguard?.port, by: 'WireGuard' },
     { protocol: 'udp', port: tunnels === 'udp' ? gossip?.port : undefined, by: 'UDP tunnels' },
     { protocol: 'tcp', port: portOf(metrics?.listen), by: 'the metrics endpoint' },
     { protocol: 'tcp', port: portOf(console?.listen), by: 'the console' },
   ]
-  return frontendsOf(services).flatMap(({ service, range, path }): RuleProblem[] => {
+}
+
+const SSH = { protocol: 'tcp', port: SSH_PORT, by: 'SSH (logins would be load balanced across nodes)' }
+
+/** The ports that a range must leave out in node-IP mode. */
+export function reservedPorts(sections: Sections, protocol: string): PortRange[] {
+  const own = [SSH, ...ownPorts(sections)].filter((one) => one.protocol === protocol)
+  return [EPHEMERAL_PORTS, ...own.map(({ port = 0 }) => ({ first: port, last: port }))]
+}
+
+/** Only a node's own file may expose DPR's ports to clients. SSH is a valid target, as for a Git server. */
+const targetIsNotOwnPort = eachService(({ protocol, targetPort }, sections) =>
+  (targetPort === undefined ? [] : ownPorts(sections))
+    .filter((own) => own.protocol === protocol && own.port === targetPort)
+    .filter(({ by }) => by !== 'WireGuard' || sections.encryption !== 'none')
+    .map(({ by }) => ({ path: ['targetPort'], because: `which is used by ${by}`, remedy: "use the server's port" })),
+)
+
+/** In node-IP mode, a service must not use a port that the host itself needs on the node IP. */
+const ownPortsStay: Rule = (sections) => {
+  if (sections.publishNodeAddress !== true) return []
+  const taken = [SSH, ...ownPorts(sections)]
+  return frontendsOf(sections.services).flatMap(({ service, range, path }): RuleProblem[] => {
     if (service.vips !== undefined) return []
     const other = taken.find(({ protocol, port = 0 }) => protocol === service.protocol && hasPort([range], port))
     if (other !== undefined) {
@@ -286,7 +309,19 @@ const checksAreComplete: Rule = ({ services }) =>
     return problems
   })
 
-export const SERVICE_RULES: readonly Rule[] = [
+/** A named check must be valid for a simple service, even if no service uses it yet. */
+const namedChecksFit: Rule = ({ checks = {} }) =>
+  Object.entries(checks).flatMap(([name, check]) =>
+    [checksFit, checksAreComplete]
+      .flatMap((rule) => rule({ services: [{ protocol: check.type === 'udp' ? 'udp' : 'tcp', port: 1, check }] }))
+      .map((problem) => ({ ...problem, path: ['checks', name, ...problem.path.slice(3)] })),
+  )
+
+/** The limits on all services together. */
+export const LIMIT_RULES: readonly Rule[] = [frontendsFit, accessListsFit, natServicesFit, gatesFit]
+
+/** Each problem of these rules belongs to one service. */
+const ENTRY_RULES: readonly Rule[] = [
   portOrPorts,
   namesOnce,
   portsOnce,
@@ -294,9 +329,11 @@ export const SERVICE_RULES: readonly Rule[] = [
   rangesSpareSsh,
   vipsAreInRanges,
   affinityOrPolicy,
-  accessListsFit,
   natHasPlainPorts,
   checksFit,
   checksAreComplete,
   ...PRIMARY_RULES,
 ]
+
+export const SERVICE_RULES: readonly Rule[] = [...LIMIT_RULES, ...ENTRY_RULES, namedChecksFit]
+export const DOCUMENT_RULES: readonly Rule[] = [...ENTRY_RULES, targetIsNotOwnPort]

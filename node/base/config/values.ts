@@ -73,13 +73,13 @@ export function oneOf<const Names extends readonly string[]>(names: Names) {
 }
 
 /**
- * Builds the error for an invalid number or boolean. Adds a hint if the value was quoted or contains a comma, because
+ * Builds the error for an invalid number. Adds a hint if the spelling is ambiguous (spellings.ts), because
  * such a value looks valid to the user.
  */
 function bareError(right: string) {
   return ({ input }: { input?: unknown }): string => {
     if (typeof input !== 'string') return right
-    if (/^(?:[+-]?\d+(?:\.\d+)?|true|false)$/u.test(input)) return `${right}, without quotes`
+    if (/^[+-]?\d+(?:\.\d+)?$/u.test(input)) return `${right}, without a plus sign, leading zeros or separators`
     if (!/^[+-]?\d+,\d+$/u.test(input)) return right
     const thousands = /^[+-]?[1-9]\d{0,2},\d{3}$/u.test(input) ? `${input.replace(',', '')} or ` : ''
     return `${right}, without a comma: ${thousands}${input.replace(',', '.')}`
@@ -118,7 +118,7 @@ export function service<Shape extends z.core.$ZodLooseShape>(shape: Shape) {
 
 const PROTOCOLS = ['tcp', 'udp'] as const
 const protocolError = ({ input }: { input?: unknown }): string => {
-  const meant = PROTOCOLS.find((name) => name === String(input).toLowerCase()) ?? guessService(input)?.protocol
+  const meant = guessService(input)?.protocol
   return meant === undefined ? `use one of ${PROTOCOLS.join(', ')}` : `write ${meant}`
 }
 export const protocol = z
@@ -178,7 +178,7 @@ export const selector = ascii(
   },
 )
 
-export const flag = z.boolean({ error: bareError('use true or false') }).describe('`true`, `false`')
+export const flag = z.boolean({ error: 'use true or false' }).describe('`true`, `false`')
 
 const workersRight = { error: bareError(`use auto or an integer from 1 to ${WORKERS_MAX}`) }
 export const workers = z

@@ -1,0 +1,127 @@
+/** The services file, which `dpr config apply` reads and `dpr config show` writes: `services` in YAML or JSON. */
+import { someOf } from '../format.ts'
+import { escapeInvisible } from '../text.ts'
+import { describeFindings, invalid, keyText, locator, parseYaml, readText, type At, type Place } from './config.ts'
+import { nearest } from './did-you-mean.ts'
+import { knownKeys } from './keys.ts'
+import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
+import { canonicalEntry, readEntries } from './service-entries.ts'
+import { ruleProblems } from './service-fallback.ts'
+import { SERVICES_BYTES_MAX } from './service-keys.ts'
+import { isMapping } from './spellings.ts'
+
+/** Leaves space for indentation and comments. */
+export const SERVICES_FILE_BYTES_MAX = 2 * SERVICES_BYTES_MAX
+const LINE_CHARACTERS_MAX = 120
+const FORM_REMEDY = 'write services: [{ protocol: tcp, port: 80 }], or start from the output of dpr config show'
+const SIZE_REMEDY = 'merge the addresses in allow and deny into blocks, or list fewer services'
+
+/** @throws NodeError E_CONFIG_MISSING if the file is missing or unreadable, E_CONFIG_INVALID with all errors */
+export function loadServicesFile(path: string): unknown[] {
+  return parseServicesFile(readText(path, 'services', SERVICES_FILE_BYTES_MAX), path)
+}
+
+/**
+ * Validates everything that does not depend on a host, and returns the services in canonical form.
+ * @param name the file path to show in error messages
+ * @throws NodeError E_CONFIG_INVALID with all errors
+ */
+export function parseServicesFile(text: string, name: string): unknown[] {
+  const bytes = Buffer.byteLength(text)
+  if (bytes > SERVICES_FILE_BYTES_MAX) {
+    const message = `${name} is too large (${bytes} bytes, limit ${SERVICES_FILE_BYTES_MAX})`
+    throw invalid(name, [{ message, remedy: SIZE_REMEDY }])
+  }
+  if (!/[^\s\0]/u.test(text)) throw invalid(name, [{ message: `${name} is empty`, remedy: FORM_REMEDY }])
+  const at = locator(text, name)
+  const examineText = (written: RepairedText) => examine(written, name, at)
+  const found = examineText(asWritten(text))
+  if (found.services !== undefined) return found.services
+  throw invalid(name, reportPasteArtifacts(text, found, examineText, at))
+}
+
+function examine({ text, origin }: RepairedText, name: string, at: At): Verdict & { services?: unknown[] } {
+  const file = parseYaml(text, (offset) => at(origin(offset)))
+  if ('problems' in file) return { ...file, isYaml: false }
+  const refusal = (message: string, remedy: string): Verdict => ({ problems: [{ message, remedy }], isYaml: true })
+  const { services: written, ...others } = isMapping(file.value) ? file.value : { services: file.value }
+  const place = isMapping(file.value) ? file.place : asBareList(file.place)
+  const keys = Object.keys(others)
+  if (keys.length > 0) {
+    const names = someOf(keys.map((key) => keyText([key])))
+    return refusal(
+      `${place.whereKey([keys[0]!])}: a services file has only the key services, not ${names}`,
+      remedyForKeys(keys),
+    )
+  }
+  const list = written ?? []
+  if (!Array.isArray(list)) return refusal(`${place.where(['services'])}: this is not a list of services`, FORM_REMEDY)
+  if (list.length === 0) return refusal(`${name} is empty: it lists no services`, FORM_REMEDY)
+  const tooLarge = refusal(
+    `${name} is too large: the limit for the services is ${SERVICES_BYTES_MAX} bytes as JSON`,
+    SIZE_REMEDY,
+  )
+  if (expandsBeyond(list, SERVICES_BYTES_MAX)) return tooLarge
+  const { entries, findings } = readEntries(list)
+  const whole = entries.filter(({ isPartial }) => isPartial !== true)
+  const problems = describeFindings([...findings, ...ruleProblems(whole, {})], { services: list }, place)
+  if (problems.length > 0) return { problems, isYaml: true }
+  const services = entries.map(canonicalEntry)
+  return Buffer.byteLength(JSON.stringify(services)) > SERVICES_BYTES_MAX
+    ? tooLarge
+    : { services, problems, isYaml: true }
+}
+
+function asBareList(place: Place): Place {
+  return {
+    where: (path) => place.where(path.slice(1)),
+    whereKey: (path) => place.whereKey(path.slice(1)),
+    decimal: (path) => place.decimal(path.slice(1)),
+  }
+}
+
+function remedyForKeys(keys: readonly string[]): string {
+  if (nearest(keys[0]!, ['services']) !== undefined) return 'did you mean services?'
+  return keys.every((key) => knownKeys([]).includes(key))
+    ? "keep other keys in each node's configuration file; dpr config show prints only the services"
+    : FORM_REMEDY
+}
+
+/** Whether the values alone exceed a size. YAML aliases can make a short text large, or circular. */
+function expandsBeyond(root: unknown, bytesMax: number): boolean {
+  const values = [root]
+  let characters = 0
+  for (const value of values) {
+    if (typeof value === 'string') characters += value.length
+    else if (typeof value === 'object') for (const child of Object.values(value ?? {})) values.push(child)
+    if (characters + 2 * values.length > bytesMax) return true
+  }
+  return false
+}
+
+/** Writes canonical services as YAML without control characters. `parseServicesFile` reads back the same value. */
+export function renderServices(services: readonly unknown[]): string {
+  const entries = services.map((service) => {
+    const lines = isMapping(service) ? Object.entries(service).flatMap(keyLines) : [inlineYaml(service)]
+    return `  - ${lines.join('\n    ')}\n`
+  })
+  return `services:\n${entries.join('')}`
+}
+
+function keyLines([key, value]: [string, unknown]): string[] {
+  const line = `${inlineYaml(key)}: ${inlineYaml(value)}`
+  const isLong = ['vips', 'allow', 'deny'].includes(key) && line.length > LINE_CHARACTERS_MAX
+  return isLong && Array.isArray(value) ? [`${key}:`, ...value.map((item) => `  - ${inlineYaml(item)}`)] : [line]
+}
+
+/** Words, paths, IPv4 addresses and port ranges that are text without quotes, also in YAML 1.1. */
+const PLAIN = /^(?!(?:true|false|null|yes|no|on|off|y|n)$)(?:[a-z/][\w./=@-]*|(?:\d+\.){3}[\d/]+|\d+-\d+)$/iu
+
+export function inlineYaml(value: unknown): string {
+  if (Array.isArray(value)) return `[${value.map(inlineYaml).join(', ')}]`
+  if (isMapping(value)) {
+    const pairs = Object.entries(value).map((pair) => pair.map(inlineYaml).join(': '))
+    return `{ ${pairs.join(', ')} }`
+  }
+  return typeof value === 'string' && PLAIN.test(value) ? value : escapeInvisible(JSON.stringify(value))
+}
