@@ -35,3 +35,6 @@ export const MAGLEV_SLOTS = 16_381
 /** Delays of the gratuitous ARPs sent after acquiring a VIP. After that, one is sent every `GARP_EVERY_MS`. */
 export const GARP_SCHEDULE_MS: readonly number[] = Object.freeze([0, 200, 1_000, 3_000])
 export const GARP_EVERY_MS = 5_000
+
+export const SERVICES_NOT_IN_FORCE =
+  'the services in the file are not in force, because the cluster has a shared document; use dpr config apply'

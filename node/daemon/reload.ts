@@ -1,28 +1,27 @@
 /**
  * Holds the active configuration and reloads it on SIGHUP or `dpr node reload`. A reload first reads and validates the
  * whole configuration. It then updates the components that can still reject it (the member record has size limits), and
- * finally all other components. A reload is atomic: on any error the old configuration stays active. A changed key that
- * needs a restart is reported and keeps its old value. A reloadable key also keeps its old value if its new value
- * depends on a key that needs a restart.
+ * finally all other components. A reload is atomic: on any error the old configuration stays active.
+ *
+ * The services of a shared document replace those of the file (docs/configuration.md).
  */
+import { isDeepStrictEqual } from 'node:util'
+import { breaksServices, NEEDS_RESTART, resolveOnHost } from '../features/configuration/host-services.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
 import { reachOf, withReach } from '../features/members/reached-at.ts'
-import { readClusterKeys, type ClusterKeys } from '../features/members/cluster-keys.ts'
-import type { Sections } from '../base/config/rule.ts'
-import { checkRules } from '../base/config/rules.ts'
-import { KEYS, type ConfigFile, type Config } from '../base/config/keys.ts'
+import type { ConfigFile, Config } from '../base/config/keys.ts'
 import type { FailoverRunner } from '../features/ownership/vips/failover-runner.ts'
+import { SERVICES_NOT_IN_FORCE } from '../base/constants.ts'
 import { Memo } from '../base/memo.ts'
 import type { ReloadJson } from '../base/schema/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
-import type { Files } from '../host/files.ts'
 import type { HostDatapath } from '../host/forwarding.ts'
 import type { Host } from '../host/host.ts'
 import { ServiceStore } from '../state/services/store.ts'
 import { serviceTableOf } from '../state/services/table.ts'
 import { isAnnouncedElsewhere, isPublishedElsewhere } from '../state/successors.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
-import { errorLines, sentenceOf } from '../base/errors.ts'
+import { errorLines, problemsOf, sentenceOf, type Problem } from '../base/errors.ts'
 import type { RecordedEvent } from '../base/event-log.ts'
 import type { HealthWatch } from '../features/health/checks/health-watch.ts'
 import type { Logger } from '../base/log.ts'
@@ -31,13 +30,14 @@ import type { DnsUpdates } from '../features/ownership/dns/dns-updates.ts'
 import type { Drain } from '../features/maintenance/drain/drain.ts'
 import type { Supervisor } from '../host/process/supervisor.ts'
 import type { Warnings } from '../base/warnings.ts'
+import { reread } from './reread.ts'
 import { type Expired, Withdrawals } from './withdrawals.ts'
 
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
   names: Pick<DnsUpdates, 'update'>
   cluster: Pick<Cluster, 'adopt'> & { policy: Pick<Cluster['policy'], 'isSet'> }
-  control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
+  control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members' | 'own'> }
   drain: Pick<Drain, 'live'>
   /** Resets the connections that have outlasted their withdrawal. */
   endExpired: (expired: () => Expired) => Promise<void>
@@ -58,7 +58,13 @@ export class Reloader {
   readonly #log: Logger
   readonly #withdrawals = new Withdrawals()
   #parts: ReloaderParts | undefined
+  readonly #listeners: ((error?: unknown) => void)[] = []
+  /** Has the services in force. */
   #config: ConfigFile
+  #fileServices: ConfigFile['services']
+  /** The services of the shared document, and those that the file had when a document first replaced them. */
+  #shared: { services: readonly unknown[]; replaced: ConfigFile['services'] } | undefined
+  #problems: Problem[] = []
   /** `#config` with the VIPs that are being withdrawn. */
   #effective: Config
   readonly #checked = new Memo<void>()
@@ -72,6 +78,7 @@ export class Reloader {
   /** @param read rereads the configuration */
   constructor(host: Pick<Host, 'clock' | 'files'>, config: ConfigFile, read: () => ConfigFile, log: Logger) {
     this.#config = config
+    this.#fileServices = config.services
     this.#effective = this.#withdrawals.over(config)
     this.services = new ServiceStore(serviceTableOf(config).all)
     this.#host = host
@@ -82,6 +89,65 @@ export class Reloader {
   /** The active configuration, excluding VIPs that are being withdrawn. */
   get config(): Config {
     return this.#source?.over(this.#effective) ?? this.#config
+  }
+
+  /** The active configuration with the services in force. */
+  get active(): ConfigFile {
+    return this.#config
+  }
+
+  /** The active configuration with the services of the file. */
+  get file(): ConfigFile {
+    return { ...this.#config, services: this.#fileServices }
+  }
+
+  get isShared(): boolean {
+    return this.#shared !== undefined
+  }
+
+  /** What this node cannot honor of the shared document. */
+  get sharedProblems(): Problem[] {
+    return this.#problems
+  }
+
+  /** Whether `useShared` has taken full effect. */
+  get isInForce(): boolean {
+    return true
+  }
+
+  /** Returns why this node would not honor these services, or with `null` those of its file. Changes nothing. */
+  checkShared(shared: readonly unknown[] | null): Problem[] {
+    return this.#resolve(shared, this.file).problems
+  }
+
+  /** Puts a document's services in force as far as possible, or with `null` those of the file. Never throws. */
+  useShared(shared: readonly unknown[] | null): void {
+    const parts = this.#parts
+    const { services, problems } = this.#resolve(shared, this.file)
+    const config = { ...this.#config, services }
+    const replaced = this.#shared?.replaced ?? this.#fileServices
+    this.#shared = shared === null ? undefined : { services: shared, replaced }
+    this.#problems = problems
+    if (problems.includes(NEEDS_RESTART)) return
+    try {
+      const withdrawals = this.#withdrawals.copy()
+      if (this.#isServing) withdrawals.note(this.#config, config, this.#host.clock.boottimeMs())
+      if (parts === undefined) this.services.replace(serviceTableOf(config).all)
+      else this.#adopt(parts, config, withdrawals)
+      this.#withdrawals.become(withdrawals)
+      this.#config = config
+    } catch (error) {
+      this.#problems = [...problems, ...problemsOf(error)]
+    }
+  }
+
+  get #isServing(): boolean {
+    return this.#parts?.control.clusterState.own.announces === true
+  }
+
+  #resolve(shared: readonly unknown[] | null, file: ConfigFile) {
+    const fixed = this.#config.addressing === 'nat' && this.#isServing ? this.#config.services : undefined
+    return resolveOnHost(shared, file, { files: this.#host.files, fixed })
   }
 
   /** Takes the VIPs from this source, and leaves `services` to it. Call it before `connect`. */
@@ -127,31 +193,53 @@ export class Reloader {
     const parts = this.#parts
     this.#isPending = parts === undefined
     if (parts === undefined) return { changed: [], needRestart: [] }
+    let result: ReloadJson
     try {
-      const result = this.#reload(parts)
-      const partial = result.needRestart.length === 0 ? undefined : partialText(result)
-      if (partial === undefined) parts.warnings.clear('restart-needed')
-      else parts.warnings.raise('restart-needed', partial)
-      parts.supervisor.status(partial ?? '')
-      return result
+      result = this.#reload(parts)
     } catch (error) {
       parts.supervisor.status(`reload failed, and nothing was applied: ${sentenceOf(error)}`)
+      for (const listener of this.#listeners) listener(error)
       throw error
     }
+    const partial = result.needRestart.length === 0 ? undefined : partialText(result)
+    if (partial === undefined) parts.warnings.clear('restart-needed')
+    else parts.warnings.raise('restart-needed', partial)
+    parts.supervisor.status(withNotInForce(partial, result))
+    for (const listener of this.#listeners) listener()
+    return result
+  }
+
+  /** Calls the listener after every reload, with the error of one that failed. */
+  onReload(listener: (error?: unknown) => void): void {
+    this.#listeners.push(listener)
+  }
+
+  /** Returns what a reload would change, without changing anything. @throws if the file is invalid */
+  preview(next = this.#read()): ReloadJson {
+    return this.#reread(next).result
+  }
+
+  #reread(next: ConfigFile) {
+    const file = withReach(next, this.#reachedAt) ?? next
+    const shared = this.#shared
+    const { services, problems } = shared ? this.#resolve(shared.services, file) : { ...file, problems: [] }
+    const added = problems.filter(({ message }) => !this.#problems.some((known) => known.message === message))
+    if (added.length > 0) throw breaksServices(added)
+    const { config, keys, ...merged } = reread(this.#host.files, this.#config, () => ({ ...file, services }))
+    const isListed = (key: string): boolean => shared === undefined || key !== 'services'
+    const isEdited = shared && [shared.replaced, services].every((some) => !isDeepStrictEqual(some, file.services))
+    const result: ReloadJson = {
+      changed: merged.changed.filter(isListed),
+      needRestart: merged.needRestart.filter(isListed),
+      ...(isEdited && { notInForce: ['services'] }),
+    }
+    return { config, keys, problems, result }
   }
 
   #reload(parts: ReloaderParts): ReloadJson {
-    let isReachConfigured = false
-    const {
-      config,
-      keys,
-      changed: reloaded,
-      needRestart,
-    } = reread(this.#host.files, this.#config, () => {
-      const next = this.#read()
-      isReachConfigured = next.reachedAt !== undefined
-      return withReach(next, this.#reachedAt) ?? next
-    })
+    const next = this.#read()
+    const { config, keys, problems, result: merged } = this.#reread(next)
+    const { changed: reloaded, needRestart } = merged
     const withdrawals = this.#withdrawals.copy()
     withdrawals.note(this.#config, config, this.#host.clock.boottimeMs())
     this.#adopt(parts, config, withdrawals)
@@ -161,11 +249,13 @@ export class Reloader {
     parts.names.update(config)
     parts.log.level = config.log.level
     this.#config = config
-    if (isReachConfigured) this.#reachedAt = undefined
+    this.#fileServices = this.isShared ? next.services : config.services
+    this.#problems = problems
+    if (next.reachedAt !== undefined) this.#reachedAt = undefined
     this.#withdrawals.become(withdrawals)
     const overridden = parts.cluster.policy.isSet ? reloaded.filter((key) => key.startsWith('policy.')) : []
     const changed = reloaded.filter((key) => !overridden.includes(key))
-    const result = { changed, needRestart, ...(overridden.length > 0 && { overridden }) }
+    const result = { ...merged, changed, ...(overridden.length > 0 && { overridden }) }
     const withdrawn = this.#withdrawals.names()
     const allowed = config.gossip.allow?.length ?? null
     const facts = { keys: keys.fingerprints, allowed, ...result, ...(withdrawn.length > 0 && { withdrawn }) }
@@ -173,7 +263,10 @@ export class Reloader {
       needRestart.length === 0 ? 'configuration reloaded' : 'configuration reloaded, but some keys need a restart'
     this.#log.info({ event: 'reloaded', ...facts }, message)
     const whole = changed.length === 0 ? message : `${message}: ${changed.join(', ')}`
-    parts.note({ type: 'reloaded', why: needRestart.length === 0 ? whole : partialText(result) })
+    parts.note({
+      type: 'reloaded',
+      why: withNotInForce(needRestart.length === 0 ? whole : partialText(result), result),
+    })
     return result
   }
 
@@ -250,84 +343,11 @@ export class Reloader {
   }
 }
 
+function withNotInForce(text: string | undefined, { notInForce }: ReloadJson): string {
+  return [text ?? [], notInForce ? SERVICES_NOT_IN_FORCE : []].flat().join('; ')
+}
+
 function partialText({ changed, needRestart }: ReloadJson): string {
   const applied = changed.length === 0 ? '' : ` (applied: ${changed.join(', ')})`
   return `configuration only partly reloaded${applied}; restart the daemon to apply ${needRestart.join(', ')}`
-}
-
-export interface Reloaded {
-  /** The configuration to apply: new values for reloadable keys, old values for all other keys. */
-  config: ConfigFile
-  keys: ClusterKeys
-  /** Changed keys that take effect now, such as `services` or `log.level`. */
-  changed: string[]
-  /** Changed keys that take effect only after a restart. */
-  needRestart: string[]
-}
-
-/** Reloadable keys by dotted path. */
-const RELOADED = new Map(KEYS.flatMap(({ path, reload }) => (reload === undefined ? [] : [[path.join('.'), reload]])))
-
-/** Whether adding or removing a whole section is reloadable, which requires all of its keys to be reloadable. */
-function isReloadedWhole(section: string): boolean {
-  const keys = KEYS.filter(({ path }) => path.length > 1 && path[0] === section)
-  return keys.length > 0 && keys.every(({ reload }) => reload === true)
-}
-
-type Tree = Readonly<Record<string, unknown>>
-
-/**
- * Rereads the configuration and merges it into the active one.
- * @param read reads the new configuration
- * @throws NodeError if the configuration or a key file is invalid
- */
-export function reread(files: Files, current: ConfigFile, read: () => ConfigFile): Reloaded {
-  const next = read()
-  const keys = readClusterKeys(files, next)
-  const waiting = new Set<string>()
-  for (;;) {
-    const merged = mergedOf(current, next, waiting)
-    // Mixing old and new values can give an invalid configuration. For example, a new VIP may lie in a new address
-    // range, and the range takes effect only after a restart.
-    const broken = checkRules(merged.config as Sections).flatMap(({ path }) => [
-      String(path[0]),
-      path.slice(0, 2).map(String).join('.'),
-    ])
-    const offenders = merged.changed.filter((key) => broken.includes(key))
-    if (offenders.length === 0) return { ...merged, keys }
-    for (const key of offenders) waiting.add(key)
-  }
-}
-
-/** Merges two configurations key by key. @param waiting reloadable keys that must keep their old value */
-function mergedOf(current: ConfigFile, next: ConfigFile, waiting: ReadonlySet<string>): Omit<Reloaded, 'keys'> {
-  const changed: string[] = []
-  const needRestart: string[] = []
-  const isLive = (key: string) => {
-    const reload = RELOADED.get(key)
-    if (reload === undefined && isReloadedWhole(key)) return !waiting.has(key)
-    // In NAT mode, some keys are not reloadable, because the fallback eBPF program is loaded with the services that
-    // were configured at startup.
-    return !waiting.has(key) && (reload === true || (reload === 'not with nat' && current.addressing !== 'nat'))
-  }
-  /** Returns the new value if `key` is reloadable, otherwise the old value. */
-  const choose = (key: string, before: unknown, after: unknown): unknown => {
-    if (JSON.stringify(before) === JSON.stringify(after)) return before
-    if (key !== '' && !key.includes('.') && !RELOADED.has(key) && isSection(before) && isSection(after))
-      return merge(`${key}.`, before, after)
-    ;(isLive(key) ? changed : needRestart).push(key)
-    return isLive(key) ? after : before
-  }
-  const merge = (prefix: string, before: Tree, after: Tree): Tree => {
-    const names = new Set([...Object.keys(before), ...Object.keys(after)])
-    const chosen = [...names].map((name) => [name, choose(`${prefix}${name}`, before[name], after[name])] as const)
-    return Object.fromEntries(chosen.filter(([, value]) => value !== undefined))
-  }
-  // The cast is safe, because every key comes from one of two configurations with the same shape.
-  const config = merge('', current, next) as ConfigFile
-  return { config, changed, needRestart }
-}
-
-function isSection(value: unknown): value is Tree {
-  return typeof value === 'object' && value !== null && !Array.isArray(value)
 }

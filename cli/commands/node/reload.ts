@@ -2,6 +2,7 @@
 import { Command } from '@oclif/core'
 import type { ReloadJson } from '../../../node/base/schema/control-api.ts'
 import { controlPost } from '../../../node/interfaces/api/control-client.ts'
+import { SERVICES_NOT_IN_FORCE } from '../../../node/base/constants.ts'
 import { NodeError } from '../../../node/base/errors.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
@@ -17,11 +18,12 @@ export default class NodeReload extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeReload)
     const result = await controlPost<ReloadJson>(flags.socket, '/v1/reload')
-    const { changed, needRestart, overridden } = result
+    const { changed, needRestart, overridden, notInForce } = result
     if (flags.json) this.log(jsonText(result))
     else {
       this.log(changed.length === 0 ? 'no changes applied' : `applied: ${changed.join(', ')}`)
       if (overridden) this.log(`overridden by dpr policy set: ${overridden.join(', ')}; run dpr policy reset to apply`)
+      if (notInForce) this.log(SERVICES_NOT_IN_FORCE)
     }
     if (needRestart.length > 0)
       throw new NodeError('E_RELOAD_PARTIAL', `restart required for: ${needRestart.join(', ')}`)
