@@ -1,0 +1,46 @@
+/**
+ * The RPC messages that transfer the shared document.
+ *
+ *     document.header   request: empty                                response: the signed header as JSON; empty if none
+ *     document.page     request: hash (16 bytes), page number (1)     response: that part of the body
+ */
+import type { Topic } from '../../../gossip/topic.ts'
+import { parseJson } from '../../base/bounded-json.ts'
+import { parseHeader, type DocumentHeader } from './document.ts'
+import { signedTextSchema, verifyText, type SignedText } from './operator-key.ts'
+
+export const PAGE_BYTES = 61_440
+const HASH_BYTES = 16
+/** A header with all ancestors takes 1.7 KB. */
+export const HEADER_LIMITS = { bytes: 8_192, values: 64 }
+
+/** A header with a correct signature, whose signer may be untrusted. */
+export type VerifiedHeader = DocumentHeader & { readonly signed: SignedText }
+
+export const TOPIC_DOCUMENT_HEADER: Topic<true> = {
+  name: 'document.header',
+  questionBytes: 64,
+  answerBytes: HEADER_LIMITS.bytes,
+  read: () => true,
+}
+
+export const TOPIC_DOCUMENT_PAGE: Topic<{ hash: string; page: number }> = {
+  name: 'document.page',
+  questionBytes: 64,
+  answerBytes: PAGE_BYTES,
+  read(bytes) {
+    const page = bytes[HASH_BYTES]
+    return page === undefined ? undefined : { hash: Buffer.from(bytes).toString('hex', 0, HASH_BYTES), page }
+  },
+}
+
+export function encodePageRequest(hash: string, page: number): Uint8Array {
+  return Uint8Array.of(...Buffer.from(hash, 'hex'), page)
+}
+
+export function readHeader(bytes: Uint8Array): VerifiedHeader | undefined {
+  const signed = signedTextSchema.safeParse(parseJson(bytes, HEADER_LIMITS)).data
+  if (signed === undefined || verifyText(signed, 'document', []) === 'forged') return undefined
+  const header = parseHeader(signed)
+  return header && { ...header, signed }
+}
