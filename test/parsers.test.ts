@@ -26,6 +26,8 @@ import { PROBE_NAT, readPathProbe, writePathProbe } from '../datapath/packet/pat
 import { sipKey } from '../system/siphash.ts'
 import { packValue } from '../gossip/members/bounded-msgpack.ts'
 import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
+import * as documents from '../node/features/configuration/document-messages.ts'
+import { documentOf } from './world/documents.ts'
 import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/features/ownership/vips/failover-runner.ts'
 import { encodeClients, HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from '../node/features/flows/affinity/messages.ts'
@@ -511,6 +513,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     ],
     parse: (bytes) => responses.TOPIC_RESPONSES.read(bytes) !== undefined,
   },
+  'a document header': {
+    valid: [Buffer.from(JSON.stringify(documentOf([]).signed.header))],
+    parse: (bytes) => documents.readHeader(bytes) !== undefined,
+  },
+  'a request for a document page': {
+    valid: [documents.encodePageRequest('ab'.repeat(16), 3)],
+    parse: (bytes) => documents.TOPIC_DOCUMENT_PAGE.read(bytes) !== undefined,
+  },
   'a report of web responses': {
     valid: [
       responses.encode([
@@ -621,6 +631,8 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_HANDSHAKE: ['a request about a failed handshake'],
   TOPIC_BANS_PUSH: ['a page of bans'],
   TOPIC_BANS_PULL: ['a request for bans', 'a page of bans'],
+  TOPIC_DOCUMENT_HEADER: ['a document header'],
+  TOPIC_DOCUMENT_PAGE: ['a request for a document page'],
   TOPIC_DEPLOY: ['a deploy request', 'a deploy response'],
   TOPIC_RESPONSES: ['a request about web responses', 'a report of web responses'],
   TOPIC_HELD: ['a request for sticky clients', 'a list of sticky clients'],

@@ -98,6 +98,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ['preferred owner of', someOf(status.homes, ADDRESSES_MAX) || 'none'],
     ...(status.reachedAt === undefined ? [] : [['public address', reached(status.reachedAt)] as [string, string]]),
     ...(status.services ? [['services', servicesText(status, paint)] as [string, string]] : []),
+    ...sourceRows(status),
     ...selectionRows(status, paint),
     ...addressRows(status.addresses, paint),
     ...dnsRows(status, paint),
@@ -185,6 +186,13 @@ function servicesText({ services = [], serviceSettings, conditions = [], evidenc
   return serviceGroups(shown)
     .map(({ text, tone }) => (tone === 'good' ? text : paint(tone, text)))
     .join('; ')
+}
+
+function sourceRows({ configuration }: StatusJson): [string, string][] {
+  if (configuration === undefined || configuration.source === 'kubernetes') return []
+  const { source, document } = configuration
+  if (source === 'file' || document === null) return [['services from', "this node's file"]]
+  return [['services from', `shared document, version ${document.version}${document.inForce ? '' : ', being applied'}`]]
 }
 
 /** Returns a row for each service that selects among its nodes: `primary: db2 (single-primary, fail closed)`. */

@@ -156,6 +156,7 @@ class Daemon {
     const joined = await joinCluster(this.#context, this.#owners, this.#supervised)
     const { bringUp, parts, metrics, clients } = await this.#assemble(joined)
     exits.asked.throwIfAborted()
+    await parts.awaitDocument()
     this.#follower = await bringUp.run()
     this.#follow(joined, parts, metrics, this.#follower)
     this.#rounds.every(NOTE_SERVED_MS, () => clients.note(servedOf(parts.control.clusterState)))
@@ -347,6 +348,7 @@ class Daemon {
   async #undoAll(exit: Exit): Promise<unknown[]> {
     this.#ending = true
     this.#rounds.stop()
+    this.#parts?.documentSync.close()
     await this.#follower?.stop()
     return this.#context.undo.undoAll(exit)
   }

@@ -2,6 +2,7 @@
 import { generateIdentity, parseIdentity } from '../../gossip/members/identity.ts'
 import type { Config } from '../base/config/keys.ts'
 import { NodeError } from '../base/errors.ts'
+import { Documents } from '../features/configuration/documents.ts'
 import { type ClusterKeys, readClusterKeys } from '../features/members/cluster-keys.ts'
 import { Cluster } from '../features/members/cluster.ts'
 import { loadOrCreateIdentity, type Identity } from '../features/members/identity-file.ts'
@@ -38,6 +39,9 @@ export interface Joined {
   mesh: WireguardMesh | undefined
   cluster: Cluster
   reach: PublicIpWatch
+  documents: Documents
+  /** Whether a seed has accepted this node's cluster key. */
+  hasSeed: boolean
 }
 
 /** Joins without serving traffic yet. Needs the lock, and does not change the host's network configuration. */
@@ -47,6 +51,8 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   const { asked } = context.exits
   const reachedBefore = isReachOpen(reloader.config) ? readReach(files, reloader.config) : undefined
   if (reachedBefore !== undefined) reloader.learnReach(reachedBefore)
+  const documents = new Documents({ files, reloader, eventLog, log, warnings })
+  undo.add('document file', () => documents.close())
   const { config } = reloader
   for (const directory of [config.stateDirectory, config.runtimeDirectory])
     await host.directories.removeHalfWritten(directory).catch(() => undefined)
@@ -74,6 +80,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     ownRecord(by, reloader.services.current.table, attachments, bootId, {
       ...STARTING,
       hasPrograms,
+      document: documents.record,
       ...advertisedOf(readVerdicts(files, config.runtimeDirectory, bootId)),
       wireguardKey: mesh?.publicKeyBefore,
       floatingIps: initialState(files, config, bootId)?.record,
@@ -106,7 +113,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     cluster.membership.setRecord(recordBy(reloader.config))
     asked.throwIfAborted()
   }
-  return { table, attachments, left, keys, mesh, cluster, reach }
+  return { table, attachments, left, keys, mesh, cluster, reach, documents, hasSeed: isAnybodyThere }
 }
 
 async function openIdentity(

@@ -8,6 +8,7 @@ import { RoleWatch } from '../features/ownership/roles/role-watch.ts'
 import { PrivateNetwork } from '../features/tunnels/wireguard/private-network.ts'
 import { wireAccess } from './wiring/access.ts'
 import { wireCore } from './wiring/core.ts'
+import { wireDocuments } from './wiring/documents.ts'
 import { wireFlows } from './wiring/flows.ts'
 import { wireHealth } from './wiring/health.ts'
 import { wireDrains, wireDeploys } from './wiring/maintenance.ts'
@@ -76,6 +77,7 @@ export function makeParts(wiring: Wiring) {
     fitness,
     forgetting,
     bans,
+    ...wireDocuments(wiring, core),
     names,
     roles: new RoleWatch(eventLog),
     delivery: choice.delivery,

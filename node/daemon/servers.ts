@@ -134,6 +134,8 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.failover.conditions,
     ...(parts.floatingIps?.failover.conditions ?? []),
     ...parts.names.conditions,
+    ...parts.documents.conditions,
+    ...parts.documentSync.conditions,
     ...withCode('tun-fallback', choice.isFallback ? [`using the slower TUN datapath: ${choice.reason}`] : []),
   ]
   return tracker.update(all, clusterState.config.name, host.clock.boottimeMs())
@@ -171,6 +173,7 @@ function statusOf(sources: Sources): StatusJson {
   return {
     ...status,
     evidence: parts.evidence.json(),
+    configuration: parts.documents.status(),
     overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs),
   }
 }
@@ -292,6 +295,7 @@ function makeMetrics(sources: Sources): Metrics {
     name: reloader.config.name,
     policy: cluster.policy.policy.name,
     isSteering: steering() === 'on',
+    documentVersion: parts.documents.record.version,
     control: controlFigures(
       control.now(),
       control.published,

@@ -17,16 +17,17 @@ const TIMELINE_ENTRIES_MAX = 60
 export interface Setup extends Partial<SiteSpec> {
   /** Replaces top-level configuration keys on all nodes. */
   config?: object
+  seed?: number
   /** Runs before the daemons start. */
   prepare?: (cluster: Cluster) => unknown
 }
 
 /** Runs a script on three nodes that have formed a cluster. A failure prints the end of the timeline. */
 export async function inCluster(
-  { config, prepare, ...spec }: Setup,
+  { config, prepare, seed = 1, ...spec }: Setup,
   script: (cluster: Cluster) => Promise<unknown>,
 ): Promise<void> {
-  await simulate({ ...DEFAULT_SITE, nodes: 3, load: 'flows', policy: 'ring', ...spec }, 1, async (site) => {
+  await simulate({ ...DEFAULT_SITE, nodes: 3, load: 'flows', policy: 'ring', ...spec }, seed, async (site) => {
     const cluster = new Cluster(site)
     for (const node of site.nodes) node.config = { ...node.config, ...config }
     prepare?.(cluster)

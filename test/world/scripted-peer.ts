@@ -46,6 +46,10 @@ export class ScriptedPeer {
     this.process.post(() => void this.#start())
   }
 
+  get membership(): Membership {
+    return this.#membership
+  }
+
   get peers(): Member[] {
     return this.#membership.members().filter(({ self }) => !self)
   }

@@ -62,6 +62,7 @@ export function wireCore(wiring: Wiring) {
     drained: saved.drainedSince !== undefined,
     verdicts: advertisedOf(saved.verdicts),
     floatingIps: saved.floatingIps?.record,
+    document: wiring.documents.record,
     indexFile: saved.indexFile,
     mesh,
     prober,

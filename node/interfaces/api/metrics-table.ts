@@ -31,6 +31,7 @@ export interface MetricSource extends ClusterFigures {
   name: string
   policy: string
   isSteering: boolean
+  documentVersion?: number
   control: ControlFigures
   /** Flow handoff counters by name. */
   handoff: Readonly<Record<string, number>>
@@ -175,6 +176,9 @@ export const METRIC_GROUPS = {
       [],
       (s) => [[s.isSteering ? 1 : 0]],
     ),
+    gauge('document_version', "Version of the node's shared document; 0 if it has none.", [], (s) => [
+      [s.documentVersion ?? 0],
+    ]),
     gauge('warnings', 'Number of warnings in `dpr status`, by category.', ['about'], (s) => {
       const warnings = s.control.conditions.filter((one) => one.reportedBy !== undefined && isWarning(one))
       const groups = Map.groupBy(warnings, ({ code }) => conditionType(code)!.category)

@@ -22,6 +22,7 @@ export interface ReportSources {
   failover: { readonly unsettled: readonly string[] }
   floatingIps: { readonly unsettled: readonly string[] } | undefined
   health: { readonly unsettled: readonly string[] }
+  documentSync?: { readonly unsettled: readonly string[] }
   handoff: { isPulled(address: string): boolean }
   settings: () => Setting[]
   /** The seeds, with host names resolved. */
@@ -85,6 +86,7 @@ export class NodeReporter {
       paths: [naming('probing the path to', probed)],
       health: [naming('waiting for more health check results of', health.unsettled)],
       tables: [
+        ...(this.#of.documentSync?.unsettled ?? []),
         !isHostUpdated() && "the host's addresses, routes and steering filters are not up to date",
         !this.#hasTables(state) && 'the datapath does not have the latest routing tables',
         naming('syncing the flows of VIP', unsynced),

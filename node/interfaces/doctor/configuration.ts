@@ -2,6 +2,7 @@
  * Checks the configuration as `dpr node start` would load it, including the cluster key and the interfaces that it
  * refers to.
  */
+import { withStoredDocument } from '../../features/configuration/document-file.ts'
 import { readClusterKeys } from '../../features/members/cluster-keys.ts'
 import { isReachOpen, readReach, withReach } from '../../features/members/reached-at.ts'
 import { CONFIG_FILE_DEFAULT, type ConfigFile } from '../../base/config/keys.ts'
@@ -22,7 +23,7 @@ export function readConfiguration(
 ): { config?: ConfigFile; judgements: readonly CheckResult[] } {
   const path = file ?? (env['DPR_CONFIG'] || CONFIG_FILE_DEFAULT)
   try {
-    const config = loadConfig({ file, env, flags: {} })
+    const config = withStoredDocument(linuxFiles, loadConfig({ file, env, flags: {} }))
     return {
       config,
       judgements: [
