@@ -224,6 +224,8 @@ export interface MemberRecord {
    * unless the member claims to be the service's active node; the highest term wins. Absent if there are none.
    */
   roles?: (readonly [id: number, term: number])[]
+  /** The member's progress in putting its document in force. Absent when it has finished. */
+  transitionStep?: number
   /** The single ports that the member's services have on all VIPs, each with its worst health across the VIPs. */
   services: ServiceRecord[]
   /** Ports that refuse connections on only some VIPs. Absent in older versions, which means unknown. */

@@ -202,6 +202,7 @@ export function wrongField(
     labels: (v) => v === undefined || isLabels(v),
     offers: (v) => v === undefined || isOffers(v),
     unservedOffers: (v) => v === undefined || (isArrayOf(v, UNSERVED_MAX, isUnserved) && v.every(isOfferedService)),
+    transitionStep: (v) => v === undefined || isInteger(v, 0, 255),
     roles: (v) => v === undefined || isArrayOf(v, ROLES_MAX, isRole),
     unserved: (v) => v === undefined || isArrayOf(v, UNSERVED_MAX, isUnserved),
     localClients: (v) => v === undefined || typeof v === 'boolean',
@@ -341,6 +342,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     ...(map.unservedOffers !== undefined && {
       unservedOffers: frozenList(map.unservedOffers, (one) => ({ ...freezeUnserved(one), id: one.id })),
     }),
+    ...(map.transitionStep !== undefined && { transitionStep: map.transitionStep }),
     ...(map.roles !== undefined && { roles: frozenList(map.roles, ([id, term]) => [id, term] as const) }),
     ...(map.localClients === true && { localClients: true }),
     ...(map.routesIpv6 === true && { routesIpv6: true }),

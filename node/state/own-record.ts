@@ -60,6 +60,7 @@ export interface OwnState {
   shares?: ReadonlyMap<string, number>
   drainedServices?: DrainedServices
   unfit?: Unfit | undefined
+  transitionStep?: number | undefined
   document?: OwnRecord['document'] | undefined
   /** The services that this node leaves to others while it is cut off from their clients. */
   yielded?: DrainedServices
@@ -157,6 +158,7 @@ export function ownRecord(
     ...(floatingIps !== undefined && { floatingIps }),
     ...(own.unfit !== undefined && { unfit: own.unfit }),
     ...(own.document !== undefined && { document: own.document }),
+    ...(own.transitionStep !== undefined && { transitionStep: own.transitionStep }),
     draining: drained || !isServing,
     restartLeaseMs: stage === 'starting' || stage === 'restarting' ? config.exits.restartLeaseMs : 0,
     capacity: config.capacity,

@@ -177,6 +177,10 @@ export class RecordPublisher {
     this.#options.changed()
   }
 
+  setTransitionStep(transitionStep: number | undefined): void {
+    if (transitionStep !== this.#own.transitionStep) this.#publishChange({ transitionStep })
+  }
+
   setTerms(terms: ReadonlyMap<string, number>): void {
     this.#publishChange({ terms })
     this.#options.changed()
