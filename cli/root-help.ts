@@ -7,10 +7,12 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
   ['GETTING STARTED', ['init', 'doctor', 'node:start', 'token', 'join', 'status', 'peers']],
   ['MONITORING AND TROUBLESHOOTING', ['services', 'top', 'console', 'events', 'flows', 'trace']],
   [
+    'CONFIGURATION',
+    ['config:show', 'config:apply', 'config:rollback', 'config:reset', 'config:check', 'config:keygen', 'node:reload'],
+  ],
+  [
     'MAINTENANCE',
     [
-      'config:check',
-      'node:reload',
       'node:drain',
       'node:undrain',
       'node:deploy',

@@ -60,6 +60,12 @@ export class NodeReporter {
     return { digests: { ...digests, tables: settingsDigest(this.#of.settings()) }, pending }
   }
 
+  /** Whether the datapath and the host's filters match the cluster state. */
+  get isInstalled(): boolean {
+    const state = this.#of.control.latest()
+    return state.own.announces && this.#of.isHostUpdated() && this.#hasTables(state)
+  }
+
   #reasons(state: ClusterState, membersSeenMs: number): Partial<Record<Subject, Reason[]>> {
     const { failover, floatingIps, health, handoff, seeds, isExiting, isHostUpdated, nowMs } = this.#of
     if (isExiting()) return { members: ['the daemon is stopping or restarting'] }

@@ -1,0 +1,20 @@
+/** `dpr config reset`: returns every node to the services of its own file. */
+import { Command, Flags } from '@oclif/core'
+import { changeFlags, runChange } from '../../configuration/command.ts'
+
+export default class ConfigReset extends Command {
+  static override summary = 'Return all nodes to the services in their own files.'
+  static override description =
+    "Run it before a downgrade. It is refused if a node's file differs from the services in force, so first copy the " +
+    "output of dpr config show into each node's file, and reload."
+  static override examples = ['<%= config.bin %> config reset --dry-run', '<%= config.bin %> config reset']
+  static override flags = {
+    force: Flags.boolean({ summary: 'reset even if a file differs or a node is away' }),
+    ...changeFlags,
+  }
+
+  override async run(): Promise<void> {
+    const { flags } = await this.parse(ConfigReset)
+    await runChange(this, { kind: 'reset', force: flags.force }, flags)
+  }
+}

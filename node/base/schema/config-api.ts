@@ -1,0 +1,54 @@
+/** Response types of the control API routes behind `dpr config apply` (docs/reference/api.md). */
+import type { Problem } from '../errors.ts'
+
+/** Maximum duration of a request that queries all nodes. */
+export const CONFIG_QUERY_MS_MAX = 60_000
+
+/** `GET /v1/config` */
+export interface ConfigJson {
+  node: string
+  operatorKeys: readonly string[]
+  document: { header: { text: string; signer: string; signature: string }; body: string } | null
+  /** What the next document must follow. */
+  parent: { version: number; hash: string; ancestors: string[] } | null
+  /** The services of the node's file as it was last loaded, in the form of a document. */
+  fileServices: unknown[]
+}
+
+/** One node's part of a query: its response, why it is away, or why its response is unusable. */
+export type NodeResult<Response> = { name: string; id: string; self: boolean } & (
+  { state: 'responded'; response: Response } | { state: 'away' | 'skipped' | 'too-old' | 'failed'; why: string }
+)
+
+export interface DocumentReport {
+  /** The header of the node's document, not yet verified. */
+  header: NonNullable<ConfigJson['document']>['header'] | null
+  operatorKeys: readonly string[]
+  /** Why the document is not stored or not in force yet. */
+  pending: string | null
+  /** Whether the node needs a new version even for the same services. */
+  needsApply: boolean
+}
+
+/** `POST /v1/config/nodes` */
+export interface ConfigNodesJson {
+  nodes: NodeResult<DocumentReport>[]
+  /** The version that each member has last advertised, by id. */
+  advertised: Record<string, number>
+  /** The services for which the queried node knows no healthy server. */
+  unhealthy: string[]
+}
+
+export interface Validation {
+  problems: readonly Problem[]
+  /** Equal on nodes whose files have the same services. */
+  fileHash: string
+  /** The first services and keys in which the node's file differs from the validated services. */
+  fileDifferences: string[]
+}
+
+/** `POST /v1/config/validate` */
+export interface ValidateJson {
+  nodes: NodeResult<Validation>[]
+  warnings: string[]
+}

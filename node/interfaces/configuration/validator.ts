@@ -1,0 +1,103 @@
+/**
+ * Tells a member whether this node could apply and store some services. Any member may ask, so a validation changes
+ * nothing, runs no health check, and is charged to that member's CPU budget.
+ */
+import { createHash } from 'node:crypto'
+import type { CpuAccount } from '../../../gossip/topic.ts'
+import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
+import { diffServices } from '../../base/config/services-diff.ts'
+import { problemsOf, type Problem } from '../../base/errors.ts'
+import type { Validation } from '../../base/schema/config-api.ts'
+import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
+import type { Files } from '../../host/files.ts'
+import { ITEMS_MAX, printable, type Page } from './messages.ts'
+
+/** Each member has one unfinished upload, and the oldest is dropped. */
+const UPLOADS_MAX = 8
+const SERVICES_LIMITS: JsonLimits = { bytes: SERVICES_BYTES_MAX, values: 131_072 }
+const HEADER_BYTES = 4_096
+/** The CPU time charged for a trial write. It limits a member to 2.5 writes or 500 kB per second. */
+const WRITE_MS = { each: 20, perByte: 1e-4 }
+
+export interface ValidatorSources {
+  files: Pick<Files, 'replace' | 'remove'>
+  stateDirectory: string
+  fileServices: () => unknown[]
+  servicesInForce: () => unknown[]
+  /** The services of the file and those in force, both with their named checks resolved. */
+  resolved: () => [file: readonly unknown[], inForce: readonly unknown[]]
+  check: (services: unknown[] | null) => readonly Problem[]
+}
+
+export class Validator {
+  readonly #of: ValidatorSources
+  readonly #uploads = new Map<string, Buffer>()
+  #written: Promise<Problem[]> = Promise.resolve([])
+
+  constructor(sources: ValidatorSources) {
+    this.#of = sources
+  }
+
+  /** @returns the result after the last page */
+  async receive(from: string, page: Page, cpu: CpuAccount): Promise<Validation | undefined> {
+    const json = this.#assemble(from, page)
+    if (json === undefined) return undefined
+    const services = parseJson(json, SERVICES_LIMITS)
+    if (!Array.isArray(services))
+      throw new Error(`the services exceed ${SERVICES_LIMITS.values} values, or are malformed`)
+    const { check, fileServices, servicesInForce, resolved } = this.#of
+    const own = fileServices()
+    const fileHash = createHash('sha256').update(JSON.stringify(own)).digest('hex')
+    let problems = check(page.toFiles ? null : services)
+    // A request is never compared with resolved checks, or a member could test guesses of their secrets.
+    const [file, shared] = page.toFiles ? resolved() : [own, services]
+    const fileDifferences = problems.length > 0 ? [] : differences(file, shared)
+    if (problems.length === 0) {
+      // The stored body is a JSON string that also has the previous services.
+      const bytes = HEADER_BYTES + Buffer.byteLength(JSON.stringify(JSON.stringify([services, servicesInForce()])))
+      cpu.add(WRITE_MS.each + WRITE_MS.perByte * bytes)
+      problems = await (this.#written = this.#written.then(() => this.#tryWrite(bytes)))
+    }
+    return {
+      problems: problems
+        .slice(0, ITEMS_MAX)
+        .map(({ message, remedy }) => ({ message: printable(message), remedy: printable(remedy) })),
+      fileHash,
+      fileDifferences: fileDifferences.slice(0, ITEMS_MAX).map(printable),
+    }
+  }
+
+  #assemble(from: string, { total, offset, bytes }: Page): Buffer | undefined {
+    const before = offset === 0 ? Buffer.alloc(0) : this.#uploads.get(from)
+    this.#uploads.delete(from)
+    if (before?.length !== offset) throw new Error('too many validations at a time')
+    const json = Buffer.concat([before, bytes])
+    if (json.length === total) return json
+    if (this.#uploads.size >= UPLOADS_MAX) this.#uploads.delete(this.#uploads.keys().next().value!)
+    this.#uploads.set(from, json)
+    return undefined
+  }
+
+  async #tryWrite(bytes: number): Promise<Problem[]> {
+    const { files, stateDirectory } = this.#of
+    const path = `${stateDirectory}/write-test`
+    try {
+      await files.replace(path, ' '.repeat(bytes), 0o600)
+      files.remove(path)
+      return []
+    } catch (error) {
+      const message = `cannot store the document: ${problemsOf(error)[0]!.message}`
+      return [{ message, remedy: `free up space in ${stateDirectory}, or make it writable` }]
+    }
+  }
+}
+
+/** Names services and keys but no values, because a check in the file may contain a secret. */
+function differences(file: readonly unknown[], services: readonly unknown[]): string[] {
+  const { added, removed, changed } = diffServices(file, services)
+  return [
+    ...changed.map(({ name, keys }) => `${name} (${keys.map(({ key }) => key).join(', ')})`),
+    ...removed.map(({ name }) => `${name} (only in the file)`),
+    ...added.map(({ name }) => `${name} (not in the file)`),
+  ]
+}
