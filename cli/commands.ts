@@ -9,6 +9,10 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   init: () => import('./commands/init.ts'),
   token: () => import('./commands/token.ts'),
   join: () => import('./commands/join.ts'),
+  'config:apply': () => import('./commands/config/apply.ts'),
+  'config:show': () => import('./commands/config/show.ts'),
+  'config:rollback': () => import('./commands/config/rollback.ts'),
+  'config:reset': () => import('./commands/config/reset.ts'),
   'config:check': () => import('./commands/config/check.ts'),
   'config:keygen': () => import('./commands/config/keygen.ts'),
   doctor: () => import('./commands/doctor.ts'),
@@ -52,7 +56,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
 }
 
 export const TOPICS = {
-  config: { description: 'Validate the configuration file.' },
+  config: { description: 'Change the services of all nodes, manage keys, and validate the configuration file.' },
   node: { description: 'Start, drain, deploy, reload, stop and remove this node.' },
   health: { description: 'Accept a changed response of a health check.' },
   policy: { description: 'Show or change the balancing policy of the running cluster.' },

@@ -68,6 +68,7 @@ import { addressesIn, queryFor, readReply, sign } from '../node/host/dns/dns-mes
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/host/dns/replies.ts'
 import { hostJson } from '../node/interfaces/cluster-query/responder.ts'
 import * as evidence from '../node/features/health/evidence/messages.ts'
+import * as configuration from '../node/interfaces/configuration/messages.ts'
 import { readNodeReport } from '../node/interfaces/convergence/messages.ts'
 import * as clusterQuery from '../node/interfaces/cluster-query/messages.ts'
 import { status } from './node/interfaces/api/control-fixtures.ts'
@@ -450,6 +451,18 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   'a list of probe results': evidenceParser(evidence.PROBE_QUERY.response, [
     { address: '10.1.0.101', isAnswering: true, why: 'x', services: ['web'] },
   ]),
+  'a document report': {
+    valid: [Buffer.from(JSON.stringify({ header: null, operatorKeys: [], pending: 'x', needsApply: false }))],
+    parse: (bytes) => configuration.readDocumentReport(bytes) !== undefined,
+  },
+  'a page of services to validate': {
+    valid: configuration.encodePages(Buffer.from('[{"protocol":"tcp","port":80}]'), false),
+    parse: (bytes) => configuration.TOPIC_CONFIG_VALIDATE.read(bytes) !== undefined,
+  },
+  'a validation result': {
+    valid: [Buffer.from('{"problems":[{"message":"a","remedy":"b"}],"fileHash":"c","fileDifferences":["d"]}')],
+    parse: (bytes) => configuration.readValidation(bytes) !== undefined,
+  },
   'a convergence report': {
     valid: [Buffer.from(JSON.stringify({ digests: { members: 'a' }, pending: [{ about: 'paths', why: 'probing' }] }))],
     parse: (bytes) => readNodeReport(bytes) !== undefined,
@@ -638,6 +651,8 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_HELD: ['a request for sticky clients', 'a list of sticky clients'],
   TOPIC_PORTS: ['a port report'],
   TOPIC_PATH_TEST: ['a path test request', 'a list of sent test probes', 'a list of arrived test probes'],
+  TOPIC_CONFIG_REPORT: ['a document report'],
+  TOPIC_CONFIG_VALIDATE: ['a page of services to validate', 'a validation result'],
   TOPIC_CONVERGENCE: ['a convergence report'],
   TRAFFIC_QUERY: ['a traffic query', 'a traffic report'],
   SERVER_QUERY: ['a server query', 'a server finding'],

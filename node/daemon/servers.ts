@@ -24,6 +24,7 @@ import { HostHistory, SAMPLE_MS } from '../interfaces/cluster-query/history.ts'
 import { clusterQueryRoutes } from '../interfaces/cluster-query/routes.ts'
 import { ClusterQuery } from '../interfaces/cluster-query/cluster-query.ts'
 import { ClusterWatch } from '../interfaces/cluster-query/watch.ts'
+import { serveConfig } from '../interfaces/configuration/routes.ts'
 import { convergenceRoutes } from '../interfaces/convergence/convergence.ts'
 import { TOPIC_CONVERGENCE } from '../interfaces/convergence/messages.ts'
 import { NodeReporter } from '../interfaces/convergence/node-report.ts'
@@ -228,8 +229,8 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
   return { clusterQuery, watch: new ClusterWatch({ clusterQuery, now: boottimeMs }) }
 }
 
-/** Creates the handler for the peers' convergence queries, and the route that starts one. */
-function convergenceOf({ host, parts, cluster, exits, isHostUpdated, undo }: ServerSources): Routes {
+/** Creates the handlers for the peers' queries about convergence and the shared document, and their routes. */
+function convergenceOf({ host, parts, reloader, cluster, exits, isHostUpdated, undo }: ServerSources): Routes {
   const { membership } = cluster
   const reporter = new NodeReporter({
     ...parts,
@@ -243,7 +244,17 @@ function convergenceOf({ host, parts, cluster, exits, isHostUpdated, undo }: Ser
   })
   const close = membership.onAsk(TOPIC_CONVERGENCE, () => Buffer.from(JSON.stringify(reporter.report())))
   undo.add('convergence reports', close)
-  return convergenceRoutes({ membership, report: () => reporter.report() })
+  const config = serveConfig({
+    host,
+    membership,
+    documents: parts.documents,
+    file: () => reloader.file,
+    check: (services) => reloader.checkShared(services),
+    clusterState: () => parts.control.latest(),
+    isInstalled: () => reporter.isInstalled,
+  })
+  undo.add('configuration queries', config.close)
+  return { ...convergenceRoutes({ membership, report: () => reporter.report() }), ...config.routes }
 }
 
 /** Creates the handler for the peers' path tests, and the route that starts one. */
