@@ -7,6 +7,7 @@ interface GateKeys {
   readonly failClosed?: boolean | undefined
   readonly onMarkedDown?: 'shutdown-sessions' | 'keep-sessions' | undefined
   readonly targetPort?: number | undefined
+  readonly transition?: { readonly hasGate: boolean }
 }
 
 export function failsClosed({ failClosed, mode }: GateKeys): boolean {
@@ -30,6 +31,7 @@ export function hasGate(service: GateKeys): boolean {
     needsEnforcement(service) ||
     shutsDownSessions(service) ||
     service.mode !== undefined ||
-    service.backups !== undefined
+    service.backups !== undefined ||
+    service.transition?.hasGate === true
   )
 }

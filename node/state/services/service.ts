@@ -15,6 +15,35 @@ export interface Service extends Omit<ServiceEntry, 'name' | 'port' | 'ports'> {
   readonly ports: readonly PortRange[]
   /** Set if a source reports the healthy backend nodes. They replace `nodes`, health checks and gossip. */
   readonly hasBackends?: true
+  /** Set while a shared document changes the service (staged.ts). The other keys then describe this backend node. */
+  readonly transition?: ServiceTransition
+}
+
+interface ServiceTransition {
+  /** The definition by which this node places new flows. */
+  readonly entry: Service
+  /** The ports of this node's server. */
+  readonly ports: readonly PortRange[]
+  /** The names that the service may have in the other stage, most likely first. */
+  readonly names: readonly string[]
+  /** Those `names` that no service has in this stage. */
+  readonly aliases: readonly string[]
+  /** Whether the ports are new. Their flows stay local and untranslated, as without DPR. */
+  readonly isLocal: boolean
+  /** Whether the old or the new definition has a gate. */
+  readonly hasGate: boolean
+  /** Whether the two definitions may select different nodes. */
+  readonly isReselected: boolean
+}
+
+/** Returns the definition by which this node places a service's new flows. */
+export function entryOf(service: Service): Service {
+  return service.transition?.entry ?? service
+}
+
+/** Returns the first value that is found under a name of the service, which may be changing. */
+export function byAnyName<T>({ name, transition }: Service, find: (name: string) => T | undefined): T | undefined {
+  return transition === undefined ? find(name) : transition.names.map(find).find((value) => value !== undefined)
 }
 
 /** Backend nodes by name. With numbers of endpoints, connections are spread over those instead of by the policy. */

@@ -24,7 +24,7 @@ export function uncovered(service: Service, table: Pick<ServiceTable, 'listing'>
 }
 
 /** Returns the table with the uncovered parts of removed services added, as far as they fit in the member record. */
-export function withWithdrawn(table: ServiceTable, removed: readonly Service[]): ServiceTable {
+export function withWithdrawn(table: ServiceTable, removed: readonly Service[], suffix = 'removed'): ServiceTable {
   const added: Service[] = []
   const names = new Set(table.all.map(({ name }) => name))
   const listing: ServiceTable['listing'] = (protocol, vip) => [
@@ -34,7 +34,7 @@ export function withWithdrawn(table: ServiceTable, removed: readonly Service[]):
   for (const service of removed) {
     for (const part of uncovered(service, { listing })) {
       if (names.size >= OFFERS_MAX) break
-      const name = unusedName(part.name, names)
+      const name = unusedName(part.name, names, suffix)
       names.add(name)
       added.push({ ...part, name })
     }
@@ -42,8 +42,8 @@ export function withWithdrawn(table: ServiceTable, removed: readonly Service[]):
   return added.length === 0 ? table : new ServiceTable([...table.all, ...added])
 }
 
-function unusedName(name: string, used: ReadonlySet<string>): string {
+function unusedName(name: string, used: ReadonlySet<string>, suffix: string): string {
   let unused = name
-  for (let count = 1; used.has(unused); count++) unused = `${name} (removed${count === 1 ? '' : ` ${count}`})`
+  for (let count = 1; used.has(unused); count++) unused = `${name} (${suffix}${count === 1 ? '' : ` ${count}`})`
   return unused
 }

@@ -1,0 +1,98 @@
+/**
+ * The services of a node during a change of the shared document (docs/design/transitions.md). The node places new flows
+ * by one table, and is a backend node for both. Pure.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import { failsClosed, hasGate, shutsDownSessions } from '../../base/config/gates.ts'
+import { runsOn, type Selectable, type Service } from './service.ts'
+import type { ServiceTable } from './table.ts'
+import { withWithdrawn } from './withdrawn.ts'
+
+export interface Stage {
+  /** The table by which the node placed flows when the change began. */
+  readonly from: ServiceTable
+  /** Tables of unfinished earlier changes, which peers may still use. */
+  readonly earlier: readonly ServiceTable[]
+  /** Whether the node places flows by the new table. */
+  readonly hasSwitched: boolean
+}
+
+/** @param to includes the withdrawn services, and so has every port of `from` */
+export function stagedServices({ from, earlier, hasSwitched }: Stage, to: ServiceTable, self: Selectable): Service[] {
+  const before = withWithdrawn(from, changedIn(to, from), 'added')
+  const [table, other] = hasSwitched ? [to, before] : [before, to]
+  const lookups = [other, ...earlier].map((one) => counterparts(table, one))
+  return table.all.map((service) => {
+    const others = lookups.flatMap((lookup) => lookup(service))
+    const next = hasSwitched ? [] : lookups[0]!(service)
+    const entry = next.length === 1 ? { ...service, ...entryKeysOf(next[0]!, service) } : service
+    const isLocal = !hasSwitched && from.placeOf(service.name) < 0
+    if (!isLocal && others.every((one) => isAlike(one, service))) return entry
+    const all = [service, ...others]
+    const backend = [isLocal ? undefined : successorOf(service, next), ...all].find((one) => one && runsOn(one, self))
+    const { check, containers, targetPort, ports } = backend ?? service
+    const names = others.map(({ name }) => name)
+    const aliases = names.includes(service.name) ? [] : names.filter((name) => table.placeOf(name) < 0)
+    const placed = isLocal ? { ...entry, mode: undefined, backups: undefined, failback: undefined } : entry
+    return {
+      ...placed,
+      ...(backend && !runsOn(placed, self) && { nodes: [...placed.nodes!, self.name] }),
+      check,
+      containers,
+      targetPort,
+      failClosed: all.every(failsClosed),
+      onMarkedDown: !isLocal && all.every(shutsDownSessions) ? 'shutdown-sessions' : 'keep-sessions',
+      transition: {
+        entry,
+        ports,
+        aliases,
+        names: [...new Set([...aliases, service.name, ...names])],
+        isLocal,
+        hasGate: all.some(hasGate),
+        isReselected: others.some((one) => !isDeepStrictEqual(selectionKeysOf(one), selectionKeysOf(service))),
+      },
+    }
+  })
+}
+
+/** Returns the new definition whose server and check a node uses before it switches. */
+function successorOf(service: Service, next: readonly Service[]): Service | undefined {
+  // Another check could pass on a standby, which peers would take for a promotion.
+  if (service.mode === 'single-primary') return undefined
+  return next.length === 1 ? next[0] : next.find((one) => one.name === service.name && one.targetPort === undefined)
+}
+
+/** Access lists apply at once. So do the other keys on which nodes need not agree, if nothing else changes. */
+function entryKeysOf(next: Service, service: Service): Partial<Service> {
+  const { allow, deny, policy, affinity } = next
+  if (isDeepStrictEqual(next, service)) return {}
+  return { allow, deny, ...(isAlike(next, service) && { policy, affinity }) }
+}
+
+function isAlike(a: Service, b: Service): boolean {
+  const ignored = { allow: 0, deny: 0, policy: 0, affinity: 0 }
+  return isDeepStrictEqual({ ...a, ...ignored }, { ...b, ...ignored })
+}
+
+function selectionKeysOf(service: Service): unknown[] {
+  return [service.mode, service.nodes, service.backups, service.failback, failsClosed(service)]
+}
+
+function changedIn(table: ServiceTable, other: ServiceTable): Service[] {
+  return table.all.filter((service) => !isDeepStrictEqual(service, other.all[other.placeOf(service.name)]))
+}
+
+/** Returns a lookup of the services that get a service's connections in the other table. Names play no part. */
+function counterparts(table: ServiceTable, other: ServiceTable): (service: Service) => Service[] {
+  const changed = new Set(changedIn(table, other))
+  const found = new Map(table.all.map((one) => [one, new Set(changed.has(one) ? [] : [one])]))
+  for (const { protocol, ports, vips = [undefined] } of [...changed, ...changedIn(other, table)]) {
+    for (const port of new Set(ports.flatMap(({ first, last }) => [first, last]))) {
+      for (const vip of vips) {
+        const [here, there] = [table, other].map((one) => one.find(protocol, port, vip))
+        if (here && there) found.get(here)!.add(there)
+      }
+    }
+  }
+  return (service) => [...found.get(service)!]
+}
