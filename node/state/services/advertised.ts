@@ -20,7 +20,17 @@ import {
 import type { MemberRecord, ServiceRecord, UnservedRecord } from '../../../gossip/types.ts'
 import { failsClosed, hasGate, needsEnforcement } from '../../base/config/gates.ts'
 import { mergePorts } from '../../base/config/ports.ts'
-import { isGossiped, isPlainPort, runsOn, serviceName, singlePorts, worstOf, type Backends } from './service.ts'
+import {
+  byAnyName,
+  entryOf,
+  isGossiped,
+  isPlainPort,
+  runsOn,
+  serviceName,
+  singlePorts,
+  worstOf,
+  type Backends,
+} from './service.ts'
 import type { Health, OwnService, Selectable, Service } from './service.ts'
 import type { StoredServices } from './store.ts'
 
@@ -38,7 +48,7 @@ export interface Serving {
 }
 
 type ServiceFields = Pick<MemberRecord, 'services' | 'unserved' | 'offers' | 'unservedOffers' | 'roles'>
-export type ServingRecord = ServiceFields & Selectable
+export type ServingRecord = ServiceFields & Selectable & Pick<MemberRecord, 'transitionStep'>
 
 /**
  * Returns the service fields of this node's record.
@@ -55,9 +65,9 @@ export function advertise(
   const stated = services.filter(isGossiped).map((service) => {
     const runs = runsOn(service, node) && !withdrawn.includes(service.name)
     const health = runs
-      ? (serving.health?.get(service.name) ?? (failsClosed(service) ? 'failing' : 'healthy'))
+      ? (valueOf(serving.health, service) ?? (failsClosed(service) ? 'failing' : 'healthy'))
       : 'refused'
-    const ipv6 = runs ? (serving.ipv6Health?.get(service.name) ?? health) : 'refused'
+    const ipv6 = runs ? (valueOf(serving.ipv6Health, service) ?? health) : 'refused'
     const partly = runs ? serving.unserved?.find((one) => serviceName(one) === service.name) : undefined
     return { service, runs, health, ipv6, partly }
   })
@@ -65,7 +75,7 @@ export function advertise(
     const share = shares.get(service.name)
     return {
       ...hashesOf(service),
-      runs,
+      runs: runs && runsOn(entryOf(service), node),
       health,
       ipv6,
       ...(serving.hung?.includes(service.name) && { isHung: true }),
@@ -81,7 +91,7 @@ export function advertise(
   )
   const roles = stated
     .filter(({ service }) => hasGate(service))
-    .map(({ service }) => [hashesOf(service).id, serving.terms?.get(service.name) ?? 0] as const)
+    .map(({ service }) => [hashesOf(service).id, valueOf(serving.terms, service) ?? 0] as const)
   return {
     ...(roles.length > 0 && { roles }),
     services: ports.map(({ protocol, port, health, ipv6 }) => ({
@@ -98,6 +108,11 @@ export function advertise(
   }
 }
 
+/** In a rename, the health checks and the terms get the new name just before or after the service. */
+function valueOf<T>(byName: ReadonlyMap<string, T> | undefined, { name, transition }: Service): T | undefined {
+  return byName?.get(name) ?? transition?.aliases.map((alias) => byName?.get(alias)).find((one) => one !== undefined)
+}
+
 function toThousandths(share: number): number {
   return Math.round(share * SHARE_WHOLE)
 }
@@ -110,6 +125,7 @@ const hashes = new WeakMap<Service, Pick<Offer, 'id' | 'digest'>>()
 
 /** Returns the hashes of a service's name and definition. `check` and `containers` may differ, and are left out. */
 export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
+  if (service.transition !== undefined) return hashesOf(service.transition.entry)
   const known = hashes.get(service)
   if (known !== undefined) return known
   const { name, port: _port, ports, check: _check, containers: _containers, ...keys } = service
@@ -122,11 +138,20 @@ export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
     )
     .toSorted(byText)
   const made = {
-    id: sha256(name).readUIntBE(0, OFFER_ID_BYTES),
+    id: idOf(name),
     digest: sha256(JSON.stringify([mergePorts(ports), sorted])).readUIntBE(0, OFFER_DIGEST_BYTES),
   }
   hashes.set(service, made)
   return made
+}
+
+function idOf(name: string): number {
+  return sha256(name).readUIntBE(0, OFFER_ID_BYTES)
+}
+
+/** Like `byAnyName`, with the hashes of the names. */
+export function byAnyId<T>(service: Service, find: (id: number) => T | undefined): T | undefined {
+  return byAnyName(service, (name) => find(name === service.name ? hashesOf(service).id : idOf(name)))
 }
 
 function sha256(text: string): Buffer {
@@ -163,15 +188,19 @@ export function serviceOn(record: ServingRecord, service: Service, backends?: Ba
     const backend = backends.get(record.name)
     return backend === undefined ? NO_BACKEND : { ...BACKEND, ...backend }
   }
-  const offer = record.offers && (findOffer(record.offers, hashesOf(service).id) ?? renamedOffer(record, service))
+  const { offers } = record
+  const entry = entryOf(service)
+  const offer = offers && (byAnyId(service, (id) => findOffer(offers, id)) ?? renamedOffer(record, entry))
   const term = record.roles?.find(([id]) => id === offer?.id)?.[1]
   // A node that lacks the settings may advertise health without a check, or has no server at the service port.
-  if (term === undefined && needsEnforcement(service)) return offer && NO_BACKEND
-  if (offer === undefined) return byPortNumbers(record, service)
+  if (term === undefined && needsEnforcement(entry)) return offer && NO_BACKEND
+  if (offer === undefined) return byPortNumbers(record, entry)
   const partly = record.unservedOffers?.find((one) => one.id === offer.id)
-  const { health, ipv6, refusedAt } = offer.runs ? stateOf(partly ?? offer) : NO_BACKEND
+  // A member in transition serves both definitions, and advertises its health for either.
+  const runs = service.transition && record.transitionStep !== undefined ? runsOn(entry, record) : offer.runs
+  const { health, ipv6, refusedAt } = runs ? stateOf(partly ?? offer) : NO_BACKEND
   const state = {
-    runs: offer.runs,
+    runs,
     health,
     ipv6,
     refusedAt,
