@@ -36,7 +36,8 @@ export function withSelection(view: PolicyView, selection: Selection): PolicyVie
     const reachable = member.reachable || member.forwarding !== undefined
     return isServing ? member : { ...member, status: 'alive', draining: false, reachable }
   })
-  return { ...view, members, ...(![...selected].some(({ self }) => self) && { isRemote: true }) }
+  const accepts = selection.isChanging === true || [...selected].some(({ self }) => self)
+  return { ...view, members, ...(!accepts && { isRemote: true }) }
 }
 
 /** A node without a daemon keeps its last verdict for the restart lease. */

@@ -87,6 +87,8 @@ export interface Selection {
   readonly isSticky: boolean
   /** Whether a node without a term loses even to a drained node that has one. */
   readonly needsTerm?: boolean
+  /** Set while peers may select other nodes, so that a node that is not selected still accepts their flows. */
+  readonly isChanging?: true
 }
 
 export interface Role {

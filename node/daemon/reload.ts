@@ -6,19 +6,27 @@
  * The services of a shared document replace those of the file (docs/configuration.md).
  */
 import { isDeepStrictEqual } from 'node:util'
-import { breaksServices, NEEDS_RESTART, resolveOnHost } from '../features/configuration/host-services.ts'
+import {
+  breaksServices,
+  NEEDS_RESTART,
+  recordProblems,
+  resolveOnHost,
+} from '../features/configuration/host-services.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
 import { reachOf, withReach } from '../features/members/reached-at.ts'
 import type { ConfigFile, Config } from '../base/config/keys.ts'
 import type { FailoverRunner } from '../features/ownership/vips/failover-runner.ts'
 import { SERVICES_NOT_IN_FORCE } from '../base/constants.ts'
+import { shareableServices } from '../base/config/shared-services.ts'
+import { Transition } from '../features/configuration/transition.ts'
+import { stagedServices } from '../state/services/staged.ts'
 import { Memo } from '../base/memo.ts'
 import type { ReloadJson } from '../base/schema/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import type { HostDatapath } from '../host/forwarding.ts'
 import type { Host } from '../host/host.ts'
 import { ServiceStore } from '../state/services/store.ts'
-import { serviceTableOf } from '../state/services/table.ts'
+import { ServiceTable, serviceTableOf } from '../state/services/table.ts'
 import { isAnnouncedElsewhere, isPublishedElsewhere } from '../state/successors.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import { errorLines, problemsOf, sentenceOf, type Problem } from '../base/errors.ts'
@@ -43,6 +51,9 @@ export interface ReloaderParts {
   endExpired: (expired: () => Expired) => Promise<void>
   datapath: Pick<HostDatapath, 'setProbeKeys'>
   health: Pick<HealthWatch, 'update'>
+  record: Pick<ControlPlane['record'], 'setTransitionStep'>
+  /** Returns why the datapath cannot enforce a gate, if it cannot. */
+  obstacle: () => string | undefined
   log: Logger
   note: (event: RecordedEvent) => void
   warnings: Pick<Warnings, 'raise' | 'clear'>
@@ -65,6 +76,7 @@ export class Reloader {
   /** The services of the shared document, and those that the file had when a document first replaced them. */
   #shared: { services: readonly unknown[]; replaced: ConfigFile['services'] } | undefined
   #problems: Problem[] = []
+  #transition: Transition | undefined
   /** `#config` with the VIPs that are being withdrawn. */
   #effective: Config
   readonly #checked = new Memo<void>()
@@ -112,12 +124,14 @@ export class Reloader {
 
   /** Whether `useShared` has taken full effect. */
   get isInForce(): boolean {
-    return true
+    return this.#transition === undefined
   }
 
   /** Returns why this node would not honor these services, or with `null` those of its file. Changes nothing. */
   checkShared(shared: readonly unknown[] | null): Problem[] {
-    return this.#resolve(shared, this.file).problems
+    const { services, problems } = this.#resolve(shared, this.file)
+    const record = this.#parts?.control.clusterState.members.find(({ self }) => self)?.record
+    return record === undefined ? problems : [...problems, ...recordProblems(record, services)]
   }
 
   /** Puts a document's services in force as far as possible, or with `null` those of the file. Never throws. */
@@ -133,11 +147,47 @@ export class Reloader {
       const withdrawals = this.#withdrawals.copy()
       if (this.#isServing) withdrawals.note(this.#config, config, this.#host.clock.boottimeMs())
       if (parts === undefined) this.services.replace(serviceTableOf(config).all)
-      else this.#adopt(parts, config, withdrawals)
+      else this.#adoptStage(parts, config, withdrawals, this.#transitionTo(config, withdrawals))
       this.#withdrawals.become(withdrawals)
       this.#config = config
     } catch (error) {
       this.#problems = [...problems, ...problemsOf(error)]
+    }
+  }
+
+  /** Returns undefined if the order of the nodes does not matter. */
+  #transitionTo(config: ConfigFile, withdrawals: Withdrawals): Transition | undefined {
+    if (!this.#isServing) return undefined
+    const current = new ServiceTable(this.#withdrawals.servicesOver(this.#config))
+    const transition = new Transition(current, this.#transition, this.#host.clock.boottimeMs())
+    return servicesAt(transition, config, withdrawals).some((one) => one.transition) ? transition : undefined
+  }
+
+  /** Takes the next step of a transition, if it is due. Call it several times a second. */
+  advance(isReady: () => boolean): void {
+    const [parts, transition] = [this.#parts!, this.#transition]
+    if (transition === undefined) return
+    const action = transition.advance(parts.control.clusterState.members, isReady, this.#host.clock.boottimeMs())
+    try {
+      if (action === undefined) parts.record.setTransitionStep(transition.step)
+      else this.#adoptStage(parts, this.#config, this.#withdrawals, action === 'switch' ? transition : undefined)
+    } catch (error) {
+      // A CA file has disappeared, for example. The node stays a backend for both definitions until a reload.
+      this.#problems = [...this.#problems, ...problemsOf(error)]
+    }
+  }
+
+  #adoptStage(parts: ReloaderParts, config: ConfigFile, withdrawals: Withdrawals, transition?: Transition): void {
+    this.#transition = transition
+    try {
+      if (transition) parts.record.setTransitionStep(transition.step)
+      this.#adopt(parts, config, withdrawals)
+    } catch (error) {
+      if (transition === undefined) throw error
+      this.#log.warn({ event: 'reloaded', error }, 'cannot serve the old and the new services together; switching now')
+      this.#adoptStage(parts, config, withdrawals)
+    } finally {
+      parts.record.setTransitionStep(this.#transition?.step)
     }
   }
 
@@ -147,7 +197,7 @@ export class Reloader {
 
   #resolve(shared: readonly unknown[] | null, file: ConfigFile) {
     const fixed = this.#config.addressing === 'nat' && this.#isServing ? this.#config.services : undefined
-    return resolveOnHost(shared, file, { files: this.#host.files, fixed })
+    return resolveOnHost(shared, file, { files: this.#host.files, obstacle: this.#parts?.obstacle(), fixed })
   }
 
   /** Takes the VIPs from this source, and leaves `services` to it. Call it before `connect`. */
@@ -172,9 +222,10 @@ export class Reloader {
    */
   learnReach(reachedAt: string): boolean {
     const before = this.#config
-    const configured = this.isReachLearned ? { ...before, reachedAt: undefined } : before
-    const config = withReach(configured, reachedAt)
-    if (config === undefined) return false
+    const configured = this.isReachLearned ? { ...this.file, reachedAt: undefined } : this.file
+    const file = withReach(configured, reachedAt)
+    if (file === undefined) return false
+    const config = { ...file, services: before.services }
     if (this.#parts === undefined) this.#effective = this.#withdrawals.over(config)
     else if (reachOf(config) !== reachOf(before)) this.#adopt(this.#parts, config, this.#withdrawals)
     this.#config = config
@@ -185,6 +236,8 @@ export class Reloader {
   /** Connects the components that a reload updates, and runs a reload that was requested earlier. */
   connect(parts: ReloaderParts): void {
     this.#parts = parts
+    // The datapath is known only now.
+    if (this.#shared) this.#problems = this.#resolve(this.#shared.services, this.file).problems
     if (this.#isPending) this.reloadQuietly()
   }
 
@@ -222,18 +275,28 @@ export class Reloader {
   #reread(next: ConfigFile) {
     const file = withReach(next, this.#reachedAt) ?? next
     const shared = this.#shared
-    const { services, problems } = shared ? this.#resolve(shared.services, file) : { ...file, problems: [] }
-    const added = problems.filter(({ message }) => !this.#problems.some((known) => known.message === message))
-    if (added.length > 0) throw breaksServices(added)
-    const { config, keys, ...merged } = reread(this.#host.files, this.#config, () => ({ ...file, services }))
-    const isListed = (key: string): boolean => shared === undefined || key !== 'services'
-    const isEdited = shared && [shared.replaced, services].every((some) => !isDeepStrictEqual(some, file.services))
-    const result: ReloadJson = {
-      changed: merged.changed.filter(isListed),
-      needRestart: merged.needRestart.filter(isListed),
-      ...(isEdited && { notInForce: ['services'] }),
+    const { config, keys, ...result } = reread(this.#host.files, this.file, () => file)
+    if (shared === undefined) return { config, keys, problems: [], result }
+    const { services, problems } = this.#resolve(shared.services, { ...config, services: file.services })
+    const isNew = ({ message }: Problem): boolean => !this.#problems.some((known) => known.message === message)
+    // Keys that need a restart must not break a service then.
+    const found =
+      problems.some(isNew) || result.needRestart.length === 0 ? problems : this.#resolve(shared.services, file).problems
+    if (found.some(isNew)) throw breaksServices(found.filter(isNew))
+    const [changed, needRestart] = [result.changed.filter(isHostKey), result.needRestart.filter(isHostKey)]
+    const active = { ...config, services: problems.includes(NEEDS_RESTART) ? this.#config.services : services }
+    // The document can refer to the check of a service in the file.
+    if (changed.length === 0 && !isDeepStrictEqual(active.services, this.#config.services)) changed.push('checks')
+    const shareable = (some: ConfigFile['services']) => shareableServices({ ...file, services: some })
+    const isEdited = [shared.replaced, services].every(
+      (some) => !isDeepStrictEqual(shareable(some), shareable(file.services)),
+    )
+    return {
+      config: active,
+      keys,
+      problems,
+      result: { changed, needRestart, ...(isEdited && { notInForce: ['services'] }) },
     }
-    return { config, keys, problems, result }
   }
 
   #reload(parts: ReloaderParts): ReloadJson {
@@ -283,7 +346,7 @@ export class Reloader {
   /** Removes withdrawn VIPs and services once their connections have finished. Call it every second. */
   async finishWithdrawals(): Promise<void> {
     const parts = this.#parts
-    if (parts === undefined || this.#isFinishing || this.#withdrawals.isEmpty) return
+    if (parts === undefined || this.#isFinishing || this.#withdrawals.isEmpty || !this.isInForce) return
     this.#isFinishing = true
     try {
       const here = await parts.drain.live()
@@ -298,7 +361,7 @@ export class Reloader {
           this.#log.warn({ event: 'withdrawn', error }, 'failed to reset the remaining connections'),
         )
       const before = this.#withdrawals.names()
-      if (!this.#withdrawals.finish(live, elsewhere, nowMs)) return
+      if (this.#transition !== undefined || !this.#withdrawals.finish(live, elsewhere, nowMs)) return
       this.#adopt(parts, this.#config, this.#withdrawals)
       const still = new Set(this.#withdrawals.names())
       const gone = before.filter((name) => !still.has(name))
@@ -320,7 +383,7 @@ export class Reloader {
       table: this.services.current.table,
     }
     const effective = withdrawals.over(file)
-    if (this.#source === undefined) this.services.replace(withdrawals.servicesOver(file))
+    if (this.#source === undefined) this.services.replace(servicesAt(this.#transition, file, withdrawals))
     try {
       this.#apply(parts, this.#source?.over(effective) ?? effective)
     } catch (error) {
@@ -341,6 +404,15 @@ export class Reloader {
     const { table } = this.services.current
     this.#checked.get([config, table], () => health.update(config, table))
   }
+}
+
+function servicesAt(transition: Transition | undefined, config: ConfigFile, withdrawals: Withdrawals) {
+  const services = withdrawals.servicesOver(config)
+  return transition === undefined ? services : stagedServices(transition, new ServiceTable(services), config)
+}
+
+function isHostKey(key: string): boolean {
+  return key !== 'services'
 }
 
 function withNotInForce(text: string | undefined, { notInForce }: ReloadJson): string {

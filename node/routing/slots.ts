@@ -31,7 +31,8 @@ export class SlotAssigner {
       services.flatMap((service) => {
         const { protocol, ports, vips, targetPort } = service
         const addresses = vips && { addresses: vips.map(ipNumber) }
-        const gate = hasGate(service) && { gate: { failsClosed: failsClosed(service), targetPort } }
+        const isGated = hasGate(service) && !service.transition?.isLocal
+        const gate = isGated && { gate: { failsClosed: failsClosed(service), targetPort } }
         return ports.map((range) => ({ ...toNodePort(protocol, range), ...addresses, ...gate }))
       }),
     )

@@ -11,6 +11,7 @@ import { failsClosed, hasGate } from '../base/config/gates.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { serviceOn, type MemberService, type ServingRecord } from './services/advertised.ts'
 import {
+  entryOf,
   rankOf,
   runsOn,
   worstOf,
@@ -150,11 +151,13 @@ export function deriveService(
   const { affinity } = service
   const selection = selectionOf(service)
   const policy = selection?.isSingle ? 'ring' : service.policy
-  const isRemote = !runsOn(service, context.self, backends) || service.check?.type === 'missing'
+  const isLocal = service.transition?.isLocal === true
+  const isRemote = !isLocal && (!runsOn(service, context.self, backends) || service.check?.type === 'missing')
   const isSelective = backends !== undefined || service.nodes !== undefined
   const groupOf = (isIpv6: boolean, vip?: string): ServiceGroup => {
     const reported = nodes.map((node, place): Health => {
       const state = states[place]
+      if (isLocal && node.record.name !== context.self.name) return 'refused'
       const hasFamily = isIpv6 ? node.hasIpv6 : node.hasIpv4 || !context.isIpv4
       if (state === undefined || !hasFamily || (vip !== undefined && state.refusedAt.includes(vip))) return 'refused'
       return isIpv6 ? state.ipv6 : state.health
@@ -162,7 +165,7 @@ export function deriveService(
     // All VIPs must agree on a single active node.
     const health = vip === undefined || selection?.isSingle ? reported : withoutUnrouted(reported, nodes, vip)
     // Slow start follows a recovery, which takes health checks. A service that is healthy when first seen has none.
-    const changed = backends ? undefined : follow(vip ?? (isIpv6 ? 'IPv6' : 'IPv4'), health, () => 'healthy')
+    const changed = backends || isLocal ? undefined : follow(vip ?? (isIpv6 ? 'IPv6' : 'IPv4'), health, () => 'healthy')
     const members = new Map<number, Backend>()
     const key: unknown[] = [policy, affinity, isRemote, isSelective]
     if (selection !== undefined) key.push(JSON.stringify(selection))
@@ -179,7 +182,7 @@ export function deriveService(
       const sinceMs = isRamping ? recoveredMs : -Infinity
       const isHung = own === 'failing' && states[place]!.isHung
       const backend = isPlain ? HEALTHY : { health: own, sinceMs, share, endpoints, ...(isHung && { isHung }) }
-      const role = selection && { ...rankOf(service, record), term: states[place]!.term ?? 0 }
+      const role = selection && { ...rankOf(entryOf(service), record), term: states[place]!.term ?? 0 }
       members.set(index, role ? { ...backend, role } : backend)
       key.push(isPlain ? index : `${index} ${isHung ? 'hung' : own} ${sinceMs} ${share} ${endpoints}`)
       if (role !== undefined) key.push(JSON.stringify(role))
@@ -232,15 +235,17 @@ function withoutUnrouted(health: Health[], nodes: readonly ServingNode[], vip: s
   return routed.includes('healthy') ? routed : health
 }
 
-function selectionOf(service: Service): Selection | undefined {
+function selectionOf(staged: Service): Selection | undefined {
+  const service = entryOf(staged)
   const { mode, failback } = service
-  if (!hasGate(service)) return undefined
+  if (!hasGate(service) || staged.transition?.isLocal) return undefined
   const isSticky = mode === 'single-primary' || failback === false
   return {
     failsClosed: failsClosed(service),
     isSingle: mode !== undefined,
     isSticky,
     needsTerm: mode === 'single-primary',
+    ...(staged.transition?.isReselected && { isChanging: true }),
   }
 }
 

@@ -138,6 +138,7 @@ function factsOf({ id, hasIpv4, hasIpv6, missingVips, unroutedVips, record }: Se
     offers,
     unservedOffers,
     roles,
+    record.transitionStep === undefined,
   ]
 }
 

@@ -1,12 +1,16 @@
 /** Resolves a shared document's services for this node, and finds what its host or running datapath cannot honor. */
 import { isDeepStrictEqual } from 'node:util'
+import { RECORD_BYTES_MAX, signRecord } from '../../../gossip/members/member-record.ts'
+import type { MemberRecord } from '../../../gossip/types.ts'
 import { needsEnforcement } from '../../base/config/gates.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { nameOfEntry } from '../../base/config/ports.ts'
 import { resolveServices } from '../../base/config/shared-services.ts'
 import { NodeError, problemsOf, type Problem } from '../../base/errors.ts'
 import type { Files } from '../../host/files.ts'
+import { advertise } from '../../state/services/advertised.ts'
 import { runsOn } from '../../state/services/service.ts'
+import { serviceTableOf } from '../../state/services/table.ts'
 
 type Services = ConfigFile['services']
 
@@ -49,6 +53,16 @@ export function resolveOnHost(shared: readonly unknown[] | null, file: ConfigFil
   })
   if (host.fixed !== undefined && !isDeepStrictEqual(services, host.fixed)) problems.push(NEEDS_RESTART)
   return { services, problems }
+}
+
+/** Checks that this node's member record has space for the services. */
+export function recordProblems(current: MemberRecord, services: Services): Problem[] {
+  const record = { ...current, ...advertise(serviceTableOf({ services }).all, current, {}) }
+  const unsigned = { id: record.id, sign: () => new Uint8Array() }
+  const { length } = signRecord({ record, version: Number.MAX_SAFE_INTEGER, left: false }, unsigned).bytes
+  if (length <= RECORD_BYTES_MAX) return []
+  const message = `the node's gossip record would have ${length} bytes, but the limit is ${RECORD_BYTES_MAX}`
+  return [{ message, remedy: 'use fewer services or VIPs' }]
 }
 
 /** The error of a reload that would cause these problems. */

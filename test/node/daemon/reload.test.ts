@@ -67,6 +67,8 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
       },
     },
     drain: { live: async () => ({ at: () => 0, of: () => 0 }) },
+    record: { setTransitionStep: () => undefined },
+    obstacle: () => undefined,
     endExpired: async () => undefined,
     datapath: { setProbeKeys: (keys) => heard.push(`${keys.length} probe keys`) },
     health: { update: () => undefined },

@@ -38,7 +38,14 @@ import { addressLookup, listeningPorts, localServices, type AddressesOf } from '
 import { serviceCheckRunner } from './service-check.ts'
 import { failsClosed, hasGate } from '../../../base/config/gates.ts'
 import { checksRole } from '../../../state/services/role-checks.ts'
-import { runsOn, serviceName, type Health, type OwnService, type Service } from '../../../state/services/service.ts'
+import {
+  byAnyName,
+  runsOn,
+  serviceName,
+  type Health,
+  type OwnService,
+  type Service,
+} from '../../../state/services/service.ts'
 import type { Serving } from '../../../state/services/advertised.ts'
 import type { CheckScope } from '../../../../datapath/kernel/check-cgroup.ts'
 import { checkScopeOf, isCheckedAtGate } from './check-scope.ts'
@@ -191,7 +198,7 @@ export class HealthWatch {
         this.#checks.restart(service)
         this.#listeners.restart(service)
       },
-      isTested: (service) => this.#checks.isTested(service) && this.#listeners.isTested(service),
+      isTested: this.#isTested,
       passes: (service) => isServed(this.#observedServing(), service),
       hasHealthyPeer: options.hasHealthyPeer ?? (() => false),
       report: (faults) => this.setFaults('containers', faults),
@@ -232,6 +239,10 @@ export class HealthWatch {
       seed: id,
       onChange: (change) => this.#reportChange(change),
       initial: (name, isIpv6) => {
+        const changing = this.#table.all[this.#table.placeOf(name)]
+        const known = this.#serving[isIpv6 ? 'ipv6Health' : 'health']
+        const kept = changing?.transition && byAnyName(changing, (one) => known.get(one))
+        if (kept !== undefined) return { health: kept }
         const service = this.#gated(name)
         const health = service && options.lastVerdict?.(service, isIpv6)
         if (health !== undefined) return { health, isInherited: true }
@@ -418,7 +429,22 @@ export class HealthWatch {
     this.#accept(this.#accepted)
     this.#checks.update(checked, this.#addressesOf.accepted)
     this.#containers.update(this.#services, config.docker?.socket)
+    for (const { name, transition } of this.#services) if (transition) this.#rescan(name, transition.aliases)
     this.#advertise()
+  }
+
+  /** Scans the listeners of a changing service at once. Until then, it keeps the faults of its former names. */
+  #rescan(name: string, aliases: readonly string[]): void {
+    this.#listeners.restart(name)
+    const renamed = (fault: Fault): Fault => (aliases.includes(fault.service) ? { ...fault, service: name } : fault)
+    this.#faults.set('listeners', this.#faults.get('listeners')?.map(renamed) ?? [])
+  }
+
+  readonly #isTested = (name: string): boolean => this.#checks.isTested(name) && this.#listeners.isTested(name)
+
+  /** Whether the checks and listener scans of all changing services have results. */
+  get hasTestedChanges(): boolean {
+    return this.#services.every(({ name, transition }) => transition === undefined || this.#isTested(name))
   }
 
   /**

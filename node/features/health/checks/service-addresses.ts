@@ -19,8 +19,9 @@ export function localServices(config: Pick<Config, 'name' | 'labels'>, table: Se
 }
 
 function atTargetPort(service: Service): Service {
-  const { targetPort: port } = service
-  return port === undefined ? service : { ...service, port, ports: [{ first: port, last: port }] }
+  const { targetPort, transition } = service
+  const ports = targetPort === undefined ? transition?.ports : [{ first: targetPort, last: targetPort }]
+  return ports === undefined ? service : { ...service, port: ports[0]!.first, ports }
 }
 
 /** Returns one entry for each port of the services that needs a listener. Servers open range ports on demand. */

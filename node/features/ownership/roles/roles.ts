@@ -1,6 +1,6 @@
 /** Derives the role that each node has in a service. The routing decides; this file only names it. Pure. */
 import type { Member } from '../../../../gossip/types.ts'
-import { hashesOf } from '../../../state/services/advertised.ts'
+import { byAnyId } from '../../../state/services/advertised.ts'
 import { selectedOf } from '../../../routing/group-table.ts'
 import type { ActiveNodeJson, ServiceJson, ServiceRole } from '../../../base/schema/control-api.ts'
 import { sharesServer } from '../../../state/services/role-checks.ts'
@@ -56,7 +56,7 @@ export function roleOn(
 
 /** Returns the term of a member's claim (terms.ts), or 0. */
 export function termOf({ record }: Member, service: Service): number {
-  return record.roles?.find(([id]) => id === hashesOf(service).id)?.[1] ?? 0
+  return byAnyId(service, (wanted) => record.roles?.find(([id]) => id === wanted)?.[1]) ?? 0
 }
 
 /** Returns the addresses at which this node can have sessions of a service. */

@@ -7,7 +7,7 @@ import { failsClosed, hasGate, needsEnforcement, shutsDownSessions } from '../..
 import type { Fault } from '../../health/checks/faults.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
 import { Memo } from '../../../base/memo.ts'
-import { runsOn, type Health, type Service } from '../../../state/services/service.ts'
+import { byAnyName, runsOn, type Health, type Service } from '../../../state/services/service.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ServiceState } from '../../../state/service-state.ts'
 import type { GateStates } from './gate-states.ts'
@@ -72,7 +72,8 @@ export class ServiceGates {
     )
     if (own.some(({ group }) => group.selection?.isSticky)) this.#contact.update(state, nowMs)
     const before = gates.verdicts
-    const verdicts = own.map((one) => this.#decide(one, before.get(one.service.name), state))
+    const lastOf = (service: Service) => before.get(service.name) ?? byAnyName(service, (name) => before.get(name))
+    const verdicts = own.map((one) => this.#decide(one, lastOf(one.service), state))
     for (const { service } of states) {
       this.#enforce(service, state)
       // Without a check, this node would not notice when its server is demoted.
@@ -88,7 +89,8 @@ export class ServiceGates {
   }
 
   #enforce(service: Service, { config }: ClusterState): void {
-    if (!failsClosed(service)) return
+    // The gate of a service that is about to fail closed must be open by then.
+    if (!failsClosed(service) && service.transition === undefined) return
     const nowMs = this.#parts.nowMs()
     const isOutranked = this.#roles.get(service.name)?.claim.isOutranked === true
     // Another server may have become the primary while this daemon was away.
