@@ -10,7 +10,7 @@ import { wireAccess } from './wiring/access.ts'
 import { wireCore } from './wiring/core.ts'
 import { wireDocuments } from './wiring/documents.ts'
 import { wireFlows } from './wiring/flows.ts'
-import { wireHealth } from './wiring/health.ts'
+import { obstacleOf, wireHealth } from './wiring/health.ts'
 import { wireDrains, wireDeploys } from './wiring/maintenance.ts'
 import { wireOwnership } from './wiring/ownership.ts'
 import { wireResets } from './wiring/resets.ts'
@@ -36,6 +36,8 @@ export function makeParts(wiring: Wiring) {
   const endExpired = (expired: () => Expired) => endWithdrawn(expired, () => control.clusterState, endConnections)
   reloader.connect({
     endExpired,
+    record: control.record,
+    obstacle: () => obstacleOf(choice),
     failover,
     names,
     cluster,

@@ -61,7 +61,7 @@ export interface RoundsParts {
   mesh: Pick<WireguardMesh, 'tick'> | undefined
   privateNetwork: PrivateNetwork
   metrics: Pick<Metrics, 'observeLate'>
-  health: Pick<HealthWatch, 'tick'>
+  health: Pick<HealthWatch, 'tick' | 'hasTestedChanges'>
   evidence: Pick<ClientEvidence, 'tick'>
   gates: Pick<ServiceGates, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
@@ -69,9 +69,9 @@ export interface RoundsParts {
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
   names: Pick<DnsUpdates, 'tick'>
   roles: Pick<RoleWatch, 'follow'>
-  follower: Pick<HostFollower, 'follow'>
+  follower: Pick<HostFollower, 'follow' | 'isUpdated'>
   interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
-  reloader: Pick<Reloader, 'finishWithdrawals'>
+  reloader: Pick<Reloader, 'finishWithdrawals' | 'advance'>
   resources: Pick<ResourceWatch, 'tick'>
   warnings: Warnings
   eventLog: EventLog
@@ -196,6 +196,7 @@ export class Rounds {
 /** Returns the task that watches deadlines, interfaces and loads. Most calls find nothing to do. */
 function fastLoop(parts: RoundsParts, follow: () => void): () => void {
   const { control, failover, cluster, metrics, health, gates, interfaces, deliveryWatch } = parts
+  const isReady = (): boolean => control.isInForce() && parts.follower.isUpdated && health.hasTestedChanges
   let dueMs = Infinity
   return () => {
     const nowMs = parts.host.clock.boottimeMs()
@@ -207,6 +208,7 @@ function fastLoop(parts: RoundsParts, follow: () => void): () => void {
       cluster.setAttachments(attachments)
     }
     health.tick()
+    parts.reloader.advance(isReady)
     gates.tick()
     if (control.tick()) deliveryWatch?.tick(nowMs)
     follow()
