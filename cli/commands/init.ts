@@ -35,6 +35,7 @@ import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
+import { readDocument } from '../../node/features/configuration/document-file.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
 
@@ -108,6 +109,11 @@ export default class Init extends Command {
     this.log(`${configFile} written: review it, run dpr doctor, then ${start}`)
     this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (note !== undefined) this.log(note)
+    if (readDocument(linuxFiles, config.stateDirectory)?.services) {
+      this.log(
+        'the services in this file are not in force, because this node has a shared document: see dpr config show',
+      )
+    }
     if (config.publishNodeAddress === true || config.floatingIps !== undefined) {
       const how = vpn ? `through ${vpn.interface}, which must encrypt it,` : 'unencrypted'
       const passedOn =

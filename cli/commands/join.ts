@@ -17,6 +17,7 @@ import { configFileOf, parseConfig, type FlagValues } from '../../node/base/conf
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { NodeError, errnoOf } from '../../node/base/errors.ts'
 import { duration, someOf } from '../../node/base/format.ts'
+import { withStoredDocument } from '../../node/features/configuration/document-file.ts'
 import { readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
 import { acquireSingleInstance, isInstanceAlive, type SingleInstance } from '../../node/host/process/single-instance.ts'
 import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
@@ -235,12 +236,14 @@ export default class Join extends Command {
 
   async #waitUntilServing(config: ConfigFile, daemon: StartedDaemon | undefined, timeoutMs: number): Promise<void> {
     const socket = join(config.runtimeDirectory, CONTROL_SOCKET)
-    const unchecked = serviceTableOf(config).all.flatMap(({ name, check }) => (check?.type === 'missing' ? name : []))
-    const expected = { hasSeeds: config.gossip.seeds.length > 0, unchecked }
     const endMs = performance.now() + timeoutMs
     const printAtMs = new Map<string, number>()
     for (;;) {
       const view = await viewOf(socket)
+      // The daemon may have fetched services that are newer than those of the token.
+      const { all } = serviceTableOf(withStoredDocument(linuxFiles, config))
+      const unchecked = all.flatMap(({ name, check }) => (check?.type === 'missing' ? name : []))
+      const expected = { hasSeeds: config.gossip.seeds.length > 0, unchecked }
       const obstacles: Obstacle[] = view === undefined ? [STARTING] : obstaclesOf(view, expected)
       if (view === undefined) await daemon?.checkAlive()
       const nowMs = performance.now()
@@ -257,6 +260,8 @@ export default class Join extends Command {
   async #conclude(socket: string, view: View | undefined, obstacles: readonly Obstacle[]): Promise<void> {
     if (view !== undefined && !obstacles.includes(STARTING)) {
       const { status, peers } = view
+      const { source, document } = status.configuration ?? {}
+      if (source === 'document') this.log(`the services come from version ${document!.version} of the shared document`)
       // These include settings that have changed in the cluster since the token was created.
       for (const warning of status.warnings) this.logToStderr(escapeInvisible(`warning: ${warning}`))
       const others = peers.flatMap(({ self, status, name }) => (!self && status === 'alive' ? name : []))

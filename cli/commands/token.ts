@@ -9,6 +9,7 @@ import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { hostAddress } from '../../node/base/config/placeholder.ts'
 import { withPort } from '../../node/base/config/values.ts'
 import { NodeError } from '../../node/base/errors.ts'
+import { withStoredDocument } from '../../node/features/configuration/document-file.ts'
 import { readClusterKeys } from '../../node/features/members/cluster-keys.ts'
 import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
 import { sharedSettings } from '../join/shared-settings.ts'
@@ -29,7 +30,7 @@ export default class Token extends Command {
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(Token)
-    const config = loadConfig({ file: flags.config, env: process.env, flags: {} })
+    const config = withStoredDocument(linuxFiles, loadConfig({ file: flags.config, env: process.env, flags: {} }))
     if (config.kubernetes !== undefined) {
       throw new NodeError('E_USAGE', 'on Kubernetes, nodes join through the DaemonSet', {
         remedy: 'see docs/kubernetes.md',

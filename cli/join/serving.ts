@@ -3,7 +3,7 @@ import type { Problem } from '../../node/base/errors.ts'
 import type { PathJson, PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
 
 export interface NodeView {
-  status: Pick<StatusJson, 'id' | 'steering' | 'allowed' | 'checks'> & {
+  status: Pick<StatusJson, 'id' | 'steering' | 'allowed' | 'checks' | 'configuration'> & {
     paths: readonly Pick<PathJson, 'name' | 'open' | 'why'>[]
   }
   peers: readonly Pick<PeerJson, 'self' | 'status' | 'restarting' | 'draining' | 'services'>[]
@@ -32,7 +32,11 @@ export function obstaclesOf({ status, peers }: NodeView, { hasSeeds, unchecked }
   const services = own.services.flatMap(({ service, health, excluded, role }): Obstacle[] => {
     if (excluded === true) return []
     if (unchecked.includes(service)) {
-      const remedy = 'replace check: { type: missing } in the configuration, then run dpr node reload'
+      const edit =
+        status.configuration?.source === 'document'
+          ? 'add the check that dpr config show names to checks'
+          : 'replace check: { type: missing }'
+      const remedy = `${edit} in the configuration, then run dpr node reload`
       return [{ message: `${service} is not served, because its health check is missing`, remedy, isFinal: true }]
     }
     const checks = status.checks.filter((check) => check.service === service)
