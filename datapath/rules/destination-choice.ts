@@ -51,8 +51,8 @@ export class DestinationChoice {
   readonly #active: ActiveFlows
   readonly #flows: FlowTable
   readonly #values: Float64Array
-  readonly #key: SipKey
-  readonly #seeds: AffinitySeeds
+  #key: SipKey
+  #seeds: AffinitySeeds
   readonly #packet: Packet
   readonly #live: LivePlacement | undefined
   readonly #recent = new Int32Array(RECENT_FLOWS)
@@ -73,6 +73,11 @@ export class DestinationChoice {
     this.#key = key
     this.#seeds = affinitySeeds(key)
     this.#packet = packet
+  }
+
+  setKey(key: SipKey): void {
+    this.#key = key
+    this.#seeds = affinitySeeds(key)
   }
 
   /** True if the packet's client is banned or may not use the service. The packet then has its drop reason. */

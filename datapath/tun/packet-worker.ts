@@ -51,7 +51,7 @@ export const CLOSED = -1
 
 /** The parts of a worker that the channel to the eBPF datapath uses. */
 export type ChannelParts = Omit<KernelChannelOptions, 'memory' | 'flows'>
-export type Channel = Pick<KernelChannel, 'drain' | 'tick' | 'publish' | 'setLinks'>
+export type Channel = Pick<KernelChannel, 'drain' | 'tick' | 'publish' | 'setLinks' | 'setPlacementKey'>
 
 /** What a worker needs from its thread and its host. The caller opens and closes it. */
 export interface WorkerIo {
@@ -133,6 +133,7 @@ export class PacketWorker {
       ...(live && { live }),
       ...(kernelFlows && { kernel: kernelFlows }),
     })
+    if (setup.placementKey !== undefined) core.setPlacementKey(sipKey(setup.placementKey))
     const macOfInterface = new Map(setup.links.map(({ ifindex, mac }) => [ifindex, mac]))
     const sending = { ...io.sockets, macOfInterface, nodeAddress }
     const kernel = io.openChannel?.({
@@ -341,6 +342,10 @@ export class PacketWorker {
         case 'links':
           this.#followLinks(message.links, nowMs)
           kernel?.setLinks(message.links, nowMs)
+          break
+        case 'placement-key':
+          core.setPlacementKey(sipKey(message.key))
+          kernel?.setPlacementKey(sipKey(message.key))
           break
         case 'probe-keys':
           lead?.setProbeKeys(message.keys.map(sipKey))

@@ -46,8 +46,10 @@ export interface WorkerDatapathOptions {
   /** Length of each device queue in frames; see tap.ts. */
   queueFrames?: number | undefined
   announce: AnnounceSchedule
-  /** Hash key, 16 bytes. It must be the same on all nodes. */
+  /** Key of the local hash tables, 16 bytes. */
   hashKey: Uint8Array
+  /** Must be the same on all nodes; see `setPlacementKey`. Defaults to `hashKey`. */
+  placementKey?: Uint8Array
   /** Path probe keys, 16 bytes each; see `setProbeKeys`. Defaults to `hashKey`. */
   probeKeys?: readonly Uint8Array[]
   /**
@@ -210,6 +212,12 @@ export class WorkerDatapath implements Datapath, FlowAccess {
   setProbeKeys(keys: readonly Uint8Array[]): void {
     this.#options.probeKeys = keys
     this.#workers[0]?.send({ type: 'probe-keys', keys })
+  }
+
+  /** Sets the 16-byte key of the hashes that select a node. The local tables keep `hashKey`, so no known flow moves. */
+  setPlacementKey(key: Uint8Array): void {
+    this.#options.placementKey = key
+    for (const worker of this.#workers) worker.send({ type: 'placement-key', key })
   }
 
   /** Sends each target's test probes once. @returns the number of probes per target: all, or 0 if it is not probed */

@@ -43,6 +43,8 @@ export interface WorkerSetup {
   announce: AnnounceSchedule
   /** Hash key, 16 bytes. */
   hashKey: Uint8Array
+  /** Replaces `hashKey` in the hashes that select a node. */
+  placementKey?: Uint8Array
   /** Path probe keys, 16 bytes each. */
   probeKeys: readonly Uint8Array[]
   /** Counters of all workers, by index. */
@@ -62,6 +64,7 @@ export interface WorkerSetup {
 export type ToWorker =
   | { type: 'publish'; delta: SnapshotDelta }
   | { type: 'links'; links: readonly DatapathLink[] }
+  | { type: 'placement-key'; key: Uint8Array }
   | { type: 'probe-keys'; keys: readonly Uint8Array[] }
   | { type: 'test-probes'; request: number; run: number; targets: readonly TestTarget[] }
   | { type: 'test-arrivals'; request: number; run: number; addresses: readonly number[] }

@@ -107,7 +107,8 @@ function openLead(): LeadIo {
 function openIo(): WorkerIo {
   const sockets = openSockets()
   const bypass = setup.bypass && new BypassFlows(setup.bypass, setup.flowTableEntries)
-  const memory = setup.kernel && keep(new KernelMemory(setup.kernel, sipKey(setup.hashKey), libc.boottimeMs()))
+  const memory =
+    setup.kernel && keep(new KernelMemory(setup.kernel, sipKey(setup.placementKey ?? setup.hashKey), libc.boottimeMs()))
   const flows = memory && new KernelFlows(memory, setup.flowTableEntries, libc.boottimeMs)
   const meter = setup.meter === undefined ? undefined : keep(new Mapping(setup.meter, METER.bytes))
   return {

@@ -14,8 +14,12 @@ const KEY_BYTES = 32
 
 /** Generates the contents of a new key file, including the final newline. */
 export function generateClusterKey(): string {
-  const secret = Buffer.from(crypto.getRandomValues(new Uint8Array(KEY_BYTES)))
-  return `${HEADER}\n${ENCODING}\n${secret.toString('hex')}\n`
+  return clusterKeyText(crypto.getRandomValues(new Uint8Array(KEY_BYTES)))
+}
+
+/** Returns the contents of the key file for a secret. */
+export function clusterKeyText(secret: Uint8Array): string {
+  return `${HEADER}\n${ENCODING}\n${Buffer.from(secret).toString('hex')}\n`
 }
 
 /**

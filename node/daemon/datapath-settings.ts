@@ -1,5 +1,4 @@
 /** Derives the datapath's settings from the configuration, for both the early and the normal start. */
-import { hkdfSync } from 'node:crypto'
 import type { Config } from '../base/config/keys.ts'
 import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../base/constants.ts'
 import type { Logger } from '../base/log.ts'
@@ -8,8 +7,6 @@ import { awaitsMembersMs } from '../features/members/members-file.ts'
 import type { Forwarding, DatapathChoice, HostDatapath } from '../host/forwarding.ts'
 import { type HostAttachment, datapathLink } from '../host/links/host-facts.ts'
 import { vpnWithoutBpf } from '../host/links/interface-support.ts'
-
-const HASH_KEY_BYTES = 16
 
 /** See `Forwarding.choose`. @throws NodeError E_INTERFACE_UNKNOWN */
 export function chooseDatapath(
@@ -39,12 +36,8 @@ export function createDatapath(
     unprovenShare: config.datapath.unprovenShare,
     queueFrames: config.datapath.queueFrames,
     announce: { scheduleMs: GARP_SCHEDULE_MS, everyMs: GARP_EVERY_MS },
-    hashKey: hashKeyOf(keys),
+    hashKey: keys.probeKeys[0]!,
+    placementKey: keys.hashKey.bytes,
     probeKeys: keys.probeKeys,
   })
-}
-
-/** Derives the flow hash key. A daemon uses the keys that it started with, so that a key rotation moves no flows. */
-export function hashKeyOf({ secret }: ClusterKeys): Uint8Array {
-  return new Uint8Array(hkdfSync('sha256', secret, '', 'dpr flow hash', HASH_KEY_BYTES))
 }

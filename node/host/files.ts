@@ -20,6 +20,11 @@ export interface Files {
   readonly write: (path: string, data: string | Uint8Array, options: AtomicWriteOptions) => void
   /** Writes without blocking the thread. */
   readonly replace: (path: string, data: string, mode: number) => Promise<void>
+  /**
+   * Resolves the symlinks to a file of the operator, so that `replace` keeps them.
+   * @throws NodeError E_FILE_UNWRITABLE if the file cannot be replaced
+   */
+  readonly replaceable: (path: string) => string
   /** Removes a file if it exists. With `recursive`, also removes a directory in its place. */
   readonly remove: (path: string, options?: { recursive: true }) => void
   /** Renames an unusable file, so that the operator can restore it. Never throws. */

@@ -1,15 +1,18 @@
 /**
- * Rotates the cluster key of a running cluster, in the three steps from the manual, without losing a node. Also changes
- * the node allowlist. Each of the three daemons has its own key files.
+ * Rotates the cluster key of a running cluster, in the three steps from the manual and by command, without losing a
+ * node. Also changes the node allowlist. Each of the three daemons has its own key files.
  */
-import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
+import { copyFileSync, lstatSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { ensureOperatorKey } from '../../cli/operator-key.ts'
+import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { newClusterKey } from '../../lab/files.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import {
   untilConverged,
+  dprJson,
   logLines,
   seen,
   startedNode,
@@ -24,6 +27,7 @@ import { temporaryDirectory } from '../temporary.ts'
 const NAME = `keys${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
 const directory = temporaryDirectory('keys')
+const OPERATOR_KEY = join(directory, 'operator.key')
 const daemons = new Map<string, TestDaemon>()
 let lab: Lab
 let old: string
@@ -55,6 +59,7 @@ function configure(host: string, gossip: Readonly<Record<string, unknown>> = {})
   const seeds = HOSTS.filter((other) => other !== host).map((other) => `${lab.host(other).address}:7600`)
   writeConfig(lab, host, configFile(host), {
     clusterKeyFile: keyFile(host, 'cluster.key'),
+    operatorKeys: [publicKeyOf(ensureOperatorKey(OPERATOR_KEY).key)],
     gossip: { port: 7_600, seeds, ...gossip },
   })
 }
@@ -154,9 +159,9 @@ describe('cluster key rotation without downtime', () => {
     expect(deaths).toEqual([])
   })
 
-  it('keeps the hash key until a restart', async () => {
+  it('keeps the hash key through a restart', async () => {
     expect((await lab.status('h1')).hashKey).toBe(old)
-    expect((await lab.status('h3')).hashKey).toBe(next)
+    expect((await lab.status('h3')).hashKey).toBe(old)
   })
 
   it('a node that still has the old key is rejected', async () => {
@@ -238,5 +243,26 @@ describe('the node allowlist', () => {
       expect(await reload(host)).toMatchObject({ event: 'reloaded', allowed: null })
     }
     await untilConverged(lab, HOSTS)
+  })
+})
+
+describe('dpr config rotate-cluster-key', { tags: 'long' }, () => {
+  it('replaces the key files, also behind a symlink, and logs no key', async () => {
+    renameSync(keyFile('h2', 'cluster.key'), keyFile('h2', 'target'))
+    symlinkSync('target', keyFile('h2', 'cluster.key'))
+    const since = now()
+    const command = ['config', 'rotate-cluster-key', '--yes', '--key', OPERATOR_KEY]
+    const { oldKey, newKey } = await dprJson<{ oldKey: string; newKey: string }>(lab, 'h1', ...command)
+    expect(oldKey).toBe(next)
+    await untilConverged(lab, HOSTS)
+    await pathsAreOpen()
+    expectCalm(since)
+    const text = readFileSync(keyFile('h2', 'target'), 'utf8')
+    expect(lstatSync(keyFile('h2', 'cluster.key')).isSymbolicLink()).toBe(true)
+    for (const host of HOSTS) {
+      expect(await lab.status(host)).toMatchObject({ keys: [{ fingerprint: newKey }], hashKey: old })
+      expect(readFileSync(keyFile(host, 'cluster.key'), 'utf8')).toBe(text)
+      expect(JSON.stringify(logLines(lab, host))).not.toContain(text.split('\n')[2])
+    }
   })
 })

@@ -9,7 +9,7 @@ export default class NodeRotateKey extends Command {
   static override summary = "Rotate this node's WireGuard key pair."
   static override description =
     'Peers learn the new public key automatically, and no connections are lost. Encrypted traffic to and from this ' +
-    'node pauses for about a second. To rotate the cluster key instead, see clusterKeyFile.'
+    'node pauses for about a second. To rotate the cluster key instead, use dpr config rotate-cluster-key.'
   static override examples = ['<%= config.bin %> node rotate-key']
   static override flags = socketFlags
 

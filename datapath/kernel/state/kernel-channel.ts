@@ -162,8 +162,7 @@ export class KernelMemory {
     this.handshakes = new Mapping(maps.handshakes, ROWS_BYTES)
     this.cells = new Mapping(maps.cells, CELL.bytes * maps.cellCount)
     const { view } = this.shared
-    for (const [i, word] of key.entries()) view.setInt32(SHARED.key + i * 4, word, true)
-    for (const [i, seed] of affinitySeeds(key).entries()) view.setInt32(SHARED.affinitySeeds + i * 4, seed, true)
+    this.setKey(key)
     this.isContinued = view.getUint32(SHARED.layout, true) === LAYOUT
     this.predecessor = maps.predecessor && new Predecessor(maps.predecessor)
     if (this.isContinued) return
@@ -174,6 +173,13 @@ export class KernelMemory {
     view.setUint32(SHARED.placesShift, 64 - Math.log2(maps.knownBuckets), true)
     view.setUint32(SHARED.crowded, ticksOf(-Infinity, nowMs), true)
     view.setUint32(SHARED.layout, LAYOUT, true)
+  }
+
+  /** Sets the key of the hashes that select a node. */
+  setKey(key: SipKey): void {
+    const { view } = this.shared
+    for (const [i, word] of key.entries()) view.setInt32(SHARED.key + i * 4, word, true)
+    for (const [i, seed] of affinitySeeds(key).entries()) view.setInt32(SHARED.affinitySeeds + i * 4, seed, true)
   }
 
   /** Unmaps the memory. Any later access crashes the process, so call this last. */
@@ -268,6 +274,10 @@ export class KernelChannel {
   setLinks(links: readonly DatapathLink[], nowMs: number): void {
     this.#links = links
     this.#write(nowMs)
+  }
+
+  setPlacementKey(key: SipKey): void {
+    this.#options.memory.setKey(key)
   }
 
   /** Publishes a snapshot to the eBPF programs. The core must already have loaded it. */

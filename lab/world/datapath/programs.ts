@@ -74,7 +74,7 @@ export class SimulatedPrograms {
       tick(nowMs)
     }
     // The model shares the worker's flow table and interfaces, so there is nothing to synchronize.
-    return { tick, publish, drain: () => undefined, setLinks: () => undefined }
+    return { tick, publish, drain: () => undefined, setLinks: () => undefined, setPlacementKey: () => undefined }
   }
 
   /** `dpr_tc`. @returns false if the frame continues to the next filter */

@@ -36,6 +36,7 @@ export function simulatedFiles(node: SimulatedNode): Files {
       await new Promise((resolve) => setTimeout(resolve, FSYNC_MS))
       store(path, data)
     },
+    replaceable: (path) => path,
     remove: (path) => void disk.delete(path),
     quarantine: (path) => void disk.delete(path),
     makeDirectory: () => undefined,

@@ -1,6 +1,7 @@
 /** Wires drains and deploys: the node's drain, its services and its sticky clients. */
-import { affinityHash, affinitySeeds } from '../../../datapath/packet/affinity-hash.ts'
+import { affinityHash, affinitySeeds, type AffinitySeeds } from '../../../datapath/packet/affinity-hash.ts'
 import { sipKey } from '../../../system/siphash.ts'
+import { Memo } from '../../base/memo.ts'
 import { HeldClients } from '../../features/flows/affinity/held-clients.ts'
 import type { HealthWatch } from '../../features/health/checks/health-watch.ts'
 import type { ResponseWatch } from '../../features/health/responses/response-watch.ts'
@@ -8,7 +9,6 @@ import { Deploys } from '../../features/maintenance/deploy/deploys.ts'
 import { Drain } from '../../features/maintenance/drain/drain.ts'
 import { servedFlows, type ServedFlows } from '../../features/maintenance/drain/served-flows.ts'
 import { ServiceDrain } from '../../features/maintenance/drain/service-drain.ts'
-import { hashKeyOf } from '../datapath-settings.ts'
 import type { Core } from './core.ts'
 import { drainedHost } from './drained-host.ts'
 import type { Wiring } from './wiring.ts'
@@ -47,14 +47,15 @@ export function wireServedFlows(
 }
 
 export function wireDrains(wiring: Wiring, { datapath, control, sockets, localClients, saved }: Core): Drains {
-  const { membership, keys, undo, eventLog } = wiring
+  const { membership, cluster, undo, eventLog } = wiring
   const nowMs = wiring.host.clock.boottimeMs
   const flows = wireServedFlows(wiring, { datapath, control })
-  const seeds = affinitySeeds(sipKey(hashKeyOf(keys)))
+  const memo = new Memo<AffinitySeeds>()
+  const seeds = () => memo.get([cluster.hashKey], () => affinitySeeds(sipKey(cluster.hashKey.bytes)))
   const held = new HeldClients({
     membership,
     flows,
-    hashOf: (first, second) => affinityHash(seeds, first, second),
+    hashOf: (first, second) => affinityHash(seeds(), first, second),
     isReady: () => control.record.standing.announces,
     warn: (why) => eventLog.record({ type: 'draining', why }, 'warn'),
     nowMs,

@@ -10,12 +10,13 @@ import type { Config } from '../../base/config/keys.ts'
 import type { Files } from '../../host/files.ts'
 import type { KeyFile } from '../../host/files/private-file.ts'
 import { mdnsTag } from '../../host/mdns/mdns-records.ts'
-import { parseClusterKey, generateClusterKey } from '../../../gossip/links/cluster-key.ts'
+import { clusterKeyText, parseClusterKey, generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import { NodeError } from '../../base/errors.ts'
+import { readHashKeyFile, readRotationFile, type HashKey } from './key-state.ts'
 
 /** Fingerprint length. 32 bits distinguish a few keys without revealing anything useful about them. */
-const FINGERPRINT_DIGITS = 8
-const PROBE_KEY_BYTES = 16
+export const FINGERPRINT_DIGITS = 8
+export const HASH_KEY_BYTES = 16
 const KEY_FILE: KeyFile = {
   name: 'cluster key',
   bytesMax: 1_024,
@@ -34,39 +35,67 @@ export interface ClusterKeys {
    * older versions that supported only one cluster key.
    */
   probeKeys: readonly Uint8Array[]
-  /** The 32 secret bytes of the first key. */
+  /** The 32 secret bytes of the first key, and of all keys. */
   secret: Uint8Array
+  secrets: readonly Uint8Array[]
+  /** The hash key to start with: the saved one, or else the first probe key, as in older versions. */
+  hashKey: HashKey
+  /** The latest signed step of an unfinished `dpr config rotate-cluster-key`, as JSON. */
+  rotation: string | undefined
+  /** Whether that command has retired the first key, which means that an old file was restored. */
+  isRetired: boolean
 }
 
 /**
- * Reads all configured key files and removes duplicate keys. File ownership is checked separately (`checkKeyOwnership`
- * in files/owners.ts).
+ * Reads all configured key files and the keys of an unfinished rotation, and removes duplicates. File ownership is
+ * checked separately (`checkKeyOwnership` in files/owners.ts).
  * @throws NodeError E_CLUSTER_KEY_MISSING, E_CLUSTER_KEY_EXPOSED or E_CLUSTER_KEY_INVALID
  */
 export function readClusterKeys(
   files: Files,
-  config: Pick<Config, 'clusterKeyFile'> & { gossip: Pick<Config['gossip'], 'otherClusterKeyFiles'> },
+  config: Pick<Config, 'clusterKeyFile'> & {
+    gossip: Pick<Config['gossip'], 'otherClusterKeyFiles'>
+    stateDirectory?: string
+  },
 ): ClusterKeys {
-  const byFingerprint = new Map<string, ClusterKey>()
-  for (const path of [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]) {
-    const key = readClusterKeyFile(files, path)
-    const fingerprint = fingerprintOf(key.secret)
-    if (!byFingerprint.has(fingerprint)) byFingerprint.set(fingerprint, key)
-  }
-  const keys = [...byFingerprint.values()]
+  const paths = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
+  const all = paths.map((path) => readClusterKeyFile(files, path).secret)
+  const secret = all[0]!
+  const rotation = readRotationFile(files, config.stateDirectory)
+  const isRotating = rotation.during.includes(digestOf(secret))
+  if (isRotating) all.push(...rotation.secrets.map((digits) => Buffer.from(digits, 'hex')))
+  const secrets = [...new Map(all.map((one) => [digestOf(one), one])).values()]
+  const fingerprints = secrets.map((one) => digestOf(one).slice(0, FINGERPRINT_DIGITS))
+  const probeKeys = secrets.map((one) => new Uint8Array(hkdfSync('sha256', one, '', 'dpr flow hash', HASH_KEY_BYTES)))
+  const { key, origin, clusterKeys } = readHashKeyFile(files, config.stateDirectory)
+  const bytes = key === '' ? probeKeys[fingerprints.indexOf(origin)] : new Uint8Array(Buffer.from(key, 'hex'))
+  const isSaved = bytes !== undefined && origin !== '' && clusterKeys.some((one) => fingerprints.includes(one))
   return {
-    contents: keys.map(({ swarmKey }) => swarmKey),
-    fingerprints: [...byFingerprint.keys()],
-    tags: keys.map(({ secret }) => mdnsTag(secret)),
-    probeKeys: keys.map(
-      ({ secret }) => new Uint8Array(hkdfSync('sha256', secret, '', 'dpr flow hash', PROBE_KEY_BYTES)),
-    ),
-    secret: keys[0]!.secret,
+    contents: secrets.map((one) => parseClusterKey(clusterKeyText(one))),
+    fingerprints,
+    tags: secrets.map((one) => mdnsTag(one)),
+    probeKeys,
+    secret,
+    secrets,
+    hashKey: isSaved ? { bytes, origin } : { bytes: probeKeys[0]!, origin: fingerprints[0]! },
+    rotation: isRotating ? rotation.step : undefined,
+    isRetired: rotation.retired.includes(digestOf(secret)),
   }
 }
 
-function fingerprintOf(secret: Uint8Array): string {
-  return createHash('sha256').update(secret).digest('hex').slice(0, FINGERPRINT_DIGITS)
+/** Like `readClusterKeys`, for a reload, which must not cut the node off by returning to a retired key. */
+export function rereadClusterKeys(files: Files, config: Config): ClusterKeys {
+  const keys = readClusterKeys(files, config)
+  if (!keys.isRetired) return keys
+  throw new NodeError('E_CLUSTER_KEY_INVALID', `${config.clusterKeyFile} has a key that a rotation has retired`, {
+    remedy:
+      'copy the current key from a peer, or run dpr config rotate-cluster-key; then update the source of the file',
+  })
+}
+
+/** Returns the SHA-256 of a key in hex. The key's fingerprint is its beginning. */
+export function digestOf(secret: Uint8Array): string {
+  return createHash('sha256').update(secret).digest('hex')
 }
 
 export interface ClusterKey {

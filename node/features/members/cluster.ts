@@ -68,6 +68,8 @@ export class Cluster {
   /** Ids of the members that were known before this start. */
   readonly knownBefore: readonly string[]
   readonly policy: ClusterPolicy
+  /** The hash key in force. Only hash-key.ts changes it. */
+  hashKey: ClusterKeys['hashKey']
   readonly #host: ClusterOptions['host']
   readonly #log: Logger
   readonly #eventLog: EventLog
@@ -76,8 +78,7 @@ export class Cluster {
   readonly #incarnations: Saver
   readonly #counts = new MemberCounts()
   readonly #mdns: Discovery | undefined
-  /** Fingerprint of the primary key at startup, from which the hash key is derived. */
-  readonly #hashKey: string
+  readonly #keyListeners: (() => unknown)[] = []
   #config: Config
   #keys: ClusterKeys
   #timer: NodeJS.Timeout | undefined
@@ -151,7 +152,7 @@ export class Cluster {
     this.#config = config
     this.#keys = keys
     this.#seeds = options.seeds ?? []
-    this.#hashKey = keys.fingerprints[0]!
+    this.hashKey = keys.hashKey
     this.#log = options.log
     this.#eventLog = options.eventLog
     this.#warnings = options.warnings
@@ -199,12 +200,34 @@ export class Cluster {
     return this.#keys
   }
 
+  /** Applies the keys at once, and resolves when the files that name them are saved, or have failed. */
+  setKeys(keys: ClusterKeys): Promise<unknown> {
+    this.membership.setKeys(keys.contents)
+    this.#mdns?.setTags(keys.tags)
+    const isSame = keys.fingerprints.join() === this.#keys.fingerprints.join()
+    this.#keys = keys
+    if (isSame) return Promise.resolve()
+    this.#notedVersion = -1
+    return Promise.allSettled([this.#remember(), ...this.#keyListeners.map((listener) => listener())])
+  }
+
+  onKeys(listener: () => unknown): void {
+    this.#keyListeners.push(listener)
+  }
+
+  /** The nodes that have been away for so long that gossip has dropped them, but that may return. */
+  expiredMembers(): { id: string; address: string }[] {
+    const { membership } = this
+    const listed = new Set([...membership.members(), ...membership.forgotten()].map(({ record }) => record.id))
+    return this.#known
+      .entries()
+      .filter(({ id }) => !listed.has(id) && this.#config.gossip.allow?.includes(id) !== false)
+  }
+
   /** Applies the cluster keys and allow-list of a reloaded configuration. */
   adopt(config: Config, keys: ClusterKeys): void {
-    this.membership.setKeys(keys.contents)
+    void this.setKeys(keys)
     this.membership.setAllowList(config.gossip.allow)
-    this.#mdns?.setTags(keys.tags)
-    this.#keys = keys
     this.#config = config
     this.policy.setInitial(config.policy)
     this.#checkForSelf()
@@ -226,7 +249,7 @@ export class Cluster {
     const links = this.membership.linksByKey()
     return {
       keys: this.#keys.fingerprints.map((fingerprint, index) => ({ fingerprint, links: links[index] ?? 0 })),
-      hashKey: this.#hashKey,
+      hashKey: this.hashKey.origin,
       allowed: this.#config.gossip.allow?.length ?? null,
     }
   }

@@ -1,7 +1,7 @@
 /** The parts of `dpr join` that need gossip's formats: the key file, a probe of the seeds, and the node id. */
 import { existsSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
-import { generateClusterKey, parseClusterKey } from '../../../gossip/links/cluster-key.ts'
+import { clusterKeyText, parseClusterKey } from '../../../gossip/links/cluster-key.ts'
 import { probeSeeds, type SeedOutcome } from '../../../gossip/links/seeds.ts'
 import { generateIdentity, parseIdentity } from '../../../gossip/members/identity.ts'
 import { removeHalfWritten } from '../../../system/files/atomic-file.ts'
@@ -12,11 +12,6 @@ import { linuxFiles } from '../../host/linux/files.ts'
 import { lookupName } from '../../host/linux/name-lookup.ts'
 import { loadOrCreateIdentity } from './identity-file.ts'
 import { resolveSeeds } from './seed-names.ts'
-
-/** Returns the contents of the key file for a secret. Only the last line of a key file depends on the secret. */
-function clusterKeyText(secret: Uint8Array): string {
-  return generateClusterKey().replace(/\w+\n$/u, `${Buffer.from(secret).toString('hex')}\n`)
-}
 
 /**
  * Writes the key, unless it exists, and then the configuration: once that exists, the next boot starts the daemon.

@@ -135,6 +135,10 @@ export class MembersFile {
     return [...new Set([...this.#byId.values()].toSorted(latestFirst).map(({ address }) => address))]
   }
 
+  entries(): RememberedMember[] {
+    return [...this.#byId.values()]
+  }
+
   ids(): string[] {
     return [...this.#byId.keys()]
   }

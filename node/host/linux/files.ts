@@ -9,6 +9,7 @@ import { writeFileAtomic, replaceFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
 import { namesIn, quarantineUntrustedFiles, checkOwnership } from '../files/owners.ts'
 import { readPrivateFile, readKeyFile } from '../files/private-file.ts'
+import { replaceableFile } from '../files/replaceable-file.ts'
 
 export const linuxFiles: Files = {
   read: readStored,
@@ -18,6 +19,7 @@ export const linuxFiles: Files = {
   exists: (path) => namesIn(dirname(path)).includes(basename(path)),
   write: writeFileAtomic,
   replace: replaceFileAtomic,
+  replaceable: replaceableFile,
   remove: (path, options) => rmSync(path, { force: true, ...options }),
   quarantine: quarantineFile,
   makeDirectory,

@@ -5,7 +5,7 @@
  * unauthenticated and only a hint.
  */
 import { parseIpv4 } from '../../../../system/ip/bytes.ts'
-import { sipKey } from '../../../../system/siphash.ts'
+import { sipKey, type SipKey } from '../../../../system/siphash.ts'
 import type { AnycastBeacons, ForeignAnycastHost } from '../../../../datapath/paths/anycast-beacons.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { Warnings } from '../../../base/warnings.ts'
@@ -32,6 +32,8 @@ export class OtherClusters {
   readonly #options: OtherClustersOptions
   /** Nodes of other clusters from which a hello was received, by anycast address. */
   readonly #seen = new Map<string, ForeignAnycastHost & { ms: number }>()
+  /** The keys at the last tick. A whole rotation can pass while a hello waits in the socket. */
+  #keysBefore: readonly SipKey[] = []
 
   constructor(options: OtherClustersOptions) {
     this.#options = options
@@ -43,7 +45,9 @@ export class OtherClusters {
     // Hellos are sent from the IPv4 node IP, so IPv6 addresses are skipped.
     const addresses = this.#options.anycast().filter((address) => !address.includes(':'))
     const keys = this.#options.keys().map(sipKey)
-    for (const foreign of greetings.receive(keys)) {
+    const received = greetings.receive([...keys, ...this.#keysBefore])
+    this.#keysBefore = keys
+    for (const foreign of received) {
       const { address, from } = foreign
       const known = this.#seen.get(address)
       // Keep reporting the same host while its hellos arrive, instead of cycling through the other cluster's nodes.

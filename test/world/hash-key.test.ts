@@ -1,0 +1,126 @@
+/** Sticky clients keep their node through rotations of the cluster key. */
+import { describe, expect, it } from 'vitest'
+import { clusterKeyText } from '../../gossip/links/cluster-key.ts'
+import { addressesOf } from '../../lab/world/spec.ts'
+import { inCluster, type Cluster } from './cluster.ts'
+import { TRUST } from './documents.ts'
+import { conditionsOn, KEY_FILE, rotate } from './rotation.ts'
+import { withScriptedPeer } from './scripted-peer.ts'
+
+const FILE = '/var/lib/dpr/hash-key.json'
+const services = [{ name: 'web', protocol: 'tcp', port: 80, affinity: 'client' }]
+const SETUP = { mode: 'node-ip', config: { ...TRUST, services } } as const
+const SETTLE_MS = 30_000
+
+/** Returns the node of each client, which must be the same through all entry nodes. */
+async function placement(c: Cluster): Promise<unknown[]> {
+  await c.pass(SETTLE_MS)
+  const nodes = []
+  for (let client = 0; client < 8; client++) {
+    const reached = new Set(await Promise.all(addressesOf(c.site.world.spec).map((one) => c.request(one, client))))
+    expect([...reached]).toEqual([expect.any(String)])
+    nodes.push(...reached)
+  }
+  return nodes
+}
+
+async function rotateByHand(c: Cluster, apply: (name: string) => Promise<unknown>): Promise<void> {
+  const [old, next] = [c.node('h1').disk.get(KEY_FILE)!, Buffer.from(clusterKeyText(new Uint8Array(32).fill(1)))]
+  const names = c.running
+  for (const [first, other] of [[old, next], [next, old], [next]]) {
+    for (const name of names) {
+      const { disk, config } = c.node(name)
+      disk.set(KEY_FILE, first!).set('/etc/dpr/other', other ?? old)
+      config['gossip'] = { ...(config['gossip'] as object), otherClusterKeyFiles: other ? ['/etc/dpr/other'] : [] }
+      await apply(name)
+    }
+  }
+  await c.pass(1_000)
+}
+
+function restart(c: Cluster, name: string): Promise<void> {
+  c.terminate(name)()
+  return c.pass(5_000)
+}
+
+/** Restarts nodes at once with a hash key of their own. */
+async function plant(c: Cluster, names: readonly string[]): Promise<void> {
+  const clusterKeys = [(await c.status('h1')).keys[0]!.fingerprint]
+  for (const name of names) {
+    c.crash(name)()
+    c.node(name).disk.set(FILE, Buffer.from(JSON.stringify({ key: '7'.repeat(32), origin: '00000000', clusterKeys })))
+    c.node(name).disk.delete('/var/lib/dpr/members.json')
+  }
+}
+
+describe('the hash key', { tags: 'long' }, () => {
+  it.each([
+    ['the command', 'bpf', (c: Cluster) => rotate(c, 'h1')],
+    ['reloads', 'tun', (c: Cluster) => rotateByHand(c, (name) => c.reload(name, {}))],
+    ['restarts', 'bpf', (c: Cluster) => rotateByHand(c, (name) => restart(c, name))],
+  ] as const)('outlives a rotation by %s (%s), a restart and a power failure', (_, datapath, act) =>
+    inCluster({ ...SETUP, datapath }, async (c) => {
+      const before = await placement(c)
+      expect(c.node('h1').disk.has(FILE)).toBe(false)
+      await act(c)
+      await restart(c, 'h3')
+      expect(await placement(c)).toEqual(before)
+      for (const name of c.names) c.powerOff(name)()
+      expect(await placement(c)).toEqual(before)
+    }),
+  )
+
+  it.each([
+    { nodes: 2, isCutOff: false },
+    { nodes: 2, isCutOff: true },
+    { nodes: 3, isCutOff: false },
+  ])('reaches all nodes that missed the rotation from the only one that did not: %o', ({ nodes, isCutOff }) =>
+    inCluster({ ...SETUP, nodes }, async (c) => {
+      const before = await placement(c)
+      const starts = c.names.slice(1).map((name) => c.powerOff(name))
+      await c.pass(10_000)
+      await rotate(c, 'h1', { force: true })
+      for (const name of c.names) c.node(name).disk.set(KEY_FILE, c.node('h1').disk.get(KEY_FILE)!)
+      const heal = c.partition(isCutOff ? ['h1'] : [])
+      for (const start of starts) start()
+      await c.pass(20_000)
+      heal()
+      expect(await placement(c)).toEqual(before)
+    }),
+  )
+
+  it('does not follow a single node', () =>
+    inCluster(SETUP, async (c) => {
+      const before = await placement(c)
+      const heal = c.partition(['h3'])
+      await plant(c, ['h3'])
+      await c.pass(20_000)
+      expect((await c.status('h3')).hashKey).toBe('00000000')
+      heal()
+      expect(await placement(c)).toEqual(before)
+    }))
+
+  it('converges after a tie', () =>
+    inCluster({ ...SETUP, nodes: 4 }, async (c) => {
+      await rotate(c, 'h1')
+      const heal = c.partition(['h3', 'h4'])
+      await plant(c, ['h3', 'h4'])
+      await c.pass(20_000)
+      heal()
+      await placement(c)
+      expect(await conditionsOn(c, 'h1')).toEqual([])
+    }))
+
+  it('names a node that keeps another key, and after a rotation a node that is too old', () =>
+    withScriptedPeer({ config: SETUP.config }, async (c, peer) => {
+      expect(await conditionsOn(c, 'h1')).toEqual([])
+      await expect(rotate(c, 'h1')).rejects.toThrow('h3 runs a version that is too old')
+      const { disk, config } = c.node('h1')
+      disk.set('/etc/dpr/other', disk.get(KEY_FILE)!).set(KEY_FILE, Buffer.from(clusterKeyText(new Uint8Array(32))))
+      await c.reload('h1', { gossip: { ...(config['gossip'] as object), otherClusterKeyFiles: ['/etc/dpr/other'] } })
+      expect(await c.warnings(['h1'])).toContain('the older version on h3')
+      peer.advertise({ hashKey: '0'.repeat(24) })
+      await c.pass(2_000)
+      expect(await c.warnings(['h2'])).toContain('the hash key differs on h3')
+    }))
+})
