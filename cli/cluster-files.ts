@@ -11,6 +11,8 @@ const FILES = [
   'lost-services.yaml',
   'bans.json',
   'weights.json',
+  'hash-key.json',
+  'key-rotation.json',
   'responses.json',
   'deploy.json',
   'deploy-grant.json',

@@ -15,6 +15,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   'config:reset': () => import('./commands/config/reset.ts'),
   'config:check': () => import('./commands/config/check.ts'),
   'config:keygen': () => import('./commands/config/keygen.ts'),
+  'config:rotate-cluster-key': () => import('./commands/config/rotate-cluster-key.ts'),
   doctor: () => import('./commands/doctor.ts'),
   'node:start': () => import('./commands/node/start.ts'),
   'node:drain': () => import('./commands/node/drain.ts'),

@@ -23,6 +23,7 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'node:open',
       'node:boot',
       'node:rotate-key',
+      'config:rotate-cluster-key',
       'peers:forget',
       'policy:show',
       'policy:set',

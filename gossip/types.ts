@@ -264,6 +264,8 @@ export interface MemberRecord {
   unfit?: Unfit
   /** The shared document that the member holds. Absent in older versions. */
   document?: DocumentRecord
+  /** Id of the member's hash key, 24 hex digits. Absent during its startup, and in older versions. */
+  hashKey?: string
   draining: boolean
   /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number

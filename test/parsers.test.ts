@@ -67,6 +67,7 @@ import { dnsVerdict } from '../node/host/checks/dns-check.ts'
 import { addressesIn, queryFor, readReply, sign } from '../node/host/dns/dns-messages.ts'
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/host/dns/replies.ts'
 import { hostJson } from '../node/interfaces/cluster-query/responder.ts'
+import { readRotationResponse, TOPIC_ROTATION } from '../node/features/configuration/rotation/messages.ts'
 import * as evidence from '../node/features/health/evidence/messages.ts'
 import * as configuration from '../node/interfaces/configuration/messages.ts'
 import { readNodeReport } from '../node/interfaces/convergence/messages.ts'
@@ -606,6 +607,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return Buffer.from(bytes).equals(again)
     },
   },
+  'a key rotation request': {
+    valid: [Buffer.from(JSON.stringify({ secret: 'a'.repeat(64) }))],
+    parse: (bytes) => TOPIC_ROTATION.read(bytes) !== undefined,
+  },
+  'a key rotation response': {
+    valid: [Buffer.from(JSON.stringify({ key: 'a'.repeat(64), nonce: 'n', operatorKeys: [], problem: 'disk full' }))],
+    parse: (bytes) => readRotationResponse(bytes) !== undefined,
+  },
   ...answersAboutAHost(),
   'a cluster-wide policy': {
     valid: [policyBytes(POLICY)],
@@ -657,6 +666,8 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TRAFFIC_QUERY: ['a traffic query', 'a traffic report'],
   SERVER_QUERY: ['a server query', 'a server finding'],
   PROBE_QUERY: ['a list of probe results'],
+  TOPIC_HASH_KEY: [],
+  TOPIC_ROTATION: ['a key rotation request', 'a key rotation response'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],
 }

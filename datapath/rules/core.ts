@@ -228,6 +228,10 @@ export class ForwardingCore {
     return this.#choice.leaseFresh
   }
 
+  setPlacementKey(key: SipKey): void {
+    this.#choice.setKey(key)
+  }
+
   /** Switches to a newer snapshot; an older or equal one is ignored. */
   publish(snapshot: Snapshot, nowMs: number): void {
     if (snapshot.version <= this.routing.version) return

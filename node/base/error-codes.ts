@@ -286,6 +286,21 @@ export const ERROR_GROUPS = {
       remedy:
         "chmod 600 the file and chown it to the daemon's user; if the key may have leaked, rotate the cluster key",
     },
+    E_ROTATION_REFUSED: {
+      exitCode: 106,
+      meaning: 'A node cannot take part in a rotation of the cluster key. The command has changed nothing.',
+      remedy: 'nothing was changed; fix the node, or rotate by hand as in docs/cluster-key.md',
+    },
+    E_ROTATION_WAITING: {
+      exitCode: 107,
+      meaning: 'The old cluster key is not retired, because a node is away or has just joined.',
+      remedy: 'repeat the command when all nodes are up, or pass --force to lock the missing nodes out',
+    },
+    E_ROTATION_FAILED: {
+      exitCode: 108,
+      meaning: 'A step of a cluster key rotation has failed. The nodes stay connected.',
+      remedy: 'fix the cause, and repeat the command to finish the rotation',
+    },
     E_CLUSTER_KEY_REFUSED: {
       exitCode: 16,
       meaning: 'All reachable seed nodes rejected this cluster key.',

@@ -157,6 +157,7 @@ class Daemon {
     const { bringUp, parts, metrics, clients } = await this.#assemble(joined)
     exits.asked.throwIfAborted()
     await parts.awaitDocument()
+    await parts.hashKey.start()
     this.#follower = await bringUp.run()
     this.#follow(joined, parts, metrics, this.#follower)
     this.#rounds.every(NOTE_SERVED_MS, () => clients.note(servedOf(parts.control.clusterState)))

@@ -11,6 +11,7 @@ import { wireCore } from './wiring/core.ts'
 import { wireDocuments } from './wiring/documents.ts'
 import { wireFlows } from './wiring/flows.ts'
 import { obstacleOf, wireHealth } from './wiring/health.ts'
+import { wireKeys } from './wiring/keys.ts'
 import { wireDrains, wireDeploys } from './wiring/maintenance.ts'
 import { wireOwnership } from './wiring/ownership.ts'
 import { wireResets } from './wiring/resets.ts'
@@ -77,6 +78,7 @@ export function makeParts(wiring: Wiring) {
     failover,
     floatingIps,
     fitness,
+    ...wireKeys(wiring, core),
     forgetting,
     bans,
     ...wireDocuments(wiring, core),

@@ -5,7 +5,7 @@
 import { KEYS, type ConfigFile } from '../base/config/keys.ts'
 import type { Sections } from '../base/config/rule.ts'
 import { checkRules } from '../base/config/rules.ts'
-import { readClusterKeys, type ClusterKeys } from '../features/members/cluster-keys.ts'
+import { rereadClusterKeys, type ClusterKeys } from '../features/members/cluster-keys.ts'
 import type { Files } from '../host/files.ts'
 
 export interface Reloaded {
@@ -36,7 +36,7 @@ type Tree = Readonly<Record<string, unknown>>
  */
 export function reread(files: Files, current: ConfigFile, read: () => ConfigFile): Reloaded {
   const next = read()
-  const keys = readClusterKeys(files, next)
+  const keys = rereadClusterKeys(files, next)
   const waiting = new Set<string>()
   for (;;) {
     const merged = mergedOf(current, next, waiting)

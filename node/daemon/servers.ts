@@ -12,6 +12,7 @@ import { queryRoutes, actionRoutes } from '../interfaces/api/routes.ts'
 import type { StatusJson } from '../base/schema/control-api.ts'
 import { banRoutes } from '../interfaces/api/ban-routes.ts'
 import { healthRoutes } from '../interfaces/api/health-routes.ts'
+import { rotationRoutes } from '../interfaces/api/rotation-routes.ts'
 import { MemberDirectory } from '../state/member-directory.ts'
 import { pathsJson } from '../interfaces/status/path-report.ts'
 import { isNodeOverloaded } from '../interfaces/status/request-status.ts'
@@ -78,6 +79,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
     ...clusterQueryRoutes(clusterQuery, watch),
     ...convergenceOf(sources),
     ...pathTestOf(sources),
+    ...rotationRoutes(sources.cluster, reloader.config),
     ...actionsOf(sources),
     ...healthRoutes(sources.cluster.membership, sources.parts.control),
     ...banRoutes(sources.parts.bans),
@@ -131,6 +133,8 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.localClientUse.conditions,
     ...parts.drain.conditions(),
     ...parts.deploys.conditions,
+    ...parts.rotation.conditions,
+    ...parts.hashKey.conditions,
     ...parts.fitness.conditions,
     ...parts.failover.conditions,
     ...(parts.floatingIps?.failover.conditions ?? []),

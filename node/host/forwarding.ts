@@ -24,6 +24,7 @@ export type HostDatapath = Datapath &
     | 'deviceMac'
     | 'workers'
     | 'setProbeKeys'
+    | 'setPlacementKey'
     | 'sendTestProbes'
     | 'testArrivals'
   >
@@ -31,7 +32,15 @@ export type HostDatapath = Datapath &
 /** The options that the daemon computes. The host adds its eBPF maps and the number of packet threads. */
 export type DatapathSettings = Pick<
   WorkerDatapathOptions,
-  'device' | 'links' | 'flowTableEntries' | 'unprovenShare' | 'queueFrames' | 'announce' | 'hashKey' | 'probeKeys'
+  | 'device'
+  | 'links'
+  | 'flowTableEntries'
+  | 'unprovenShare'
+  | 'queueFrames'
+  | 'announce'
+  | 'hashKey'
+  | 'placementKey'
+  | 'probeKeys'
 >
 
 /** The gates and the request meter, which act where packets enter the local network stack. */

@@ -46,6 +46,7 @@ export interface OwnState {
   hasPrograms?: boolean
   /** Public key of this node's WireGuard device, if it has one. */
   wireguardKey?: string | undefined
+  hashKey?: string
   dns?: AdvertisedDns
   floatingIps?: FloatingIpsRecord | undefined
   /** Health check results by `serviceName`. A service without an entry is advertised as healthy. */
@@ -154,6 +155,7 @@ export function ownRecord(
     // A node that is leaving or restarting hands DNS updates over to another node.
     ...(stage === 'serving' && dns !== undefined && dns.names.length > 0 && { names: dns.names }),
     ...(config.publishNodeAddress === true || dns !== undefined ? { witnessed: dns?.witnessed ?? [] } : {}),
+    ...(own.hashKey !== undefined && { hashKey: own.hashKey }),
     ...privateAddressOf(config),
     ...(floatingIps !== undefined && { floatingIps }),
     ...(own.unfit !== undefined && { unfit: own.unfit }),

@@ -476,6 +476,21 @@ export const RAISED_CONDITIONS = {
   'seed-unresolved': warning('node', 'The name of a seed cannot be resolved', 'check `gossip.seeds`', {
     textAdvises: true,
   }),
+  'key-rotation-unfinished': warning(
+    'cluster',
+    'A rotation of the cluster key is unfinished, so the old key is still accepted',
+    'run `dpr config rotate-cluster-key` again when all nodes are up',
+  ),
+  'cluster-key-retired': warning(
+    'node',
+    'The daemon has started with a cluster key that a rotation has retired',
+    'copy the current key from a peer and reload, or run `dpr config rotate-cluster-key`',
+  ),
+  'hash-key-differs': warning(
+    'cluster',
+    'Nodes may map a client to different nodes, because their hash keys differ',
+    'restart the daemon on one of the nodes',
+  ),
   'node-not-allowed': warning(
     'node',
     'The node is missing from its own `gossip.allow`',

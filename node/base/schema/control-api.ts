@@ -490,7 +490,7 @@ export interface StatusJson {
   members: Record<MemberStatus, number>
   /** Accepted cluster keys. The first is used for outgoing connections. */
   keys: KeyJson[]
-  /** Fingerprint of the cluster key from which the flow hash key was derived at startup. */
+  /** Fingerprint of the cluster key from which the flow hash key was derived. A key rotation does not change it. */
   hashKey: string
   /** Number of node ids on the allow list; null if any node with the cluster key may join. */
   allowed: number | null

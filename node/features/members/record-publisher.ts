@@ -181,6 +181,10 @@ export class RecordPublisher {
     if (transitionStep !== this.#own.transitionStep) this.#publishChange({ transitionStep })
   }
 
+  setHashKey(hashKey: string): void {
+    this.#publishChange({ hashKey })
+  }
+
   setTerms(terms: ReadonlyMap<string, number>): void {
     this.#publishChange({ terms })
     this.#options.changed()
@@ -266,8 +270,9 @@ export class RecordPublisher {
       this.#options.membership.setRecord(record)
     } catch (error) {
       // If the record exceeds its size limit, omit the least important fields.
-      const { sourceAddresses, witnessed, names, unfit, ...smaller } = record
-      if (sourceAddresses === undefined && own.dns === undefined && unfit === undefined) throw error
+      const { sourceAddresses, witnessed, names, unfit, hashKey, ...smaller } = record
+      if (sourceAddresses === undefined && own.dns === undefined && unfit === undefined && hashKey === undefined)
+        throw error
       const tasks = names?.map(({ task, works }) => ({ task, works }))
       this.#options.membership.setRecord({
         ...smaller,
