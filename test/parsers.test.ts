@@ -57,6 +57,7 @@ import {
   LOOKUP_FLOWS_MAX,
 } from '../node/features/flows/sync/flow-lookup.ts'
 import { parseIpBlock } from '../node/base/config/ip.ts'
+import { readEntries } from '../node/base/config/service-entries.ts'
 import { readPolicyState } from '../node/features/members/cluster-policy.ts'
 import { readObservedAddress } from '../node/features/members/reached-at.ts'
 import { filterDatagrams } from '../node/host/mdns/mdns.ts'
@@ -223,6 +224,18 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   'the response to a dns check': {
     valid: [plainReply(QUERY, [])],
     parse: (bytes) => dnsVerdict(Buffer.from(bytes), QUERY.bytes.readUInt16BE(0), 'www.example.org') !== undefined,
+  },
+  'a service in a document': {
+    valid: [Buffer.from('protocol tcp port 80 deny ::1,10.0.0.0/8 nodes a,role=b')],
+    parse: (bytes) => {
+      const pairs = Array.from(
+        Buffer.from(bytes)
+          .toString()
+          .matchAll(/([^ ]{1,16}) ([^ ]+)/gu),
+        ([, key, value]) => [key, value!.includes(',') ? value!.split(',') : value],
+      )
+      return readEntries([Object.fromEntries(pairs)]).findings.length === 0
+    },
   },
   'multicast DNS': mdns(),
   'an ARP frame': {

@@ -4,6 +4,7 @@
  */
 import { valueAt } from '../../node/base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../node/base/config/keys.ts'
+import { isPrivateCheck } from '../../node/base/config/named-checks.ts'
 
 type Tree = Record<string, unknown>
 type ServiceEntry = ConfigFile['services'][number]
@@ -87,7 +88,7 @@ export function sharedSettings(config: ConfigFile, hasCaFile = (_path: string): 
   const isLoadShared = isLocalUrl(config.load.url)
   const safe: Tree = {
     ...config,
-    services: config.services.map((service) => withSharedCheck(service, config, hasCaFile)),
+    services: config.services.map((service) => withSharedCheck(withoutDefaultName(service), config, hasCaFile)),
     load: isLoadShared ? config.load : { fullAt: config.load.fullAtFlows },
   }
   const picked = Object.entries(SHARED).flatMap(([key, shared]) => {
@@ -114,19 +115,19 @@ function isLocalUrl(url: string | undefined): boolean {
   return LOOPBACK.test(hostname) && username + password + search === ''
 }
 
-/** Whether a check has a query string, or logs in. */
-function mayHaveCredentials({ path = '', send = '' }: NonNullable<ServiceEntry['check']>): boolean {
-  return path.includes('?') || /auth|login|pass/iu.test(send)
+/** A service of which this node applies only some ports carries its default name, which a file cannot have. */
+function withoutDefaultName(service: ServiceEntry): ServiceEntry {
+  return service.name?.includes('/') ? { ...service, name: undefined } : service
 }
 
-function withSharedCheck(service: ServiceEntry, { names }: ConfigFile, hasCaFile: (path: string) => boolean): object {
+function withSharedCheck(service: ServiceEntry, config: ConfigFile, hasCaFile: (path: string) => boolean): object {
   const { check } = service
   if (check === undefined) return service
-  if (check.type === 'program' || mayHaveCredentials(check) || (check.ca !== undefined && !hasCaFile(check.ca))) {
+  if (isPrivateCheck(check, config) || (check.ca !== undefined && !hasCaFile(check.ca))) {
     return { ...service, check: { type: 'missing' } }
   }
   // A web check takes its default host name from `names`, which is not shared.
-  const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
+  const siteName = check.type === 'web' ? config.names?.records.find((name) => !name.startsWith('*')) : undefined
   return { ...service, check: { ...check, host: check.host ?? siteName } }
 }
 

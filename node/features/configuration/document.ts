@@ -4,11 +4,10 @@
  */
 import { createHash, type KeyObject } from 'node:crypto'
 import { z } from 'zod'
+import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import { nodeName } from '../../base/config/values.ts'
 import { signedTextSchema, signText, type SignedText } from './operator-key.ts'
 
-/** Maximum size of the services as JSON. It equals the limit of a configuration file. */
-export const SERVICES_BYTES_MAX = 1_048_576
 /** The body has two versions of the services. */
 export const BODY_BYTES_MAX = 2 * SERVICES_BYTES_MAX + 64
 /** A node that is further behind cannot tell whether its document was an ancestor. */

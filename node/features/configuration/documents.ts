@@ -1,6 +1,7 @@
 /** Holds this node's shared document: decides which document replaces it, and keeps it on disk. */
 import { join } from 'node:path'
 import type { DocumentRecord } from '../../../gossip/types.ts'
+import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import type { Condition } from '../../base/conditions/condition.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { renderServices } from '../../base/config/services-file.ts'
@@ -18,7 +19,6 @@ import {
   isConcurrent,
   isNewer,
   parseSignedDocument,
-  SERVICES_BYTES_MAX,
   type DocumentHeader,
   type SharedDocument,
   type SignedDocument,

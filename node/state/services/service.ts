@@ -3,6 +3,7 @@ import type { ServiceRecord } from '../../../gossip/types.ts'
 import { hasGate } from '../../base/config/gates.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import type { PortRange } from '../../base/config/ports.ts'
+import { matches, selects } from '../../base/config/selectors.ts'
 
 type ServiceEntry = ConfigFile['services'][number]
 
@@ -74,13 +75,9 @@ export interface Selectable {
  * name or a label.
  * @param backends required for a service that has them
  */
-export function runsOn(
-  { nodes, backups = [] }: Pick<Service, 'nodes' | 'backups'>,
-  node: Selectable,
-  backends?: Backends,
-): boolean {
+export function runsOn(service: Pick<Service, 'nodes' | 'backups'>, node: Selectable, backends?: Backends): boolean {
   if (backends !== undefined) return backends.has(node.name)
-  return nodes === undefined || [nodes, backups].some((some) => some.some((selector) => matches(selector, node)))
+  return selects(service, node)
 }
 
 /** Returns a node's position in the order of `nodes` and then `backups`. A node that matches both is a regular node. */
@@ -93,12 +90,6 @@ export function rankOf({ nodes, backups = [] }: Pick<Service, 'nodes' | 'backups
 /** Whether each node checks the health of the service itself, and advertises it to its peers. */
 export function isGossiped({ hasBackends }: Service): boolean {
   return hasBackends !== true
-}
-
-/** @param selector a node name, or a label as `KEY=VALUE` */
-export function matches(selector: string, { name, labels = {} }: Selectable): boolean {
-  const [key, value] = selector.split('=') as [string, string?]
-  return value === undefined ? key === name : Object.hasOwn(labels, key) && labels[key] === value
 }
 
 /** Whether a version that knows services only as port numbers can be a backend node of this service. */

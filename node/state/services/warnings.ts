@@ -2,9 +2,10 @@
 import { countOffers, findOffer } from '../../../gossip/offers.ts'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { failsClosed, hasGate, needsEnforcement } from '../../base/config/gates.ts'
+import { matches } from '../../base/config/selectors.ts'
 import { someOf } from '../../base/format.ts'
 import { hashesOf, serviceOn } from './advertised.ts'
-import { isGossiped, isPlainPort, matches, serviceName, type Service } from './service.ts'
+import { isGossiped, isPlainPort, serviceName, type Service } from './service.ts'
 import { withCode, type Condition } from '../../base/conditions/condition.ts'
 
 export function serviceConditions(all: readonly Service[], members: readonly Member[]): Condition[] {
