@@ -35,7 +35,8 @@ export const PROVIDER_HOST_FLAGS = [
 
 /** Reads `--floating-ip` and `--provider`. @throws NodeError E_USAGE if a flag lacks the flag that it depends on */
 export function wantedFloatingIps(flags: FlagValues): WantedFloatingIps | undefined {
-  const { 'floating-ip': addresses, provider } = flags
+  const addresses = flags['floating-ip']
+  const provider = flags['provider']?.trim().toLowerCase()
   if (addresses === undefined) {
     refuseProviderFlags(flags, 'without --floating-ip', 'add --floating-ip ADDRESS')
     return undefined
@@ -54,7 +55,11 @@ export function wantedFloatingIps(flags: FlagValues): WantedFloatingIps | undefi
 
 /** @param shared the cluster's `floatingIps.credentials` @throws NodeError E_USAGE */
 export function refuseUnusedKeyFile(flags: FlagValues, shared?: unknown): void {
-  if ((flags['provider-credentials'] ?? shared) !== 'instance-role' || flags['provider-key-file'] === undefined) return
+  if (
+    (flags['provider-credentials']?.trim().toLowerCase() ?? shared) !== 'instance-role' ||
+    flags['provider-key-file'] === undefined
+  )
+    return
   const remedy = 'remove the flag, or use --provider-credentials key-file'
   throw new NodeError('E_USAGE', '--provider-key-file has no effect with an instance role', { remedy })
 }

@@ -9,8 +9,15 @@ import { HELD_CLIENTS_MAX } from '../../node/features/flows/affinity/messages.ts
 import { BANS_MAX } from '../../node/features/access/ban-list.ts'
 import { RECORDS_MAX } from '../../node/base/config/dns-keys.ts'
 import { PUBLISHED_MAX as NODE_VIPS_MAX } from '../../node/base/config/keys.ts'
-import { PORTS_MAX, PREFIXES_MAX as LIST_MAX, SERVICES_MAX, VIPS_MAX } from '../../node/base/config/service-keys.ts'
+import {
+  PORTS_MAX,
+  PREFIXES_MAX as LIST_MAX,
+  SERVICES_BYTES_MAX,
+  SERVICES_MAX,
+  VIPS_MAX,
+} from '../../node/base/config/service-keys.ts'
 import { FRONTENDS_MAX, NAT_SERVICES_MAX, PREFIXES_MAX } from '../../node/base/config/service-rules.ts'
+import { SERVICES_FILE_BYTES_MAX } from '../../node/base/config/services-file.ts'
 import { ADDRESS_COUNT_MAX, SOURCE_RANGES_MAX } from '../../node/features/kubernetes/objects.ts'
 import { SLICE_NAMES_MAX } from '../../node/features/kubernetes/store-feed.ts'
 import { PUBLISHED_MAX as CLUSTER_VIPS_MAX } from '../../node/state/claims.ts'
@@ -38,6 +45,10 @@ export const LIMITS: readonly (readonly [what: string, maximum: string])[] = [
   ['such addresses on one node', n(NODE_VIPS_MAX)],
   ['floating IPs', n(FLOATING_IPS_MAX)],
   ['services', `${n(SERVICES_MAX)}, or ${NAT_SERVICES_MAX} in NAT mode`],
+  [
+    'services for `dpr config apply`',
+    `${SERVICES_BYTES_MAX / 2 ** 20} MiB as compact JSON with aliases expanded, in a file of ${SERVICES_FILE_BYTES_MAX / 2 ** 20} MiB`,
+  ],
   ['services with [primary settings](primary.md#settings)', n(ROLES_MAX)],
   ['`ports` and `vips` of one service', `${PORTS_MAX} and ${VIPS_MAX}`],
   ['combinations of a VIP and a port or range', n(FRONTENDS_MAX)],

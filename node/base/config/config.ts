@@ -26,10 +26,13 @@ const CONFIG_BYTES_MAX = 1_048_576
 /** Maximum number of errors shown. More errors usually mean that the wrong file was given. */
 const PROBLEMS_SHOWN_MAX = 50
 const VALUE_CHARACTERS_MAX = 60
+const REASON_CHARACTERS_MAX = 200
 /** Maximum depth of nested YAML aliases. A hand-written file has one or two levels. */
 const ALIAS_DEPTH_MAX = 16
 /** Maximum expansions of one YAML anchor. Every service may use the same anchor, for example for its health check. */
 const ALIAS_USES_MAX = 4_096
+/** More than one alias for each key of each service. Resolving them takes quadratic time. */
+const ALIASES_MAX = 20_000
 
 export type Environment = Readonly<Record<string, string | undefined>>
 /** Values of flags by long name; undefined = not given. */
@@ -234,20 +237,29 @@ export interface Place {
 
 /** Parses YAML. On a syntax error, returns only the errors, because nothing else can be validated. */
 export function parseYaml(text: string, at: At): { value: unknown; place: Place } | { problems: Problem[] } {
-  const document = parseDocument(text, { prettyErrors: false })
+  const document = parseDocument(text, { prettyErrors: false, uniqueKeys: false, logLevel: 'error' })
   const broken = (offset: number, why: string): Problem => ({
     message: `${at(offset)}: this is not valid YAML (${why})`,
     remedy: 'fix the syntax: indent with spaces, and put a colon and a space after each key',
   })
-  const problems = document.errors.map((error): Problem => {
-    const offset = error.pos[0]
-    if (error.code !== 'DUPLICATE_KEY') return broken(offset, error.message.replace(/; please use .*$/u, ''))
-    const key = /^["']?([\w.-]+)/u.exec(text.slice(offset))?.[1] ?? 'this key'
-    return { message: `${at(offset)}: ${key} is a duplicate key`, remedy: 'remove one of the two' }
-  })
-  const syntax = problems.find((_problem, index) => document.errors[index]!.code !== 'DUPLICATE_KEY')
   // Report only the first syntax error. Later ones usually follow from it.
-  if (problems.length > 0) return { problems: syntax === undefined ? problems : [syntax] }
+  const [syntax] = document.errors
+  if (syntax !== undefined) {
+    const problem = broken(
+      syntax.pos[0],
+      escapeInvisible(syntax.message.replace(/; please use .*$/u, '').slice(0, REASON_CHARACTERS_MAX)),
+    )
+    const remedy = syntax.code === 'MULTIPLE_DOCS' ? 'remove this line, and merge the documents' : problem.remedy
+    return { problems: [{ ...problem, remedy }] }
+  }
+  const { duplicates, dangling = 0, aliases } = scan(document)
+  const problems = duplicates.slice(0, PROBLEMS_SHOWN_MAX + 1).map((offset): Problem => {
+    const key = /^["']?([\w./-]+)/u.exec(text.slice(offset))?.[1] ?? 'this key'
+    return { message: `${at(offset)}: ${shortened(key)} is a duplicate key`, remedy: 'remove one of the two' }
+  })
+  if (aliases > ALIASES_MAX)
+    problems.push({ message: `${at(0)}: there are ${aliases} YAML aliases`, remedy: `use at most ${ALIASES_MAX}` })
+  if (problems.length > 0) return { problems }
   const place: Place = {
     where: (path) => at(offsetOf(document, path, 'value')),
     whereKey: (path) => at(offsetOf(document, path, 'key')),
@@ -260,7 +272,7 @@ export function parseYaml(text: string, at: At): { value: unknown; place: Place 
     return { value: document.toJS({ maxAliasCount: ALIAS_USES_MAX }) ?? {}, place }
   } catch (error) {
     // The conversion fails if a YAML alias has no anchor, or if aliases expand without limit.
-    return { problems: [broken(danglingAlias(document), error instanceof Error ? error.message : 'aliases')] }
+    return { problems: [broken(dangling, error instanceof Error ? error.message : 'aliases')] }
   }
 }
 
@@ -297,17 +309,31 @@ function offsetOf(document: Document, path: KeyPath, wanted: 'key' | 'value'): n
   return offset
 }
 
-/** Returns the text offset of the first alias without an anchor, or 0. */
-function danglingAlias(document: Document): number {
-  let offset: number | undefined
+/**
+ * Finds the offsets of duplicate keys and of the first alias without an anchor. The library's own searches take
+ * quadratic time.
+ */
+function scan(document: Document): { duplicates: number[]; dangling: number | undefined; aliases: number } {
+  const anchors = new Set<string | undefined>()
+  const duplicates: number[] = []
+  let dangling: number | undefined
+  let aliases = 0
   visit(document, {
     Alias(_key, alias) {
-      if (alias.resolve(document) !== undefined) return undefined
-      offset = startOf(alias)
-      return visit.BREAK
+      aliases++
+      if (!anchors.has(alias.source)) dangling ??= startOf(alias)
+    },
+    Value(_key, node) {
+      anchors.add(node.anchor)
+      if (!isMap(node)) return
+      const keys = new Set<unknown>()
+      for (const key of node.items.map((pair) => pair.key).filter(isScalar)) {
+        if (keys.has(key.value)) duplicates.push(startOf(key) ?? 0)
+        keys.add(key.value)
+      }
     },
   })
-  return offset ?? 0
+  return { duplicates: duplicates.toSorted((a, b) => a - b), dangling, aliases }
 }
 
 function followAliases(document: Document, node: unknown): unknown {
@@ -451,7 +477,7 @@ function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, pl
 function ruleProblem(found: RuleProblem, tree: unknown, place: Place): Problem {
   const { path, because, remedy } = found
   const value = valueAt(tree, path)
-  const use = path[2] === 'check' && value === undefined ? valueAt(tree, path.with(-1, 'use')) : undefined
+  const use = path[2] === 'check' && value === undefined ? valueAt(tree, [...path.slice(0, 3), 'use']) : undefined
   // The values of a named check may be secret.
   const what =
     use !== undefined

@@ -5,8 +5,9 @@
 import { z } from 'zod'
 import type { Finding } from './config.ts'
 import { hasCredentials, MISSING_CHECK, splitReference, type Check } from './named-checks.ts'
-import type { RuleProblem, ServiceEntry } from './rule.ts'
-import { SERVICES_MAX, servicesSchema } from './service-keys.ts'
+import type { KeyPath, RuleProblem, ServiceEntry } from './rule.ts'
+import { PREFIXES_MAX as LIST_MAX, SERVICES_MAX, servicesSchema, VIPS_MAX } from './service-keys.ts'
+import { FRONTENDS_MAX, PREFIXES_MAX } from './service-rules.ts'
 import { isMapping, itemSchemaOf, mapChildren, withStandardSpelling, type Mapping } from './spellings.ts'
 
 /** Whether a document may have a key or check type. The types force a decision for each new one. */
@@ -30,6 +31,14 @@ const SHARED: {
 }
 const ALL_CLIENTS = ['0.0.0.0/0', '::/0']
 const schema = servicesSchema.element
+/** The lists of addresses, with their maximum lengths. */
+const ADDRESS_LISTS = [
+  ['vips', VIPS_MAX],
+  ['allow', LIST_MAX],
+  ['deny', LIST_MAX],
+] as const
+/** No valid document has more different addresses. */
+const ADDRESSES_MAX = PREFIXES_MAX + FRONTENDS_MAX
 
 export interface Entry {
   /** Position in the document. */
@@ -47,19 +56,57 @@ export function readEntries(services: readonly unknown[]): { entries: Entry[]; f
     const because = `with ${services.length} services`
     findings.push({ path: ['services'], because, remedy: `list 1 to ${SERVICES_MAX} services` })
   }
+  const addresses = new Map<string, string>()
   const entries = services.slice(0, SERVICES_MAX).flatMap((written, index): Entry[] => {
     const { rest, use, problems } = splitReference(written, index)
-    const value = upToFirstErrors(schema, rest)
+    const { lists, others, errors } = splitAddresses(rest, addresses)
+    const value = upToFirstErrors(schema, others)
     const { data, error } = schema.safeParse(value)
-    const issues = error?.issues ?? []
-    const refused = rest === written && data?.check !== undefined ? unsharedParts(data.check, index) : []
-    findings.push(...problems, ...refused)
-    findings.push(...issues.map((issue) => ({ ...issue, path: ['services', index, ...issue.path] })))
-    if (data !== undefined && refused.length === 0) return [{ index, service: data, use }]
-    const service = isMapping(value) ? validPart(value, new Set(issues.map(({ path }) => path[0]))) : undefined
+    errors.push(...(error?.issues ?? []))
+    if (rest === written && data?.check !== undefined) errors.push(...unsharedParts(data.check))
+    findings.push(...problems, ...errors.map((found) => ({ ...found, path: ['services', index, ...found.path] })))
+    if (data !== undefined && errors.length === 0) return [{ index, service: { ...data, ...lists }, use }]
+    const service = isMapping(value) ? validPart(value, lists, new Set(errors.map(({ path }) => path[0]))) : undefined
     return service === undefined ? [] : [{ index, service, isPartial: true }]
   })
   return { entries, findings }
+}
+
+type AddressLists = Pick<ServiceEntry, (typeof ADDRESS_LISTS)[number][0]>
+
+/**
+ * Reads the address lists apart from the other keys. Addresses dominate the cost, and services often repeat them.
+ * @param known the addresses that have been read, which this function extends
+ */
+function splitAddresses(written: unknown, known: Map<string, string>) {
+  const lists: AddressLists = {}
+  const errors: Finding[] = []
+  if (!isMapping(written)) return { lists, others: written, errors }
+  const others = { ...written }
+  for (const [key, max] of ADDRESS_LISTS) {
+    const items: unknown = written[key]
+    if (!Array.isArray(items) || items.length === 0) continue
+    // The key keeps its place in the schema's output.
+    others[key] = undefined
+    const type = schema.shape[key].unwrap().element
+    const refuse = (path: KeyPath, because: string, remedy: string): void => void errors.push({ path, because, remedy })
+    const read: string[] = []
+    if (items.length > max) refuse([key], `with ${items.length} entries`, `list at most ${max}`)
+    for (const [place, item] of items.slice(0, max).entries()) {
+      const id = typeof item === 'string' ? `${key === 'vips'} ${item}` : ''
+      if (!known.has(id)) {
+        const { data, error } = type.safeParse(withStandardSpelling(type, item))
+        if (error !== undefined) errors.push({ ...error.issues[0]!, path: [key, place] })
+        else if (known.size < ADDRESSES_MAX) known.set(id, data)
+        else refuse([key], 'but the services have too many addresses', `use at most ${PREFIXES_MAX} in allow and deny`)
+      }
+      const address = known.get(id)
+      if (address === undefined) break
+      read.push(address)
+    }
+    if (read.length === items.length) lists[key] = read
+  }
+  return { lists, others, errors }
 }
 
 /** Standardizes the spelling, and cuts each list after its first invalid item, because errors are expensive. */
@@ -79,25 +126,23 @@ function upToFirstErrors(type: unknown, value: unknown): unknown {
  * Returns what remains of an entry that this version cannot read. An unknown key may be a restriction, so the node
  * leaves serving to its peers, and an unreadable access list admits nobody.
  */
-function validPart(value: Mapping, invalid: ReadonlySet<unknown>): ServiceEntry | undefined {
+function validPart(value: Mapping, lists: AddressLists, invalid: ReadonlySet<unknown>): ServiceEntry | undefined {
   if (['protocol', 'port', 'ports', 'vips'].some((key) => invalid.has(key))) return undefined
   const valid = Object.keys(SHARED.keys).filter((key) => key in value && !invalid.has(key))
-  return schema.safeParse({
-    ...Object.fromEntries(valid.map((key) => [key, value[key]])),
-    ...((invalid.has('allow') || invalid.has('deny')) && { deny: ALL_CLIENTS }),
-    check: MISSING_CHECK,
-  }).data
+  const { data } = schema.safeParse(Object.fromEntries(valid.map((key) => [key, value[key]])))
+  const closed = (invalid.has('allow') || invalid.has('deny')) && { deny: ALL_CLIENTS }
+  return data && { ...data, ...lists, ...closed, check: MISSING_CHECK }
 }
 
 /** Reports the first reason why a check must not be in a document. The message never shows credentials. */
-export function unsharedParts(check: Check, index = 0): RuleProblem[] {
+export function unsharedParts(check: Check): RuleProblem[] {
   const key = SHARED.checkTypes[check.type]
     ? (Object.keys(check) as (keyof Check)[]).find((one) => !SHARED.checkKeys[one])
     : 'type'
   if (key === undefined && !hasCredentials(check)) return []
   const because = `${key === undefined ? 'with a password or token in its request, ' : ''}which a shared document must not contain`
   const remedy = "define the check under checks in each node's configuration file, and write check: { use: NAME }"
-  return [{ path: ['services', index, 'check', key ?? 'type'], because, remedy }]
+  return [{ path: ['check', key ?? 'type'], because, remedy }]
 }
 
 /** Returns an entry as plain JSON, with its keys in the order of the schema and without default values. */

@@ -5,6 +5,7 @@
 import { z } from 'zod'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { policySchema, type Config } from '../../base/config/keys.ts'
+import { withStandardSpelling } from '../../base/config/spellings.ts'
 import { NodeError } from '../../base/errors.ts'
 
 export type PolicyValue = Config['policy']
@@ -73,7 +74,7 @@ export function policyDifference(before: PolicyValue, after: PolicyValue): strin
  * @throws NodeError E_USAGE with all problems
  */
 export function changedPolicy(policy: PolicyValue, change: Readonly<Record<string, unknown>>): PolicyValue {
-  const parsed = policySchema.safeParse({ ...policy, ...change })
+  const parsed = policySchema.safeParse(withStandardSpelling(policySchema, { ...policy, ...change }))
   if (parsed.success) return parsed.data
   const problems = parsed.error.issues.map((issue) => problemOf(issue, change))
   throw new NodeError('E_USAGE', problems[0]!.message, { remedy: problems[0]!.remedy, problems })

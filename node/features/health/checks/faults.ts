@@ -30,7 +30,9 @@ export interface Fault {
 
 /** A service whose check is missing counts as refused, not as failing, so that panic mode does not use it either. */
 export function missingCheckFaults(services: readonly Pick<Service, 'name' | 'check'>[]): Fault[] {
-  const remedy = 'Replace check: { type: missing } in the configuration with the check of the other nodes, and reload.'
+  const remedy =
+    'Replace check: { type: missing } in the configuration with the check of the other nodes, and reload. ' +
+    'If dpr config show has check: { use: NAME }, define NAME under checks instead.'
   return services.flatMap(({ name, check }) =>
     check?.type === 'missing' ? [{ service: name, why: 'its health check is missing', remedy }] : [],
   )

@@ -61,7 +61,11 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   ],
   ['port 0', 'gossip: { port: 0 }', [`c.yaml:5:17: gossip.port is 0; ${PORT}`]],
   ['port 65536', 'gossip: { port: 65536 }', [`c.yaml:5:17: gossip.port is 65536; ${PORT}`]],
-  ['a port in quotes', 'gossip: { port: "80" }', [`c.yaml:5:17: gossip.port is "80"; ${PORT}, without quotes`]],
+  [
+    'a port that may be octal',
+    'gossip: { port: "010" }',
+    [`c.yaml:5:17: gossip.port is "010"; ${PORT}, without a plus sign, leading zeros or separators`],
+  ],
   ['half a port', 'gossip: { port: 80.5 }', [`c.yaml:5:17: gossip.port is 80.5; ${PORT}`]],
   [
     'a seed with an empty port',
@@ -84,12 +88,6 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'gossip: { seeds: ["10.1.0.2:7600", 10.1.0.2] }',
     ['c.yaml:5:36: gossip.seeds[1] is "10.1.0.2", listed twice; remove one of the two'],
   ],
-  [
-    'true in quotes',
-    'gossip: { mdns: "true" }',
-    ['c.yaml:5:17: gossip.mdns is "true"; use true or false, without quotes'],
-  ],
-  ['mdns in quotes', 'gossip: { mdns: "no" }', ['c.yaml:5:17: gossip.mdns is "no"; use true or false']],
   ['an unknown preset', 'gossip: { preset: moon }', ['c.yaml:5:19: gossip.preset is "moon"; use one of lan, wan']],
   ['an invalid node id', 'gossip: { allow: [h2] }', [`c.yaml:5:19: gossip.allow[0] is "h2"; ${ID}`]],
   [
@@ -388,9 +386,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     [
       'c.yaml:4:24: services[0].protocol is "https"; write tcp',
       'c.yaml:4:37: services[0].port is "https"; write 443',
-      'c.yaml:4:58: services[1].protocol is "TCP"; write tcp',
       'c.yaml:4:69: services[1].port is "80-90"; write ports: [80-90]',
-      `c.yaml:4:101: services[2].port is "80"; ${PORT}, without quotes`,
     ],
   ],
   [
@@ -423,8 +419,8 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   ['a dotted key', 'gossip.port: 7601', ['c.yaml:5:1: gossip.port is not a known key; nest port under gossip']],
   [
     'a flag that is not a boolean',
-    'datapath: { bypass: "yes" }',
-    ['c.yaml:5:21: datapath.bypass is "yes"; use true or false'],
+    'datapath: { bypass: "maybe" }',
+    ['c.yaml:5:21: datapath.bypass is "maybe"; use true or false'],
   ],
   [
     'an unknown policy',
@@ -553,12 +549,10 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'datapath: { flowTableEntries: 10 }',
     ['c.yaml:5:31: datapath.flowTableEntries is 10; use an integer from 1024 to 16777216'],
   ],
-  ...[0, 65, 1.5, '"2"', 'all'].map((value): [string, string, string[]] => [
+  ...[0, 65, 1.5, 'all'].map((value): [string, string, string[]] => [
     `${value} workers`,
     `datapath: { workers: ${value} }`,
-    [
-      `c.yaml:5:22: datapath.workers is ${value === 'all' ? '"all"' : value}; use auto or an integer from 1 to 64${value === '"2"' ? ', without quotes' : ''}`,
-    ],
+    [`c.yaml:5:22: datapath.workers is ${value === 'all' ? '"all"' : value}; use auto or an integer from 1 to 64`],
   ]),
   [
     'an interface twice',

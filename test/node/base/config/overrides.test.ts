@@ -69,7 +69,6 @@ describe('variables override the file, and flags override variables', () => {
       ['http', 'write tcp/80'],
       ['80/tcp', 'write tcp/80'],
       ['tcp:80', 'write tcp/80'],
-      ['TCP/80', 'write tcp/80'],
       ['tcp/https', 'write tcp/443'],
       ['http:8080', 'write tcp/8080'],
       ['53/udp', 'write udp/53'],
