@@ -257,6 +257,8 @@ export interface Snapshot {
   addresses: SnapshotAddress[]
   services: SnapshotService[]
   access?: readonly SnapshotAccess[]
+  /** The nodes' addresses. `access` does not apply to the packets that a peer redirects from these sources. */
+  nodeSources?: readonly string[]
   /** Clients that may open no flow to any service, as IPv4 and IPv6 blocks in canonical CIDR form. */
   bans?: readonly string[]
   /** The first table's `localLimit` applies to the reported number of active flows. */
@@ -304,7 +306,7 @@ export interface SnapshotRivals {
 
 export const OUTER_HEADER_BYTES = 20
 
-const OUTSIDE_CLUSTER = ['version', 'leaseUntilMs', 'services', 'access', 'bans', 'tables'] as const
+const OUTSIDE_CLUSTER = ['version', 'leaseUntilMs', 'services', 'access', 'nodeSources', 'bans', 'tables'] as const
 
 /** The part of a snapshot that describes the nodes and addresses. */
 export type SnapshotCluster = Omit<Snapshot, (typeof OUTSIDE_CLUSTER)[number]>

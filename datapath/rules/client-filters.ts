@@ -5,7 +5,7 @@
  */
 import { parseIpv4 } from '../../system/ip/bytes.ts'
 import { ipv6Groups, isIpv6Text } from '../../system/ip/ip-text.ts'
-import type { SnapshotAccess } from '../snapshot.ts'
+import type { Snapshot, SnapshotAccess } from '../snapshot.ts'
 
 /** An address is four 32-bit words, the most significant first. An IPv4 address is followed by three zero words. */
 export const ADDRESS_WORDS = 4
@@ -95,19 +95,24 @@ function gapsOf(boundaries: readonly string[]): Span[] {
 
 /** The filters of the current snapshot. A list is compiled again only if the snapshot has another object for it. */
 export class ClientFilters {
-  /** By index in `Snapshot.access`. */
+  /** A filter that admits `Snapshot.nodeSources`, then one for each of `Snapshot.access`. Empty without access lists. */
   access: readonly ClientFilter[] = []
   /** One filter, or none without bans. */
   bans: readonly ClientFilter[] = []
   #access: readonly SnapshotAccess[] | undefined
+  #nodeSources: readonly string[] | undefined
   #bans: readonly string[] | undefined
   /** Bans change often and one at a time, and packets wait while they are compiled. Each is thus parsed only once. */
   #banSpans = new Map<string, Span>()
 
-  load(access: readonly SnapshotAccess[] | undefined, bans: readonly string[] | undefined): void {
-    if (access !== this.#access) this.access = (access ?? []).map((list) => new ClientFilter(list))
+  load({ access, nodeSources, bans }: Snapshot): void {
+    if (access !== this.#access || nodeSources !== this.#nodeSources) {
+      const lists = access === this.#access ? this.access.slice(1) : (access ?? []).map((one) => new ClientFilter(one))
+      this.access = lists.length === 0 ? [] : [new ClientFilter({ allow: nodeSources ?? [] }), ...lists]
+    }
     if (bans !== this.#bans) this.#loadBans(bans ?? [])
     this.#access = access
+    this.#nodeSources = nodeSources
     this.#bans = bans
   }
 

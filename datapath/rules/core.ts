@@ -486,8 +486,7 @@ export class ForwardingCore {
     if (protocol === PROTOCOL_ICMP || protocol === PROTOCOL_ICMPV6) return this.#icmp.decide(bytes, sentByMember, nowMs)
     // Too many extension headers hide the port, so the client filters cannot be applied.
     const isHidden = this.packet.isIpv6 && extensionBytes(protocol, 0) > 0
-    const isAtEntry = !sentByMember || this.packet.own !== undefined
-    if (isHidden && isAtEntry && !this.routing.filters.isEmpty) return this.packet.drop(DROP.denied, REASON.denied)
+    if (isHidden && !this.routing.filters.isEmpty) return this.packet.drop(DROP.denied, REASON.denied)
     return this.packet.local(REASON['no-flow'])
   }
 

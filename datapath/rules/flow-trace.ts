@@ -33,6 +33,7 @@ import type { TcpFlows } from './tcp-flows.ts'
 import { DROP, DROP_REASONS } from '../counters.ts'
 import { STATE_NAMES, HALF_OPEN } from './flow-states.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
+import { isDenied } from './client-access.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import type { UdpFlows } from './udp-flows.ts'
 import { METER_CANDIDATES } from '../requests/layout.generated.ts'
@@ -154,7 +155,7 @@ export class FlowTracer {
     sequence: number,
     sentByMember: boolean,
   ): TracedVerdict {
-    const { packet, tcp, udp, routing, choice } = this.#parts
+    const { packet, tcp, udp, routing } = this.#parts
     packet.assume(isIpv6Number(flow.vip), flow.protocol, {
       client: flow.clientAddress,
       published: flow.vip,
@@ -167,7 +168,7 @@ export class FlowTracer {
     packet.ttl = TTL
     packet.member = NO_MEMBER
     const service = routing.services.find(flow.protocol, flow.publishedPort, flow.vip)!
-    if (!sentByMember && (flow.protocol !== PROTOCOL_TCP || packet.isSyn) && choice.isDenied(service)) {
+    if ((flow.protocol !== PROTOCOL_TCP || packet.isSyn) && isDenied(routing, packet, service, sentByMember, nowMs)) {
       return { verdict: 'drop', reason: reasonName(packet.why) }
     }
     const verdict =

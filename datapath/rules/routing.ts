@@ -218,7 +218,7 @@ export class Routing {
     this.haveClientsMoved = false
     if (this.hasClusterChanged) this.#loadCluster(snapshot, nowMs)
     if (snapshot.services !== this.services.source) this.services = new ServiceIndex(snapshot.services)
-    this.filters.load(snapshot.access, snapshot.bans)
+    this.filters.load(snapshot)
     if (this.cursors.length < 2 * snapshot.tables.length) {
       const cursors = new Uint32Array(2 * snapshot.tables.length)
       cursors.set(this.cursors)

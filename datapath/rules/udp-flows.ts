@@ -16,6 +16,7 @@ import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { ID_WORDS } from '../flows/transfer.ts'
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
+import { isDenied } from './client-access.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import * as flow from './flow-table.ts'
 import type { Handshakes } from './handshakes.ts'
@@ -79,7 +80,7 @@ export class UdpFlows {
     const service = this.#routing.services.find(PROTOCOL_UDP, packet.destinationPort, packet.destination)
     if (service === undefined) return packet.local(REASON['no-service'])
     const isToNodeIp = packet.own !== undefined
-    if ((!isFromPeer || isToNodeIp) && this.#choice.isDenied(service)) return VERDICT_DROP
+    if (isDenied(this.#routing, packet, service, isFromPeer && !isToNodeIp, nowMs)) return VERDICT_DROP
     const tableIndex = tableIndexOf(service, packet.destination)
     const { source, destination, ports } = packet
     const hash = flows.hashOf(source, destination, ports, PROTOCOL_UDP)

@@ -14,6 +14,7 @@ import { Memo } from '../base/memo.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import { frontendsOf, type Frontends } from './frontends.ts'
 import { keepingLocal, viewOf, type TableInputs } from './group-table.ts'
+import { nodeSourcesOf } from './node-sources.ts'
 import { RoutingTables } from './routing-tables.ts'
 import type { Slots } from './slots.ts'
 import { buildCluster, elsewhereMsOf, withBefore, type FlowMissesOf } from './snapshot-builder.ts'
@@ -63,6 +64,7 @@ export class SnapshotPublisher {
   readonly #hasAnycast = new Memo<boolean>()
   readonly #cluster = new Memo<SnapshotCluster>(isDeepStrictEqual)
   readonly #frontends = new Memo<Frontends>(isDeepStrictEqual)
+  readonly #nodeSources = new Memo<string[]>(isDeepStrictEqual)
   readonly #staleTables = new Memo<Snapshot['tables']>(isDeepStrictEqual)
   readonly #snapshot = new Memo<Snapshot>()
   #policy: Config['policy']
@@ -110,10 +112,12 @@ export class SnapshotPublisher {
     const pinned = this.#options.pins?.apply(clusterState, routing) ?? routing.tables
     const tables = unsure ? this.#staleTables.get([pinned], () => pinned.map(keepingLocal)) : pinned
     const bans = this.#bans
-    const snapshot = this.#snapshot.get([cluster, frontends, tables, bans], () => ({
+    const nodeSources = frontends.access && this.#nodeSourcesOf(clusterState)
+    const snapshot = this.#snapshot.get([cluster, frontends, nodeSources, tables, bans], () => ({
       version: this.version + 1,
       ...cluster,
       ...frontends,
+      ...(nodeSources && { nodeSources }),
       ...(bans.length > 0 && { bans }),
       tables,
       leaseUntilMs: nowMs + CONTROL_LEASE_MS,
@@ -144,6 +148,11 @@ export class SnapshotPublisher {
   get localLimit(): number {
     const limit = this.snapshot?.tables[0]?.localLimit ?? Infinity
     return limit > 0 && limit < Infinity ? (this.#options.requests.state?.localLimit ?? limit) : limit
+  }
+
+  #nodeSourcesOf({ members, membershipState, isAwaiting }: ClusterState): string[] {
+    const kept = isAwaiting ? this.#options.before?.nodeSources : undefined
+    return this.#nodeSources.get([membershipState, kept], () => nodeSourcesOf(members, kept))
   }
 
   #clusterOf(clusterState: ClusterState, concluded: Concluded): SnapshotCluster {

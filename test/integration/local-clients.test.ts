@@ -160,6 +160,20 @@ function testMode([mode, shape, others]: (typeof MODES)[number]): void {
   }
   test("the local server's ICMP errors arrive", expectPortUnreachable)
 
+  test("a backend node's access list admits the programs of its peers", async () => {
+    const configure = (lists: object) => {
+      writeConfig(lab, 'h1', lab.paths('h1').config, { services: services.map((one) => ({ ...one, ...lists })) })
+      return post('h1', '/v1/reload')
+    }
+    await configure({ allow: ['192.0.2.1'] })
+    for (const host of others) await post(host, '/v1/drain')
+    await untilServed('h1')
+    await expectServed('exchange', { port: SERVICE }, 'h1', 4_001)
+    for (const host of others) await post(host, '/v1/undrain')
+    await configure({})
+    await untilServed()
+  })
+
   test('a drained node sends new flows away, and open ones keep their node', async () => {
     const open = await openAll(SERVICE)
     const session = { port: SERVICE, localPort: 61_101 }

@@ -52,7 +52,8 @@ export class ServiceWriter {
     const screens = isUsable && (!filters.isEmpty || tables.some(({ isRemote }) => isRemote))
     view.setUint32(base + at.CONFIG.services, first, true)
     view.setUint32(base + at.CONFIG.lacksFilters, Number(lacksFilters), true)
-    view.setUint32(base + at.CONFIG.access, isUsable ? access : 0, true)
+    // The two lists of the nodes' filter lie before `access`, where the programs of older versions do not look.
+    view.setUint32(base + at.CONFIG.access, isUsable && access !== 0 ? access + 2 : 0, true)
     view.setUint32(base + at.CONFIG.bans, isUsable ? bans : 0, true)
     view.setUint32(base + at.CONFIG.screens, Number(screens), true)
     // If the lists do not fit, the tables make space for them.

@@ -23,7 +23,9 @@ const READ_ANYWAY_MS = 10_000
 const RETRY_MS = 1_000
 
 type Wanted = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'published' | 'attachments'> &
-  Partial<Pick<Config, 'publishNodeAddress' | 'publishedRanges' | 'floatingIps' | 'tunnels' | 'kubernetes'>>
+  Partial<
+    Pick<Config, 'publishNodeAddress' | 'publishedRanges' | 'floatingIps' | 'tunnels' | 'kubernetes' | 'localClients'>
+  >
 
 export interface Attached {
   attachments: HostAttachment[]
@@ -101,6 +103,8 @@ function wantedInterfaces(
 
 export interface AttachmentFollowerOptions {
   config: Wanted
+  /** Whether this node places local clients, which a change of the services can start or end. */
+  hasLocalClients?: () => boolean
   table: { changed(): boolean; read(): KernelLink[] }
   /** Interfaces in use at daemon startup. */
   attachments: readonly HostAttachment[]
@@ -114,6 +118,7 @@ export class AttachmentFollower {
   /** Last known state of each interface, including deleted interfaces. */
   #known: readonly HostAttachment[]
   #dueMs = -Infinity
+  #localClients = false
   /** Incremented on every netlink notification about interfaces, addresses, tc filters or their settings. */
   changeCount = 0
 
@@ -130,8 +135,10 @@ export class AttachmentFollower {
   poll(nowMs: number): readonly HostAttachment[] {
     const { config, table, log, warnings } = this.#options
     const isChanged = table.changed()
+    const localClients = this.#options.hasLocalClients?.() ?? config.localClients === true
     if (isChanged) this.changeCount++
-    else if (nowMs < this.#dueMs) return this.#attachments
+    else if (nowMs < this.#dueMs && localClients === this.#localClients) return this.#attachments
+    this.#localClients = localClients
     this.#dueMs = nowMs + READ_ANYWAY_MS
     let interfaces: KernelLink[]
     try {
@@ -143,7 +150,7 @@ export class AttachmentFollower {
         log.warn({ event: 'link-table', error }, 'cannot read the interface table; interface changes are not tracked')
       return this.#attachments
     }
-    const { attachments, problems } = attachedNow(config, interfaces, this.#known)
+    const { attachments, problems } = attachedNow({ ...config, localClients }, interfaces, this.#known)
     if (problems.length === 0) warnings.clear('interface-unusable')
     else if (warnings.raise('interface-unusable', problems.join('; '))) {
       log.warn({ event: 'attachment-trouble', troubles: problems }, 'network interface problem')

@@ -1,6 +1,6 @@
 /**
- * Lists the source addresses that programs on this host may use to connect to another node's IP or a floating IP. Peers
- * recognize this host's clients by them (docs/design/node-ip.md#connections-between-nodes). Pure.
+ * Lists the source addresses that programs on this host may use to connect to a service. Peers recognize this host's
+ * clients by them (docs/design/node-ip.md#connections-between-nodes). Pure.
  */
 import type { KernelLink } from '../../../system/linux/links.ts'
 import { SOURCE_ADDRESSES_MAX } from '../../../gossip/types.ts'
@@ -19,20 +19,23 @@ const NO_SOURCES = [
   'fe00::/7',
 ]
 
-export type SourceConfig = Partial<Pick<Config, 'publishNodeAddress' | 'publishedRanges' | 'floatingIps'>>
+export type SourceConfig = Partial<
+  Pick<Config, 'publishNodeAddress' | 'publishedRanges' | 'floatingIps' | 'localClients' | 'kubernetes'>
+>
 
 /**
- * Lists the host's global addresses except VIPs; empty without node-IP mode or floating IPs. If there are too many, keeps
- * the ones that the kernel is most likely to use as a source: temporary addresses, then other addresses on DPR's
- * interfaces, then addresses on other interfaces.
+ * Lists the host's global addresses except VIPs; empty without node-IP mode, floating IPs or local clients. If there are
+ * too many, keeps the ones that the kernel is most likely to use as a source: temporary addresses, then other addresses
+ * on DPR's interfaces, then addresses on other interfaces.
  * @param attached indices of the interfaces that DPR uses
  */
 export function sourceAddresses(
-  { publishNodeAddress, publishedRanges = [], floatingIps }: SourceConfig,
+  { publishNodeAddress, publishedRanges = [], floatingIps, localClients, kubernetes }: SourceConfig,
   interfaces: readonly KernelLink[],
   attached: readonly number[],
 ): string[] {
-  if (publishNodeAddress !== true && floatingIps === undefined) return []
+  const hasLocalClients = localClients === true && kubernetes === undefined
+  if (publishNodeAddress !== true && floatingIps === undefined && !hasLocalClients) return []
   const excluded = [...NO_SOURCES, ...publishedRanges].map((text) => parseIpBlock(text)!)
   const ranked = interfaces.flatMap(({ ifindex, addresses, ipv6Addresses = [] }) => {
     const rank = attached.includes(ifindex) ? 1 : 3

@@ -238,6 +238,7 @@ export class BothDeciders {
       addresses,
       services: this.#services(addresses),
       access: [{ deny: blocks(0.2) }, { allow: blocks(0.7), deny: blocks(0.1) }],
+      nodeSources: blocks(0.2),
       bans: blocks(0.04),
       tables: Array.from({ length: TABLES }, () => this.#table()),
     }

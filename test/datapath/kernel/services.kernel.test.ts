@@ -28,6 +28,10 @@ describe.each([4, 6] as const)('without a worker, IPv%i', (family) => {
     const verdicts = (source: string) =>
       [tcpPacket({ source }), udpPacket({ source }), ...unusual(source)].map((one) => h.sendUnread(one))
     expect(new Set([...verdicts('10.9.0.1'), ...verdicts('10.9.0.2')])).toEqual(new Set(['drop']))
+    const tunneled = (source: string) =>
+      unusual(source).map((one) => h.sendUnread(ipipPacket({ source: '10.2.0.1' }, one)))
+    expect(new Set([...tunneled('10.9.0.1'), ...tunneled('10.9.0.2')])).toEqual(new Set(['drop']))
+    expect(tunneled('10.9.0.3')).toEqual(['punted', 'punted', 'punted'])
     expect(verdicts('10.9.0.3')).toEqual(['local', 'local', 'punted', 'punted', 'punted'])
     expect(h.sendUnread(tcpPacket({ source: '10.9.0.2', options, destinationPort: 22 }))).toBe('punted')
   })

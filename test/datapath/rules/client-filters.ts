@@ -102,10 +102,36 @@ export function clientFilterRules(Kind: typeof Harness): void {
     expect(at()).toEqual(['drop banned', 'local'])
   })
 
-  it('only the entry node applies them', () => {
-    const h = filtered({ allow: [] }, [everybody()])
-    expect(h.send(tcpPacket({ sourcePort: 1 }), { fromMember: true })).toBe('local')
-    expect(h.send(ipipPacket({}, tcpPacket({ sourcePort: 2 })))).toBe('local')
+  it.each([
+    ['an excluded client', '10.9.0.9', 'drop denied'],
+    ['a banned client', '10.9.0.2', 'drop banned'],
+    ['an admitted client', '10.9.0.1', 'local'],
+    ['a client on a node', '10.9.0.8', 'local'],
+  ])('a backend node checks the redirected packets of %s', (_name, source, verdict) => {
+    const h = filtered({ allow: [block('10.9.0.0/30')] }, [block('10.9.0.2/32')])
+    h.change({ nodeSources: [block('10.9.0.8/32')] })
+    const packets = (sourcePort: number) => [
+      tcpPacket({ source, sourcePort }),
+      udpPacket({ source, sourcePort, payload: pattern(20) }),
+      udpPacket({ source, sourcePort, payload: pattern(56), dontFragment: false, moreFragments: true }),
+    ]
+    for (const packet of packets(1)) expect(h.send(packet, { fromMember: true })).toBe(verdict)
+    for (const packet of packets(2)) expect(h.send(ipipPacket({}, packet))).toBe(verdict)
+  })
+
+  it("an entry node applies an access list to a node's address", () => {
+    const h = filtered({ allow: [] })
+    h.change({ nodeSources: [block('10.9.0.9/32')] })
+    expect(h.send(tcpPacket())).toBe('drop denied')
+  })
+
+  it('a new list on a backend node stops a UDP flow at once, and lets a connection continue', () => {
+    const h = new Kind({ localLimit: Infinity })
+    const send = (packet: Uint8Array) => h.send(ipipPacket({}, packet))
+    const packets = [tcpPacket({ flags: 'A', sequence: 1_001 }), udpPacket({ payload: new Uint8Array(20) })]
+    for (const packet of [tcpPacket(), ...packets, ...packets]) expect(send(packet)).toBe('local')
+    restrict(h, { allow: [] })
+    expect(packets.map(send)).toEqual(['local', 'drop denied'])
   })
 
   it('a ban stops a UDP flow at once, and lets a connection continue', () => {
@@ -129,7 +155,7 @@ export function clientFilterRules(Kind: typeof Harness): void {
     it('a long chain of extension headers does not get past them', () => {
       const chain = Array.from({ length: 9 }, (_, i) => [i < 8 ? 60 : 6, 0, 1, 4, 0, 0, 0, 0]).flat()
       const packet = ipPacket({ protocol: 60 }, Uint8Array.from([...chain, ...tcpPacket().subarray(40)]))
-      expect(filtered({ allow: [] }).send(packet)).toBe('drop denied')
+      for (const one of [packet, ipipPacket({}, packet)]) expect(filtered({ allow: [] }).send(one)).toBe('drop denied')
     })
 
   it('a trace names the list that drops a client', () => {

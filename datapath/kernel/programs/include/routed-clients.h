@@ -32,8 +32,8 @@ inline_always int divert_routed_client(struct __sk_buff *skb, struct packet *pac
 }
 
 /*
- * True if a ban or an access list excludes a routed client, whom no peer would check. nftables has checked the clients
- * that the host masquerades, because only it knows their addresses.
+ * True if a ban or an access list excludes a routed client. nftables has checked the clients that the host
+ * masquerades, because only it knows their addresses.
  */
 verified_once int is_routed_client_denied(void)
 {

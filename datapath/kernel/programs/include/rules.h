@@ -206,9 +206,6 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 				/* XDP may see a port of the VIP's bond, so `dpr_tc` decides. */
 				if (hook == XDP)
 					return TO_WORKER;
-				/* `admit` applies no client filters to a flow that stays. */
-				if (is_denied(config, packet))
-					return TO_DROP;
 				packet->from_member = FROM_OTHER_NIC;
 			}
 			return begin_tcp();

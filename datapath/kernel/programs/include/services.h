@@ -81,6 +81,25 @@ inline_always int is_blocked(__u32 lists, const struct packet *packet)
 	return search(lists + packet->is_ipv6, high, packet->is_ipv6 ? address_half(words + 2) : 0, &elements) & 1;
 }
 
+/* True unless a peer has redirected the packet. Peers redirect to a VIP or an alias address. */
+inline_always int is_from_client(const struct packet *packet)
+{
+	return !(packet->from_member & 1) || is_to_node_ip(packet);
+}
+
+/* True if a peer has redirected the packet for a client on a node. The nodes' filter precedes the access lists. */
+verified_once int is_from_node(void)
+{
+	const struct packet *packet = this_packet();
+	const struct address *source;
+
+	if (!packet || is_from_client(packet))
+		return 0;
+	/* Only the address table has the peers that a restarted daemon has not met yet. */
+	source = packet->is_ipv6 ? NULL : find_address(config_of(packet), packet->key.client);
+	return (source && (source->flags & ADDRESS_MEMBER)) || !is_blocked(config_of(packet)->access - 2, packet);
+}
+
 verified_once int apply_filters(void)
 {
 	const struct packet *packet = this_packet();
@@ -94,23 +113,37 @@ verified_once int apply_filters(void)
 		count_packet(per_cpu, packet, COUNT_BANNED);
 		return 1;
 	}
-	if (packet->service.access != NO_ACCESS_LIST && is_blocked(config->access + 2 * packet->service.access, packet)) {
+	if (packet->service.access != NO_ACCESS_LIST && is_blocked(config->access + 2 * packet->service.access, packet) &&
+	    !is_from_node()) {
 		count_packet(per_cpu, packet, COUNT_DENIED);
 		return 1;
 	}
 	return 0;
 }
 
-/* True if the packet comes from a client, whom the filters apply to. Peers redirect to a VIP or an alias address. */
-inline_always int is_from_client(const struct packet *packet)
-{
-	return !packet->from_member || is_to_node_ip(packet);
-}
-
 /* True if the client is banned or may not use the service. The packet is then counted as dropped. */
 inline_always int is_denied(const struct config *config, const struct packet *packet)
 {
-	return (config->bans || packet->service.access != NO_ACCESS_LIST) && is_from_client(packet) && apply_filters();
+	return (config->bans || packet->service.access != NO_ACCESS_LIST) && apply_filters();
+}
+
+/* A first fragment that ends inside the TCP header is treated as a SYN (RFC 1858). */
+inline_always int needs_screening(const struct packet *packet)
+{
+	return packet->has_service && (packet->content != WHOLE_HEADER || may_open_flow(packet));
+}
+
+/* True if the client filters drop an unusual packet. It is then counted. */
+inline_always int is_odd_packet_denied(const struct config *config, struct per_cpu *per_cpu, const struct packet *packet)
+{
+	if (!config->bans && !config->access)
+		return 0;
+	/* Too many extension headers hide the port. */
+	if (packet->is_ipv6 && is_extension(packet->key.protocol) && packet->fragment != LATER_FRAGMENT) {
+		count(per_cpu, COUNT_DENIED);
+		return 1;
+	}
+	return needs_screening(packet) && is_denied(config, packet);
 }
 
 /*
@@ -121,18 +154,10 @@ inline_always int fails_screening(const struct config *config, struct per_cpu *p
 {
 	if (!config->screens)
 		return 0;
-	/* Too many extension headers hide the port. */
-	if (packet->is_ipv6 && is_extension(packet->key.protocol) && packet->fragment != LATER_FRAGMENT &&
-	    is_from_client(packet) && (config->bans || config->access)) {
-		count(per_cpu, COUNT_DENIED);
+	if (is_odd_packet_denied(config, per_cpu, packet))
 		return 1;
-	}
-	/* A first fragment that ends inside the TCP header is treated as a SYN (RFC 1858). */
-	if (!packet->has_service || (packet->content == WHOLE_HEADER && !may_open_flow(packet)))
-		return 0;
-	if (is_denied(config, packet))
-		return 1;
-	if (table_number(packet) >= TABLES || !is_remote(table_of(config, packet)) || !is_worker_gone(now(per_cpu)))
+	if (!needs_screening(packet) || table_number(packet) >= TABLES || !is_remote(table_of(config, packet)) ||
+	    !is_worker_gone(now(per_cpu)))
 		return 0;
 	count_packet(per_cpu, packet, COUNT_NO_BACKEND);
 	return 1;

@@ -80,6 +80,33 @@ inline_always int is_tunnel_source(const struct config *config, const struct add
 	return 1;
 }
 
+/* Screens a tunneled packet that is punted before the service stage. Without a worker, `dpr_decap` would deliver it. */
+verified_once int fails_tunnel_screening(struct __sk_buff *skb)
+{
+	struct packet *packet = this_packet();
+	struct per_cpu *per_cpu = this_cpu();
+	const struct address *address;
+	const struct config *config;
+	int fails;
+
+	if (!packet || !per_cpu || !(config = config_of(packet))->screens)
+		return 0;
+	address = find_address(config, packet->server);
+	if (!address || !(address->flags & ADDRESS_PUBLISHED))
+		return 0;
+	/* Neither the worker nor `dpr_decap` delivers these packets. */
+	if (!is_tunnel_source(config, find_address(config, packet->key.client), address, packet) ||
+	    (packet->outer_ecn == CONGESTED && !has_simple_ecn(skb, packet)))
+		return 0;
+	packet->from_member = 1;
+	note_address(address, packet);
+	if (has_ports(packet))
+		find_service_at(config, address, packet);
+	fails = is_odd_packet_denied(config, per_cpu, packet);
+	packet->has_service = 0;
+	return fails;
+}
+
 /* Finds the service of a tunneled request, or of a reply that this node relays. Anything unusual is punted. */
 inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
 					      struct packet *packet)
@@ -87,7 +114,7 @@ inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struc
 	const struct address *address = find_address(config, packet->key.client), *source = address;
 
 	if (packet->oddity != USUAL || !has_simple_ecn(skb, packet))
-		return punt(per_cpu, PASS_TUNNEL);
+		return fails_tunnel_screening(skb) ? TO_DROP : punt(per_cpu, PASS_TUNNEL);
 	if (source && (source->flags & ADDRESS_ALIAS) && is_alias(packet, CLIENT)) {
 		if (source->successor != HERE)
 			return punt(per_cpu, PASS_TUNNEL);
