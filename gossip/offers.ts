@@ -65,6 +65,10 @@ export function countOffers(offers: Uint8Array): number {
   return (offers.length - 1) / offers[0]!
 }
 
+export function offerIds(offers: Uint8Array): number[] {
+  return Array.from({ length: countOffers(offers) }, (_, i) => readNumber(offers, 1 + i * offers[0]!, OFFER_ID_BYTES))
+}
+
 /** @param offers bytes that `isOffers` accepts */
 export function findOffer(offers: Uint8Array, id: number): Offer | undefined {
   for (let low = 0, high = countOffers(offers); low < high;) {

@@ -13,7 +13,7 @@
  * An urgent change triggers the next round immediately, but rounds never nest. The datapath gets no snapshot before the
  * first round.
  */
-import type { Datapath } from '../../datapath/datapath.ts'
+import type { Datapath, HandshakeCounts } from '../../datapath/datapath.ts'
 import type { ServiceSlots } from '../../datapath/delivery/service-slots.ts'
 import type { FlowAccess } from '../../datapath/flows/access.ts'
 import type { SocketSource } from '../../system/sockets/socket-reader.ts'
@@ -28,6 +28,8 @@ import type { Config } from '../base/config/keys.ts'
 import { LOAD_SAMPLE_MS, SUSPICION_MIN_MS } from '../base/constants.ts'
 import { Diagnosis } from '../features/health/ejection/diagnosis.ts'
 import { Ejector } from '../features/health/ejection/ejector.ts'
+import { withoutExcludedClients } from '../features/health/ejection/excluded-clients.ts'
+import { PeerServices } from '../features/members/peer-services.ts'
 import type { RecordedEvent } from '../base/event-log.ts'
 import type { FlowHandoff } from '../features/flows/sync/flow-handoff.ts'
 import type { OwnLoad } from '../features/health/load/own-load.ts'
@@ -180,6 +182,7 @@ export class ControlPlane {
   readonly hosts: DeadHosts
   readonly diagnosis: Diagnosis
   readonly ejector: Ejector
+  readonly peerServices: PeerServices
   readonly #slots: SlotAssigner
   #isContinuing = false
 
@@ -222,7 +225,8 @@ export class ControlPlane {
     }
     this.diagnosis = new Diagnosis({ membership, datapath, listSockets, now: this.#nowMs })
     this.ejector = new Ejector(this.diagnosis, emit)
-    datapath.onHandshakes((counts) => {
+    this.peerServices = new PeerServices(membership, () => this.#services.current.table.all, nowMs)
+    this.onHandshakes((counts) => {
       if (this.ejector.observe(counts, this.#nowMs())) this.requestRound()
     })
     const [seed] = hashesOf(membership.id)
@@ -237,6 +241,13 @@ export class ControlPlane {
       nowMs: this.#nowMs,
     }
     this.published = new SnapshotPublisher({ datapath, load, requests, changed, ...routing })
+  }
+
+  /** Subscribes to the handshake counts by which backend nodes are judged. */
+  onHandshakes(listener: (rows: readonly HandshakeCounts[]) => void): void {
+    this.#datapath.onHandshakes((rows) =>
+      listener(this.#clusterState ? withoutExcludedClients(rows, this.#clusterState, this.peerServices) : rows),
+    )
   }
 
   // ---- rounds

@@ -1,14 +1,13 @@
 /**
- * Detects configuration drift between nodes: services, versions, and the configuration keys that member records carry
- * for this comparison. If an older node does not advertise a key, that key is not compared. Peers with the same
- * differing value share one warning, so the output stays short in a large cluster. Pure.
+ * Detects configuration drift between nodes: versions, and the configuration keys that member records carry for this
+ * comparison. A key is compared only if both nodes advertise it. Peers with the same differing value share one warning,
+ * so the output stays short in a large cluster. services/warnings.ts compares the services. Pure.
  */
 import { createHash } from 'node:crypto'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import { FAILOVER_KEY } from '../../gossip/voters.ts'
 import type { Config } from '../base/config/keys.ts'
 import { someOf } from '../base/format.ts'
-import { serviceName } from './services/service.ts'
 import { NOPREEMPT_KEY } from './claims.ts'
 import type { Condition } from '../base/conditions/condition.ts'
 
@@ -20,6 +19,8 @@ const ITEMS_SHOWN_MAX = 8
 const LIST_CHARACTERS_MAX = 120
 const POLICY = 'policy.'
 const COMMIT_DIGITS = 7
+/** `ed25519:` and eight digits. */
+const KEY_CHARACTERS = 16
 
 /** Returns the configuration keys that must match on all nodes and are not otherwise part of the member record. */
 export function clusterWideSettings({
@@ -29,6 +30,7 @@ export function clusterWideSettings({
   policy,
   hooks,
   nopreempt,
+  operatorKeys = [],
 }: Config): Record<string, string> {
   return {
     publishedRanges: listText([...new Set(publishedRanges)].toSorted()),
@@ -36,6 +38,9 @@ export function clusterWideSettings({
     tunnels,
     ...(hooks.announce !== undefined && { [FAILOVER_KEY]: hooks.failover }),
     ...(nopreempt === true && { [NOPREEMPT_KEY]: 'true' }),
+    ...(operatorKeys.length > 0 && {
+      operatorKeys: listText(operatorKeys.map((key) => `${key.slice(0, KEY_CHARACTERS)}...`).toSorted()),
+    }),
     ...Object.fromEntries(Object.entries(policy).map(([key, value]) => [`${POLICY}${key}`, String(value)])),
   }
 }
@@ -76,8 +81,8 @@ interface Alike {
 function alike(members: readonly Member[]): Alike[] {
   const kinds = new Map<string, Alike>()
   for (const { record } of members) {
-    const { software, services, configured = {} } = record
-    const key = [software, ...services.map(serviceName), ...Object.entries(configured).flat()].join('\n')
+    const { software, configured = {} } = record
+    const key = [software, ...Object.entries(configured).flat()].join('\n')
     const kind = kinds.get(key)
     if (kind === undefined) kinds.set(key, { says: valuesOf(record), names: [record.name] })
     else kind.names.push(record.name)
@@ -86,7 +91,7 @@ function alike(members: readonly Member[]): Alike[] {
 }
 
 /** Returns the values to compare by key, each as a list. */
-function valuesOf({ services, software, configured }: MemberRecord): Alike['says'] {
+function valuesOf({ software, configured }: MemberRecord): Alike['says'] {
   // A git checkout reports `0.1.0+2d37f33` and a package `0.1.0+20261220.2d37f33`. Releases and older versions report
   // no commit.
   const [version, build] = software.split('+', 2)
@@ -94,12 +99,11 @@ function valuesOf({ services, software, configured }: MemberRecord): Alike['says
   return {
     version: [version!],
     ...(commit !== undefined && { commit: [commit] }),
-    services: services.toSorted((a, b) => a.port - b.port).map(serviceName),
     ...Object.fromEntries(Object.entries(configured ?? {}).map(([key, value]) => [key, [value]])),
   }
 }
 
-function differencesIn(key: string, own: readonly string[], others: readonly Alike[]): string[] {
+export function differencesIn(key: string, own: readonly string[], others: readonly Alike[]): string[] {
   const groups = new Map<string, { value: readonly string[]; names: string[] }>()
   for (const { names, says } of others) {
     const value = says[key]
@@ -126,7 +130,7 @@ function differencesIn(key: string, own: readonly string[], others: readonly Ali
 function valueText(items: readonly string[], others: readonly string[]): string {
   if (items.length === 0) return 'none'
   if (items.length <= ITEMS_SHOWN_MAX) return items.join(', ')
-  const odd = items.filter((item) => !others.includes(item))
+  const odd = [...new Set(items).difference(new Set(others))]
   const common = items.length - odd.length
   if (odd.length === 0) return `only the ${common} that both have`
   return `${someOf(odd, ITEMS_SHOWN_MAX)}${common === 0 ? '' : ` and the ${common} that both have`}`

@@ -102,7 +102,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
 
 function wireEvidence(
   { host, membership, undo }: Wiring,
-  { control, datapath, prober }: Core,
+  { control, prober }: Core,
   deliveryWatch: DeliveryWatch | undefined,
 ): ClientEvidence {
   const evidence = new ClientEvidence({
@@ -114,7 +114,7 @@ function wireEvidence(
     inject: async (syn) => deliveryWatch?.inject(syn),
     nowMs: host.clock.boottimeMs,
   })
-  datapath.onHandshakes((rows) => evidence.observeHandshakes(rows))
+  control.onHandshakes((rows) => evidence.observeHandshakes(rows))
   deliveryWatch?.onUdpSample((sample) => evidence.observeUdp(sample))
   undo.add('evidence', () => evidence.close())
   return evidence

@@ -20,6 +20,7 @@ import {
 import type { MemberRecord, ServiceRecord, UnservedRecord } from '../../../gossip/types.ts'
 import { failsClosed, hasGate, needsEnforcement } from '../../base/config/gates.ts'
 import { mergePorts } from '../../base/config/ports.ts'
+import { firstWord } from '../../base/format.ts'
 import {
   byAnyName,
   entryOf,
@@ -128,30 +129,73 @@ export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
   if (service.transition !== undefined) return hashesOf(service.transition.entry)
   const known = hashes.get(service)
   if (known !== undefined) return known
-  const { name, port: _port, ports, check: _check, containers: _containers, ...keys } = service
+  const made = {
+    id: offerIdOf(service.name),
+    digest: sha256(JSON.stringify([mergePorts(service.ports), settingsOf(service)])).readUIntBE(0, OFFER_DIGEST_BYTES),
+  }
+  hashes.set(service, made)
+  return made
+}
+
+/** Returns the settings that all nodes must share, except the ports, each as `key value`. */
+function settingsOf(service: Service): string[] {
+  const {
+    name: _name,
+    port: _port,
+    ports: _ports,
+    check: _check,
+    containers: _containers,
+    transition: _transition,
+    ...keys
+  } = service
   const isOrdered = (key: string): boolean => service.mode !== undefined && (key === 'nodes' || key === 'backups')
-  const sorted = Object.entries(keys)
+  return Object.entries(keys)
     .filter(([, value]) => value !== undefined)
     .map(
       ([key, value]) =>
         `${key} ${Array.isArray(value) && !isOrdered(key) ? value.toSorted(byText).join() : String(value)}`,
     )
     .toSorted(byText)
-  const made = {
-    id: idOf(name),
-    digest: sha256(JSON.stringify([mergePorts(ports), sorted])).readUIntBE(0, OFFER_DIGEST_BYTES),
-  }
-  hashes.set(service, made)
-  return made
 }
 
-function idOf(name: string): number {
+/** A peer's service, with a hash of each setting. */
+export interface ServiceKeys {
+  name: string
+  keys: [key: string, hash: number][]
+}
+
+const keyHashes = new WeakMap<Service, ServiceKeys['keys']>()
+
+export function keyHashesOf(service: Service): ServiceKeys['keys'] {
+  if (service.transition !== undefined) return keyHashesOf(service.transition.entry)
+  if (!keyHashes.has(service)) {
+    const settings = [`ports ${JSON.stringify(mergePorts(service.ports))}`, ...settingsOf(service)]
+    keyHashes.set(
+      service,
+      settings.map((text) => [firstWord(text), sha256(text).readUInt32BE()]),
+    )
+  }
+  return keyHashes.get(service)!
+}
+
+export function differingKeys(service: Service, peer: ServiceKeys): string[] {
+  const [own, theirs] = [new Map(keyHashesOf(service)), new Map(peer.keys)]
+  return [...new Set([...own.keys(), ...theirs.keys()])].filter((key) => own.get(key) !== theirs.get(key)).toSorted()
+}
+
+export function offerIdOf(name: string): number {
   return sha256(name).readUIntBE(0, OFFER_ID_BYTES)
+}
+
+/** Whether a member has the service with another definition. */
+export function hasOtherSettings({ offers }: ServingRecord, service: Service): boolean {
+  const { id, digest } = hashesOf(service)
+  return offers !== undefined && (findOffer(offers, id)?.digest ?? digest) !== digest
 }
 
 /** Like `byAnyName`, with the hashes of the names. */
 export function byAnyId<T>(service: Service, find: (id: number) => T | undefined): T | undefined {
-  return byAnyName(service, (name) => find(name === service.name ? hashesOf(service).id : idOf(name)))
+  return byAnyName(service, (name) => find(name === service.name ? hashesOf(service).id : offerIdOf(name)))
 }
 
 function sha256(text: string): Buffer {

@@ -1,30 +1,60 @@
 /** Builds the `dpr status` warnings about selectors that match no node, and about nodes that disagree on a service. Pure. */
-import { countOffers, findOffer } from '../../../gossip/offers.ts'
+import { findOffer, offerIds } from '../../../gossip/offers.ts'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { failsClosed, hasGate, needsEnforcement } from '../../base/config/gates.ts'
 import { matches } from '../../base/config/selectors.ts'
 import { someOf } from '../../base/format.ts'
-import { hashesOf, serviceOn } from './advertised.ts'
+import { differencesIn } from '../differences.ts'
+import { differingKeys, hashesOf, hasOtherSettings, offerIdOf, serviceOn, type ServiceKeys } from './advertised.ts'
 import { isGossiped, isPlainPort, serviceName, type Service } from './service.ts'
 import { withCode, type Condition } from '../../base/conditions/condition.ts'
 
-export function serviceConditions(all: readonly Service[], members: readonly Member[]): Condition[] {
+/** Maximum number of a peer's differing services, and of its additional ones, that are looked up. */
+const LOOKUPS_MAX = 8
+const NAMED_MAX = 16
+
+interface Comparison {
+  /** Whether this node's services come from the shared document. */
+  isShared?: boolean
+  isCompared?: (peer: MemberRecord) => boolean
+  /** Looks up one of the peer's offers. */
+  keysOf?: (peer: MemberRecord, id: number) => ServiceKeys | undefined
+}
+
+export function serviceConditions(
+  all: readonly Service[],
+  members: readonly Member[],
+  { isShared = false, isCompared = () => true, keysOf }: Comparison = {},
+): Condition[] {
   const services = all.filter(isGossiped)
   const self = members.find((member) => member.self)!.record
   const peers = members.filter(({ self, status }) => !self && (status === 'alive' || status === 'suspect'))
   const records = members.map(({ record }) => record)
-  const byText = Map.groupBy(
-    peers.flatMap(({ record }) => disagreements(services, record, self).map((text) => ({ name: record.name, text }))),
-    ({ text }) => text,
-  )
+  const compared = peers.map(({ record }) => record).filter(isCompared)
   return [
     ...selectorWarnings(services, records),
     ...withCode('selector-mismatch', overlapWarnings(services, records)),
-    ...withCode(
-      'services-differ',
-      [...byText].map(([text, some]) => `${someOf(some.map(({ name }) => name))}: ${text}`),
-    ),
+    ...[...Map.groupBy(compared, (peer) => remedyFor(peer, self, isShared))].flatMap(([remedy, some]) => [
+      ...withCode(
+        'services-differ',
+        settingWarnings(services, some, keysOf).map((text) => `${text}; ${remedy}`),
+      ),
+      ...listWarnings(services, self, some, keysOf).map((text): Condition => ({
+        code: 'setting-differs',
+        key: 'services',
+        text,
+        remedy,
+      })),
+    ]),
   ]
+}
+
+function remedyFor({ document }: MemberRecord, self: MemberRecord, isShared: boolean): string {
+  if (document === undefined && isShared) return 'upgrade DPR there'
+  if (document === undefined) return 'upgrade DPR there, and use the same services on every node'
+  return document.hash === self.document?.hash
+    ? 'use the same services on every node'
+    : 'the nodes have different shared documents: check that operatorKeys match, then run dpr config apply'
 }
 
 function selectorWarnings(services: readonly Service[], records: readonly MemberRecord[]): Condition[] {
@@ -74,7 +104,6 @@ function about(some: readonly Service[], text: (names: string) => string): strin
 
 /** Describes the services whose `mode`, `backups` and related keys a peer does not apply at all. */
 function ignoredSettings(ignored: readonly Service[]): string[] {
-  const remedy = 'upgrade DPR there if it is older, and use the same services on every node'
   const enforced = ignored.filter(needsEnforcement)
   const harm = enforced.some(failsClosed) ? 'may reach a node whose check fails, such as a replica' : 'may fail'
   return [
@@ -82,64 +111,99 @@ function ignoredSettings(ignored: readonly Service[]): string[] {
       enforced,
       (names) =>
         `does not enforce failClosed, single-primary or targetPort of ${names}, so connections that arrive there ` +
-        `${harm}, and this node redirects none there; ${remedy}`,
+        `${harm}, and this node redirects none there`,
     ),
     ...about(
       ignored.filter((service) => !needsEnforcement(service)),
-      (names) => `ignores mode, backups and onMarkedDown of ${names} for connections that arrive there; ${remedy}`,
+      (names) => `ignores mode, backups and onMarkedDown of ${names} for connections that arrive there`,
     ),
   ]
 }
 
-/** Describes how a peer's services differ from this node's. Plain port numbers are compared in differences.ts. */
-function disagreements(services: readonly Service[], peer: MemberRecord, self: MemberRecord): string[] {
+/** Describes the settings that differ: `tcp/80: allow differs on h1, h2`. */
+function settingWarnings(
+  services: readonly Service[],
+  peers: readonly MemberRecord[],
+  keysOf: Comparison['keysOf'],
+): string[] {
+  const found = peers.map((peer) => ({ name: peer.name, ...disagreements(services, peer, keysOf) }))
+  const grouped = (kind: 'named' | 'general') =>
+    [
+      ...Map.groupBy(
+        found.flatMap((one) => one[kind].map((text) => ({ text, name: one.name }))),
+        ({ text }) => text,
+      ),
+    ].map(([text, some]) => ({ text, nodes: some.map(({ name }) => name) }))
+  const named = grouped('named')
+  const rest = [...new Set(named.splice(NAMED_MAX).flatMap(({ nodes }) => nodes))]
+  return [
+    ...named.map(({ text, nodes }) => `${text} on ${someOf(nodes)}`),
+    ...(rest.length === 0 ? [] : [`more settings differ on ${someOf(rest)}`]),
+    ...grouped('general').map(({ text, nodes }) => `${someOf(nodes)}: ${text}`),
+  ]
+}
+
+function disagreements(services: readonly Service[], peer: MemberRecord, keysOf: Comparison['keysOf']) {
   const { offers, roles = [] } = peer
   const ignored = services.filter((service) => hasGate(service) && !roles.some(([id]) => id === hashesOf(service).id))
-  const notIgnored = (service: Service): boolean => !ignored.includes(service)
-  if (offers === undefined) {
-    return [
-      ...ignoredSettings(ignored),
-      ...about(
-        services.filter((service) => notIgnored(service) && (!isPlainPort(service) || hasEntryRules(service))),
-        (names) =>
-          `an older version of DPR, which ignores the settings of ${names} for connections that arrive there; upgrade it`,
-      ),
-    ]
-  }
-  const found = Map.groupBy(services, (service) => {
-    const { id, digest } = hashesOf(service)
-    const offer = findOffer(offers, id)
-    return offer === undefined ? 'missing' : offer.digest === digest ? 'same' : 'different'
+  const different = services.filter((service) =>
+    offers ? hasOtherSettings(peer, service) : !isPlainPort(service) || hasEntryRules(service),
+  )
+  const keys = different.map((service, i) => {
+    const theirs = offers && i < LOOKUPS_MAX ? keysOf?.(peer, hashesOf(service).id) : undefined
+    return theirs === undefined ? [] : differingKeys(service, theirs)
   })
-  const [missing, different] = [found.get('missing') ?? [], found.get('different') ?? []]
-  const surplus = countOffers(offers) - (services.length - missing.length)
-  const portsOf = (record: MemberRecord) => new Set(record.services.map(serviceName))
-  const hasSamePorts =
-    portsOf(peer).size === portsOf(self).size && [...portsOf(peer)].every((one) => portsOf(self).has(one))
-  const remedy = 'use the same services on every node'
-  return [
-    ...ignoredSettings(ignored),
-    ...about(
-      different.filter((service) => !hasGate(service)),
-      (names) => `different settings for ${names} than on this node; ${remedy}`,
-    ),
-    ...about(
-      different.filter((service) => hasGate(service) && notIgnored(service)),
-      (names) =>
-        `different settings for ${names} than on this node, such as mode, nodes, backups, failback, failClosed, ` +
-        `onMarkedDown or targetPort, so entry nodes may choose different backend nodes; ${remedy}`,
-    ),
-    ...about(
-      missing.filter((one) => notIgnored(one) && (hasSamePorts || !isPlainPort(one))),
-      (names) => `no service ${names}; ${remedy}`,
-    ),
-    ...(surplus > 0 && hasSamePorts
-      ? [`${surplus === 1 ? 'a service' : `${surplus} services`} that this node lacks; ${remedy}`]
-      : []),
-  ]
+  const named = keys.flatMap((some, i) =>
+    some.length === 0
+      ? []
+      : `${different[i]!.name}: ${someOf(some, LOOKUPS_MAX)} ${some.length === 1 ? 'differs' : 'differ'}`,
+  )
+  const unnamed = about(
+    different.filter((service, i) => keys[i]!.length === 0 && !ignored.includes(service)),
+    (names) =>
+      offers
+        ? `different settings for ${names} than on this node`
+        : `an older version of DPR, which ignores the settings of ${names} for connections that arrive there`,
+  )
+  return { named, general: [...ignoredSettings(ignored), ...unnamed] }
 }
 
-/** Whether the service has settings that only the entry node applies. */
+/** Compares which services the nodes have. A peer without offers knows only port numbers. */
+function listWarnings(
+  services: readonly Service[],
+  self: MemberRecord,
+  peers: readonly MemberRecord[],
+  keysOf: Comparison['keysOf'],
+): string[] {
+  const own = new Map(services.toSorted((a, b) => a.port - b.port).map((one) => [hashesOf(one).id, one.name]))
+  const namesOn = (peer: MemberRecord): string[] | undefined => {
+    const ids = offerIds(peer.offers!)
+    const extra = ids.filter((id) => !own.has(id))
+    if (extra.length === 0 && ids.length === own.size) return undefined
+    const ports = new Map(portsOf(peer).map((name) => [offerIdOf(name), name]))
+    const named = extra.slice(0, LOOKUPS_MAX).flatMap((id) => ports.get(id) ?? keysOf?.(peer, id)?.name ?? [])
+    const common = [...own].flatMap(([id, name]) => (findOffer(peer.offers!, id) ? name : []))
+    const rest = extra.length - named.length
+    return [...common, ...named.toSorted(), ...(rest === 0 ? [] : [`${rest} that this node lacks`])]
+  }
+  const compare = (mine: string[], some: MemberRecord[], listOf: typeof namesOn) =>
+    differencesIn(
+      'services',
+      mine,
+      some.flatMap((peer) => {
+        const list = listOf(peer)
+        return list === undefined ? [] : { names: [peer.name], says: { services: list } }
+      }),
+    )
+  const { older = [], newer = [] } = Object.groupBy(peers, ({ offers }) => (offers ? 'newer' : 'older'))
+  return [...compare([...own.values()], newer, namesOn), ...compare(portsOf(self), older, portsOf)]
+}
+
+function portsOf({ services }: MemberRecord): string[] {
+  return services.toSorted((a, b) => a.port - b.port).map(serviceName)
+}
+
+/** Whether the service has settings that the entry node applies. */
 function hasEntryRules({ policy, affinity, allow, deny }: Service): boolean {
   return [policy, affinity, allow, deny].some((setting) => setting !== undefined)
 }

@@ -2,6 +2,7 @@ import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/base/config/config.ts'
 import { clusterWideSettings, differences } from '../../../node/state/differences.ts'
+import { serviceConditions } from '../../../node/state/services/warnings.ts'
 import { memberOf } from '../members.ts'
 import { textsOf } from '../base/conditions.ts'
 
@@ -70,7 +71,9 @@ describe('configuration drift warnings', () => {
     ],
   ]
   it.each(rows)('%s', (_name, others, says) => {
-    expect(textsOf(differences([SELF, ...others], false))).toEqual(says)
+    expect(textsOf([...serviceConditions([], [SELF, ...others]), ...differences([SELF, ...others], false)])).toEqual(
+      says,
+    )
   })
 
   it('policy keys are ignored while a cluster-wide policy is set', () => {
@@ -95,7 +98,7 @@ describe('configuration drift warnings', () => {
   it('a long service list shows only the services that the other side lacks', () => {
     const ports = Array.from({ length: 40 }, (_, i) => 8_000 + i)
     const self = { ...SELF, record: { ...SELF.record, services: services(443, ...ports) } }
-    expect(textsOf(differences([self, alike('h2', { services: services(...ports) })], false))).toEqual([
+    expect(textsOf(serviceConditions([], [self, alike('h2', { services: services(...ports) })]))).toEqual([
       'h2 has services only the 40 that both have; this node has tcp/443 and the 40 that both have',
     ])
   })

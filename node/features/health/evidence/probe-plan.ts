@@ -3,6 +3,7 @@ import type { Member } from '../../../../gossip/types.ts'
 import { failsClosed } from '../../../base/config/gates.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { stateOn } from '../../../state/service-state.ts'
+import { hasOtherSettings } from '../../../state/services/advertised.ts'
 import { singlePorts, type Service } from '../../../state/services/service.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import { BATCH_MAX } from './messages.ts'
@@ -75,6 +76,8 @@ export function batchOf<Target>(targets: readonly Target[], round: number): read
 
 /** Whether the entry node must answer a SYN. It need not while its own server hangs, and other nodes serve the clients. */
 export function mustAnswer({ service }: ProbeTarget, entry: Member, { services, known }: ClusterState): boolean {
+  // The entry node may have an access list that this node lacks.
+  if (service && hasOtherSettings(entry.record, service)) return false
   const state = service && services.states[services.table.placeOf(service.name)]
   const node = known.find(({ id }) => id === entry.record.id)
   const there = state && node && stateOn(state, node)
