@@ -39,6 +39,7 @@ import * as responses from '../node/features/health/responses/messages.ts'
 import * as deploy from '../node/features/maintenance/deploy/messages.ts'
 import { PEERS_MAX, readPathTestResponse, TOPIC_PATH_TEST } from '../node/interfaces/doctor/path-test-messages.ts'
 import { TOPIC_HANDSHAKE } from '../node/features/health/ejection/diagnosis.ts'
+import { SERVICE_KEYS_QUERY } from '../node/features/members/peer-services.ts'
 import { decodePorts, encodePorts } from '../node/features/kubernetes/port-reports.ts'
 import {
   acceptedFlows,
@@ -461,6 +462,12 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     client: 7,
     prober: '10.1.0.2',
   }),
+  'a request for service keys': evidenceParser(SERVICE_KEYS_QUERY.request, { id: 7 }),
+  'a list of service keys': evidenceParser(SERVICE_KEYS_QUERY.response, {
+    name: 'web',
+    digest: 7,
+    keys: [['allow', 7]],
+  }),
   'a server finding': evidenceParser(evidence.SERVER_QUERY.response, 'dropped'),
   'a list of probe results': evidenceParser(evidence.PROBE_QUERY.response, [
     { address: '10.1.0.101', isAnswering: true, why: 'x', services: ['web'] },
@@ -678,6 +685,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_CONVERGENCE: ['a convergence report'],
   TRAFFIC_QUERY: ['a traffic query', 'a traffic report'],
   SERVER_QUERY: ['a server query', 'a server finding'],
+  SERVICE_KEYS_QUERY: ['a request for service keys', 'a list of service keys'],
   PROBE_QUERY: ['a list of probe results'],
   TOPIC_HASH_KEY: [],
   TOPIC_ROTATION: ['a key rotation request', 'a key rotation response'],

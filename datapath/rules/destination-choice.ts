@@ -25,7 +25,7 @@ import { affinityHash, type AffinitySeeds, affinitySeeds } from '../packet/affin
 import { sipHash4, type SipKey } from '../../system/siphash.ts'
 import { type LiveChoice, REFUSED } from '../requests/live-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
-import { NOT_FIXED, type SnapshotService, type SnapshotTable } from '../snapshot.ts'
+import { NOT_FIXED, type SnapshotTable } from '../snapshot.ts'
 
 /**
  * Size of the cache of recent flows that have no flow entry. With the cache, each such flow is counted once instead of
@@ -78,18 +78,6 @@ export class DestinationChoice {
   setKey(key: SipKey): void {
     this.#key = key
     this.#seeds = affinitySeeds(key)
-  }
-
-  /** True if the packet's client is banned or may not use the service. The packet then has its drop reason. */
-  isDenied({ access }: SnapshotService): boolean {
-    const { filters } = this.#routing
-    if (filters.isEmpty) return false
-    const packet = this.#packet
-    const address = packet.addressOf(packet.source)
-    if (filters.bans[0]?.blocks(address, packet.isIpv6)) packet.drop(DROP.banned, REASON.banned)
-    else if (access === undefined || !filters.access[access]!.blocks(address, packet.isIpv6)) return false
-    else packet.drop(DROP.denied, REASON.denied)
-    return true
   }
 
   /** Returns the verdict for a new flow that a peer has redirected to this node. */

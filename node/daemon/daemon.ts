@@ -281,7 +281,8 @@ class Daemon {
     const device = new DeviceWatch(made, (error) => this.die('engine-failed', error))
     const known = (interfaces: KernelLink[]) => mesh?.checkDevices(interfaces) ?? interfaces
     const watched = { changed: () => table.changed(), read: () => known(device.check(table.read())) }
-    const interfaces = new AttachmentFollower({ config, table: watched, attachments, log, warnings })
+    const hasLocalClients = () => parts.control.clusterState.self.member.record.localClients === true
+    const interfaces = new AttachmentFollower({ config, hasLocalClients, table: watched, attachments, log, warnings })
     const directories = [config.stateDirectory, config.runtimeDirectory]
     const resources = new ResourceWatch(directories, warnings, eventLog, host.resources.read)
     const rest = { host, reloader, resources, warnings, eventLog, log }

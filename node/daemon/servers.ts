@@ -123,6 +123,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
   const { tracker, warnings, cluster, choice, parts, host } = sources
   const all = [
     ...stateConditions(clusterState, parts.mesh?.status().scope, cluster.policy.isSet),
+    ...parts.control.peerServices.conditions(clusterState, sources.reloader.isShared),
     ...parts.roles.conditions,
     ...parts.gates.conditions,
     ...warnings.conditions,

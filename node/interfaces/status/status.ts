@@ -6,8 +6,6 @@ import type { DatapathState } from '../../../datapath/datapath.ts'
 import type { SocketCounters } from '../../../system/sockets/socket-reader.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { MemberRecord } from '../../../gossip/types.ts'
-import { Memo } from '../../base/memo.ts'
-import { serviceConditions } from '../../state/services/warnings.ts'
 import { stateOn } from '../../state/service-state.ts'
 import { claimsOf, floatingIpOf, latestSighting } from '../../state/floating-ips.ts'
 import { isFloatingIpHere, type AnnouncedAddress } from '../../state/vip-owners.ts'
@@ -251,20 +249,16 @@ function reachJson(
   return { reachedAt: { address: reachedAt, nodeAddress, learned: isReachLearned } }
 }
 
-/** These warnings compare every service on every node, so they are computed only on demand. */
-const aboutServices = new Memo<readonly Condition[]>()
-
 /** Returns the conditions that follow from the cluster state. Other nodes may report the same ones. */
 export function stateConditions(
   clusterState: ClusterState,
   encryption: EncryptionJson['scope'] | undefined,
   isPolicySet: boolean,
 ): Condition[] {
-  const { members, membershipState, conditions, services, ejections, engine: datapath } = clusterState
+  const { members, conditions, ejections, engine: datapath } = clusterState
   const paths = pathsJson(clusterState)
   return [
     ...conditions,
-    ...aboutServices.get([membershipState, services.table], () => serviceConditions(services.table.all, members)),
     ...withCode('services-punted', puntedWarnings(datapath)),
     ...pathConditions(paths),
     ...withCode('path-unencrypted', unencryptedWarnings(paths, encryption)),
