@@ -187,7 +187,7 @@ const service = a.service({
   }),
   allow: key(some('addresses or CIDR blocks', PREFIXES_MAX, a.clientBlock, '["198.51.100.0/24"]'), {
     otherwise: 'all clients',
-    is: 'the only clients that may connect. The entry node drops the connection attempts of all others',
+    is: 'the only clients that may connect. Nodes drop the connection attempts of all others',
   }),
   deny: key(some('addresses or CIDR blocks', PREFIXES_MAX, a.clientBlock, '["203.0.113.7"]'), {
     otherwise: 'none',
