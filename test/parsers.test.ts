@@ -473,7 +473,9 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     { address: '10.1.0.101', isAnswering: true, why: 'x', services: ['web'] },
   ]),
   'a document report': {
-    valid: [Buffer.from(JSON.stringify({ header: null, operatorKeys: [], pending: 'x', needsApply: false }))],
+    valid: [
+      Buffer.from(JSON.stringify({ header: null, operatorKeys: [], pending: 'x', needsApply: false, passing: 'a,b' })),
+    ],
     parse: (bytes) => configuration.readDocumentReport(bytes) !== undefined,
   },
   'a page of services to validate': {

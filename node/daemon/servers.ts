@@ -253,6 +253,7 @@ function convergenceOf({ host, parts, reloader, cluster, exits, isHostUpdated, u
     host,
     membership,
     documents: parts.documents,
+    health: parts.health,
     file: () => reloader.file,
     check: (services) => reloader.checkShared(services),
     clusterState: () => parts.control.latest(),
