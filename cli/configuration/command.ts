@@ -103,6 +103,6 @@ function headline({ changed, dryRun, version, source, nodes }: ChangeResult): st
   const done = nodes.filter(({ state }) => state === 'in-force' || state === 'validated').map(({ name }) => name)
   const where = done.length === 0 ? 'no node yet' : someOf(done)
   if (dryRun) return changed ? `dry run: valid on ${where}; nothing was applied` : 'dry run: no changes'
-  const state = `${source === 'files' ? "the node's own file" : `version ${version}`} is in force on ${where}`
+  const state = `${source === 'files' ? 'the local file' : `version ${version}`} is in force on ${where}`
   return changed ? state : `no changes: ${state}`
 }

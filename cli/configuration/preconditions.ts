@@ -45,7 +45,7 @@ export function requireTrust(nodes: ConfigNodesJson['nodes'], signer: string): v
     // A peer must not get a key of its choice into a line that the operator may paste on every node.
     const keys = [...node.response.operatorKeys.filter((key) => known.includes(key)), signer]
     const remedy = `use a trusted key, or set "operatorKeys: [${keys.join(', ')}]" in the node's config.yaml and run dpr node reload`
-    return { name: node.name, message: 'does not trust a signature of this operator key', remedy }
+    return { name: node.name, message: 'the signature of this operator key is not trusted', remedy }
   })
   refuse(problems, 'E_OPERATOR_KEY')
 }
@@ -68,7 +68,7 @@ export function resetObstacles(nodes: ValidateJson['nodes']): NodeProblem[] {
     if (node.state !== 'responded' || node.response.fileDifferences.length === 0) return []
     return {
       name,
-      message: `its file differs from the shared services in ${node.response.fileDifferences.join(', ')}`,
+      message: `the file differs from the shared services in ${node.response.fileDifferences.join(', ')}`,
       remedy: "copy the output of dpr config show into the node's config.yaml and run dpr node reload, or use --force",
     }
   })

@@ -10,11 +10,12 @@ import {
   type SharedDocument,
 } from '../../node/features/configuration/document.ts'
 import { verifyText } from '../../node/features/configuration/operator-key.ts'
+import { serviceTag } from '../../node/interfaces/configuration/messages.ts'
 import { refuse } from './preconditions.ts'
 
 /** Each poll queries every node, so the pause grows with the cluster. */
 const POLL_MS = { min: 100, perNode: 5 }
-/** Time for the first health check of a changed service, and for its gossip. */
+/** Time for the first health check of a changed service. */
 const HEALTH_MS = 700
 
 /** The control API of the local daemon. */
@@ -165,13 +166,16 @@ async function observe(daemon: Daemon, { document, replaced, trusted, skip, unre
       !includes(header) &&
       (isNewer(header, document) || (reports.nodes[place]!.self && header.hash !== replaced?.hash)),
   )
+  const passing = new Set(
+    reports.nodes.flatMap((node) => (node.state === 'responded' ? node.response.passing.split(',') : [])),
+  )
   return {
     document,
     nodes,
     rival,
     isPublished: headers.some(includes),
     successor: headers.find((header) => header?.ancestors.includes(document.hash)),
-    unhealthy: reports.unhealthy.filter((name) => watched.includes(name)),
+    unhealthy: watched.filter((name) => !passing.has(serviceTag(name))),
   }
 }
 

@@ -28,6 +28,8 @@ export interface DocumentReport {
   pending: string | null
   /** Whether the node needs a new version even for the same services. */
   needsApply: boolean
+  /** Comma-separated hashes of the services whose server on this node has passed its latest check. */
+  passing: string
 }
 
 /** `POST /v1/config/nodes` */
@@ -35,8 +37,6 @@ export interface ConfigNodesJson {
   nodes: NodeResult<DocumentReport>[]
   /** The version that each member has last advertised, by id. */
   advertised: Record<string, number>
-  /** The services for which the queried node knows no healthy server. */
-  unhealthy: string[]
 }
 
 export interface Validation {

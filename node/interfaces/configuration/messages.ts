@@ -5,6 +5,7 @@
  *     config.validate    toFiles (1 byte) ‖ total (4) ‖ offset (4) ‖ a page of the services as JSON
  *                        ─▶ empty, or after the last page a Validation as JSON
  */
+import { hash } from 'node:crypto'
 import { z } from 'zod'
 import type { Topic } from '../../../gossip/topic.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
@@ -59,6 +60,11 @@ export function encodePages(json: Uint8Array, toFiles: boolean): Uint8Array[] {
   })
 }
 
+/** Abbreviates the name of a service, so that all services fit into one report. */
+export function serviceTag(name: string): string {
+  return hash('sha256', name).slice(0, 8)
+}
+
 /** Makes text from or for a peer short and safe to print. */
 export function printable(text: string): string {
   return escapeInvisible(text.slice(0, TEXT_CHARACTERS_MAX)).slice(0, TEXT_CHARACTERS_MAX)
@@ -70,6 +76,7 @@ const reportSchema = z.object({
   operatorKeys: z.array(operatorKey),
   pending: text.nullable(),
   needsApply: z.boolean(),
+  passing: z.string().regex(/^[\w,]*$/u),
 })
 const validationSchema = z.object({
   problems: z.array(z.object({ message: text, remedy: text })).max(ITEMS_MAX),

@@ -2,7 +2,6 @@
 import { z } from 'zod'
 import type { Membership } from '../../../gossip/types.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
-import { nameOfEntry } from '../../base/config/ports.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import { resolveServices, shareableServices } from '../../base/config/shared-services.ts'
 import { NodeError } from '../../base/errors.ts'
@@ -27,6 +26,7 @@ import {
   printable,
   readDocumentReport,
   readValidation,
+  serviceTag,
   TOPIC_CONFIG_REPORT,
   TOPIC_CONFIG_VALIDATE,
 } from './messages.ts'
@@ -38,12 +38,14 @@ const LIMITS = { bodyBytesMax: 2 * BODY_BYTES_MAX + 65_536, postMsMax: CONFIG_QU
 
 const nodesBody = z.strictObject({ skip: z.array(z.string().max(128)).max(4_096).default([]) })
 const validateBody = nodesBody.extend({ services: z.array(z.unknown()), toFiles: z.boolean().default(false) })
+const selectorKeys = z.object({ nodes: z.array(z.string()).default([]), backups: z.array(z.string()).default([]) })
 const publishBody = z.strictObject({ document: signedDocumentSchema })
 
 export interface ConfigSources {
   host: Pick<Host, 'files' | 'clock'>
   membership: Pick<Membership, 'ask' | 'onAsk' | 'members'>
   documents: Documents
+  health: { readonly unsettled: readonly string[] }
   /** The configuration file as it was last loaded. */
   file: () => ConfigFile
   check: ValidatorSources['check']
@@ -96,8 +98,8 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
       ...LIMITS,
       post(body) {
         // One at a time, because a peer keeps only one upload for this node.
-        const next = () => validate(sources, parseBody(validateBody, body))
-        return (validated = validated.then(next, next))
+        const run = () => validate(sources, parseBody(validateBody, body))
+        return (validated = validated.then(run, run))
       },
     },
   }
@@ -110,7 +112,8 @@ function refuseOnKubernetes(): never {
   })
 }
 
-function report({ documents, file, isInstalled }: ConfigSources): DocumentReport {
+function report(sources: ConfigSources): DocumentReport {
+  const { documents, file, isInstalled } = sources
   const pending = (): string | null => {
     if (documents.current === undefined) return null
     if (documents.problems.length > 0) return printable(documents.problems[0]!.message)
@@ -124,31 +127,28 @@ function report({ documents, file, isInstalled }: ConfigSources): DocumentReport
     operatorKeys: file().operatorKeys ?? [],
     pending: pending(),
     needsApply,
+    passing: passingServices(sources).map(serviceTag).join(),
   }
 }
 
-async function queryReports(
-  { host, membership, clusterState }: ConfigSources,
-  skip: string[],
-): Promise<ConfigNodesJson> {
+function passingServices({ clusterState, health }: ConfigSources): string[] {
+  const { self, services } = clusterState()
+  const unsettled = new Set(health.unsettled)
+  return services.states.flatMap(({ service, group, ipv6Group }) => {
+    const isHealthy = [group, ipv6Group].some((one) => one?.backends.get(self.index)?.health === 'healthy')
+    return isHealthy && !unsettled.has(service.name) ? service.name : []
+  })
+}
+
+async function queryReports({ host, membership }: ConfigSources, skip: string[]): Promise<ConfigNodesJson> {
   const query = { topic: TOPIC_CONFIG_REPORT, requests: [new Uint8Array()], read: readDocumentReport, skip }
   const nodes = await queryNodes(membership, host.clock.boottimeMs, query)
-  const { members, known, services } = clusterState()
-  const live = known.filter(({ status }) => status === 'alive' || status === 'suspect')
-  const unhealthy = services.states.filter(({ group, ipv6Group, byVip }) =>
-    [group, ipv6Group, ...byVip.values()].every((one) =>
-      live.every(({ index }) => one?.backends.get(index)?.health !== 'healthy'),
-    ),
-  )
-  return {
-    nodes,
-    advertised: Object.fromEntries(members.map(({ record }) => [record.id, record.document?.version ?? 0])),
-    unhealthy: unhealthy.map(({ service }) => service.name),
-  }
+  const versions = membership.members().map(({ record }) => [record.id, record.document?.version ?? 0] as const)
+  return { nodes, advertised: Object.fromEntries(versions) }
 }
 
 async function validate(
-  { host, membership, file }: ConfigSources,
+  { host, membership }: ConfigSources,
   { services, toFiles, skip }: z.output<typeof validateBody>,
 ): Promise<ValidateJson> {
   const json = Buffer.from(JSON.stringify(services))
@@ -159,11 +159,7 @@ async function validate(
   const query = { topic: TOPIC_CONFIG_VALIDATE, requests: encodePages(json, toFiles), read: readValidation, skip }
   const nodes = await queryNodes(membership, host.clock.boottimeMs, query)
   const members = membership.members()
-  const uses = (toFiles ? [] : resolveServices(services, file()).services).flatMap((entry) =>
-    [...(entry.nodes ?? []), ...(entry.backups ?? [])].map((selector) => ({ selector, name: nameOfEntry(entry) })),
-  )
-  const warnings = [...Map.groupBy(uses, ({ selector }) => selector)]
-    .filter(([selector]) => !members.some(({ record }) => matches(selector, record)))
-    .map(([selector, users]) => `${someOf(users.map(({ name }) => name))}: ${selector} matches no node`)
-  return { nodes, warnings }
+  const selectors = services.flatMap((entry) => Object.values(selectorKeys.safeParse(entry).data ?? {}).flat())
+  const unmatched = [...new Set(selectors)].filter((one) => !members.some(({ record }) => matches(one, record)))
+  return { nodes, warnings: unmatched.length === 0 ? [] : [`no node matches ${someOf(unmatched)} in nodes or backups`] }
 }

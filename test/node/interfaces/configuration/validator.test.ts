@@ -1,0 +1,53 @@
+/** The limits on validation requests and responses, which any member may send. */
+import { expect, test } from 'vitest'
+import { NO_CPU_ACCOUNT } from '../../../../gossip/topic.ts'
+import { SERVICES_BYTES_MAX } from '../../../../node/base/config/service-keys.ts'
+import {
+  encodePages,
+  readValidation,
+  TOPIC_CONFIG_VALIDATE,
+} from '../../../../node/interfaces/configuration/messages.ts'
+import { Validator } from '../../../../node/interfaces/configuration/validator.ts'
+
+const pagesOf = (json: string, toFiles = false) =>
+  encodePages(Buffer.from(json), toFiles).map((page) => TOPIC_CONFIG_VALIDATE.read(page)!)
+const withCheck = (send: string) => [{ name: 'db', protocol: 'tcp', port: 1, check: { type: 'tcp', send } }]
+
+function validator(problems = 0): Validator {
+  return new Validator({
+    files: { replace: async () => undefined, remove: () => undefined },
+    stateDirectory: '/state',
+    fileServices: () => [],
+    servicesInForce: () => [],
+    resolved: () => [withCheck('secret'), withCheck('other secret')],
+    check: () => Array.from({ length: problems }, () => ({ message: '\0'.repeat(9_999), remedy: '€'.repeat(9_999) })),
+  })
+}
+
+test('an upload over the size limit is refused at its first page', () => {
+  expect(pagesOf(' '.repeat(SERVICES_BYTES_MAX + 1))[0]).toBeUndefined()
+})
+
+test("one member cannot displace another's upload, and many cannot fill the memory", async () => {
+  const [first, last] = pagesOf('[]'.padEnd(70_000))
+  const node = validator()
+  const uploadBeside = async (other: (i: number) => string) => {
+    await node.receive('h1', first!, NO_CPU_ACCOUNT)
+    for (let i = 0; i < 20; i++) await node.receive(other(i), first!, NO_CPU_ACCOUNT)
+    return node.receive('h1', last!, NO_CPU_ACCOUNT)
+  }
+  expect(await uploadBeside(() => 'h2')).toMatchObject({ problems: [] })
+  await expect(uploadBeside(String)).rejects.toThrow('too many validations')
+})
+
+test('a response fits into one message, and names keys without their values', async () => {
+  const long = await validator(100).receive('h1', pagesOf('[]')[0]!, NO_CPU_ACCOUNT)
+  expect(readValidation(Buffer.from(JSON.stringify(long)))).toEqual(long)
+  const reset = await validator().receive('h1', pagesOf('[]', true)[0]!, NO_CPU_ACCOUNT)
+  expect(reset!.fileDifferences).toEqual(['db (check.send)'])
+})
+
+test("a peer's text has no control characters", () => {
+  const response = { problems: [], fileHash: '', fileDifferences: ['a\n\u001B'] }
+  expect(readValidation(Buffer.from(JSON.stringify(response)))!.fileDifferences).toEqual([String.raw`a\u000a\u001b`])
+})

@@ -1,0 +1,199 @@
+/** The procedure of `dpr config apply`, `rollback` and `reset` against whole daemons in virtual time. */
+import { describe, expect, test } from 'vitest'
+import { changeServices, type Change, type ChangeOptions, type ChangeResult } from '../../cli/configuration/change.ts'
+import type { Daemon } from '../../cli/configuration/progress.ts'
+import { parseServicesFile } from '../../node/base/config/services-file.ts'
+import { errorLines } from '../../node/base/errors.ts'
+import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
+import { inCluster, type Cluster } from './cluster.ts'
+import { applyOn, keyOf, marked, markOn, OPERATOR, storedOn, TRUST, untilMark } from './documents.ts'
+import { withScriptedPeer } from './scripted-peer.ts'
+
+const TWO = { nodes: 2, config: TRUST }
+const ROLLBACK = { kind: 'rollback' } as const
+const RESET = { kind: 'reset', force: false } as const
+const OTHER = keyOf('other')
+
+type Options = Partial<ChangeOptions> & { on?: string; publish?: (send: () => Promise<unknown>) => Promise<unknown> }
+
+/** @param change a number stands for the services with that mark @returns the result, or the text of the error */
+function run(
+  c: Cluster,
+  change: Change | unknown[] | number,
+  { on = 'h1', publish, ...options }: Options = {},
+): Promise<ChangeResult | string> {
+  const given = typeof change === 'number' ? marked(change) : change
+  const daemon: Daemon = {
+    get: (path) => c.node(on).daemon!.get(path),
+    post<T>(path: string, body: Record<string, unknown>) {
+      const send = () => c.node(on).daemon!.post<T>(path, body)
+      return publish && path === '/v1/config' ? (publish(send) as Promise<T>) : send()
+    },
+  }
+  return changeServices(
+    daemon,
+    Array.isArray(given) ? { kind: 'apply', services: parseServicesFile(JSON.stringify(given), 'test') } : given,
+    { key: async () => OPERATOR, nowMs: () => c.nowMs, sleep: (ms) => c.pass(ms), timeoutMs: 15_000, ...options },
+  ).catch((error: unknown) => errorLines(error).join('\n'))
+}
+
+const marks = (c: Cluster) => Promise.all(c.running.map((name) => markOn(c, name)))
+const versions = (c: Cluster) => c.names.map((name) => storedOn(c, name)?.version)
+
+test('a change is in force when the command returns, is idempotent, and can be rolled back', () =>
+  inCluster(TWO, async (c) => {
+    expect(await run(c, ROLLBACK)).toMatch(/nothing to roll back/u)
+    expect(await run(c, 1, { dryRun: true, key: async () => undefined })).toMatchObject({
+      changed: true,
+      version: null,
+    })
+    expect(versions(c)).toEqual([undefined, undefined])
+    expect(await run(c, 1)).toMatchObject({ changed: true, version: 1, warnings: [] })
+    expect(await marks(c)).toEqual([1, 1])
+    expect(await run(c, 1, { on: 'h2' })).toMatchObject({ changed: false, version: 1 })
+    await c.reload('h2', { services: marked(9) })
+    for (const mark of [0, 1]) {
+      await run(c, ROLLBACK, { on: 'h2' })
+      expect(await marks(c)).toEqual([mark, mark])
+    }
+  }))
+
+describe('dpr config apply', { tags: 'long' }, () => {
+  test.each<[string, (c: Cluster) => unknown, RegExp]>([
+    ['has a full disk', (c) => (c.node('h2').isDiskFull = true), /E_APPLY_REFUSED: h2: cannot store/u],
+    ['lacks a named check', (c) => c.reload('h2', { checks: {} }), /E_APPLY_REFUSED: h2: .*mine/u],
+    [
+      'trusts another key',
+      (c) => c.reload('h2', { operatorKeys: [publicKeyOf(OTHER)] }),
+      new RegExp(`E_OPERATOR_KEY: h2: .*operatorKeys: \\[${publicKeyOf(OPERATOR)}\\]`, 'u'),
+    ],
+  ])('changes nothing if a peer %s, unless it is skipped', (_, fault, error) =>
+    inCluster({ nodes: 2, config: { ...TRUST, checks: { mine: { type: 'tcp' } } } }, async (c) => {
+      const services = [{ name: 'web', protocol: 'tcp', port: 80, check: { use: 'mine' } }]
+      await fault(c)
+      expect(await run(c, services)).toMatch(error)
+      expect(await run(c, services, { skip: ['h1'] })).toMatch(/E_USAGE/u)
+      expect(versions(c)).toEqual([undefined, undefined])
+      expect(await run(c, services, { skip: ['h2'] })).toMatchObject({ version: 1, away: ['h2'] })
+    }),
+  )
+
+  test.each(['powerOff', 'crash', 'terminate', 'stall', 'isolate'] as const)(
+    'names one of two nodes just after %s',
+    (fault) =>
+      inCluster(TWO, async (c) => {
+        const end = c[fault]('h2')
+        if (fault === 'terminate') await c.within(5_000, () => !c.running.includes('h2'))
+        const startMs = c.nowMs
+        // The transition that follows also waits for the failure detector.
+        const publish: Options['publish'] = (send) => (expect(c.nowMs - startMs).toBeLessThan(2_000), send())
+        expect(await run(c, 1, { publish })).toMatchObject({ version: 1, away: ['h2'] })
+        expect(c.nowMs - startMs).toBeLessThan(3_500)
+        expect(await markOn(c, 'h1')).toBe(1)
+        end()
+        await untilMark(c, 30_000, 1, [...c.names])
+      }),
+  )
+
+  test('is not refused at any moment of the restart of a peer', () =>
+    inCluster(TWO, async (c) => {
+      c.terminate('h2')()
+      const seen = await c.watch(6_000, async () => {
+        const result = await run(c, 1, { dryRun: true })
+        return typeof result === 'string' ? result : result.nodes[1]!.state
+      })
+      expect(seen).toEqual(['validated', 'away', 'validated'])
+    }))
+
+  test('refuses the first apply while an old member is known, even if it is down', () =>
+    withScriptedPeer(TWO, async (c) => {
+      c.isolate('h2')
+      await c.pass(10_000)
+      expect(await run(c, 1)).toMatch(/E_APPLY_REFUSED: h2: too old/u)
+    }))
+
+  test.each(['h1', 'h2'])('reports the loser of a concurrent change on %s', (on) =>
+    inCluster(TWO, async (c) => {
+      const results = await Promise.all([run(c, 1), run(c, 2, { on })])
+      const winner = results.findIndex((result) => typeof result !== 'string')
+      expect(results[1 - winner]).toMatch(new RegExp(`E_APPLY_CONFLICT.*applied on ${['h1', on][winner]}`, 'u'))
+      expect(await marks(c)).toEqual([winner + 1, winner + 1])
+      expect(await Promise.all([run(c, 3), run(c, 3, { on })])).toMatchObject([{ version: 2 }, { version: 2 }])
+    }),
+  )
+
+  test('builds on the newest version of a peer', () =>
+    inCluster(TWO, async (c) => {
+      await applyOn(c, 'h2', marked(1))
+      expect(await run(c, 2)).toMatchObject({ version: 2 })
+      expect(storedOn(c, 'h2')!.previous).toEqual(marked(1))
+    }))
+
+  test('does not confirm a node whose disk fills up after the validation', () =>
+    inCluster(TWO, async (c) => {
+      const publish: Options['publish'] = (send) => ((c.node('h2').isDiskFull = true), send())
+      const nodes = [{ state: 'in-force' }, { state: 'pending', why: 'in force, but not stored' }]
+      expect(await run(c, 1, { publish, timeoutMs: 3_000 })).toMatchObject({ changed: true, nodes })
+      expect(await run(c, 1, { timeoutMs: 0 })).toMatchObject({ changed: false, nodes })
+    }))
+
+  test('survives a restart of the local daemon, and claims nothing without the daemon', () =>
+    inCluster(TWO, async (c) => {
+      expect(await run(c, 1, { publish: (send) => send().then(() => c.crash('h1')()) })).toMatchObject({ version: 1 })
+      expect(await markOn(c, 'h1')).toBe(1)
+      expect(await run(c, 2, { publish: (send) => (c.crash('h1'), send()) })).toMatch(/E_APPLY_UNCONFIRMED.*unknown/u)
+    }))
+
+  test('names files that differ, and a rollback returns to them', () =>
+    inCluster(TWO, async (c) => {
+      await c.reload('h2', { services: marked(5) })
+      expect(await run(c, 1)).toMatchObject({ warnings: [expect.stringMatching(/^h2: .*web \(deny\)/u)] })
+      expect(await run(c, ROLLBACK)).toMatchObject({ source: 'files' })
+      expect(await marks(c)).toEqual([0, 5])
+    }))
+
+  test('warns about unknown nodes and missing servers', () =>
+    inCluster(TWO, async (c) => {
+      const services = [...marked(1), { name: 'new', protocol: 'tcp', port: 81, nodes: ['h2', 'h9'] }]
+      const warnings = ['no node matches h9 in nodes or backups', 'no healthy server yet for new; see dpr services']
+      expect(await run(c, services)).toMatchObject({ warnings })
+    }))
+
+  test('validates 1,024 services in pages', () =>
+    inCluster(TWO, async (c) => {
+      const services = Array.from({ length: 1_024 }, (_, i) => ({
+        name: `s${i}`.padEnd(40, 'x'),
+        protocol: 'tcp',
+        port: 1_000 + i,
+      }))
+      const nodes = [{ state: 'validated' }, { state: 'validated' }]
+      expect(await run(c, services, { dryRun: true })).toMatchObject({ nodes })
+    }))
+
+  test('signs again with a new key, and never rolls back to what only a removed key has signed', () =>
+    inCluster(TWO, async (c) => {
+      const withOther = { key: async () => OTHER }
+      await run(c, 1)
+      await run(c, 2)
+      for (const name of c.names) await c.reload(name, { operatorKeys: [publicKeyOf(OTHER)] })
+      expect(await run(c, ROLLBACK, withOther)).toMatch(/E_OPERATOR_KEY: version 2/u)
+      expect(await run(c, 2, withOther)).toMatchObject({ changed: true, version: 3 })
+      expect(await run(c, ROLLBACK, withOther)).toMatchObject({ changed: false })
+    }))
+
+  test('a reset needs matching files on all nodes, or force', () =>
+    inCluster(TWO, async (c) => {
+      expect(await run(c, RESET)).toMatchObject({ changed: false, source: 'files' })
+      await run(c, 1)
+      await c.reload('h1', { services: marked(1) })
+      expect(await run(c, RESET)).toMatch(/E_APPLY_REFUSED: h2: .*web \(.*deny/u)
+      await run(c, { ...RESET, force: true })
+      expect(await marks(c)).toEqual([1, 0])
+      await run(c, ROLLBACK)
+      await c.reload('h2', { services: marked(1) })
+      expect(await run(c, RESET)).toMatchObject({ version: 4, source: 'files', warnings: [] })
+      await run(c, 1)
+      c.crash('h2')
+      expect(await run(c, RESET)).toMatch(/h2: .*cannot be compared/u)
+    }))
+})
