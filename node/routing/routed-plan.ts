@@ -111,7 +111,8 @@ function rulesOf(
 function decide(state: ServiceState, { published, awaitsStart }: Address, inputs: RoutedInputs): Decision {
   const { cluster, routing } = inputs
   const { service } = state
-  const { targetPort, protocol } = service
+  const { protocol } = service
+  const { targetPort } = service.transition ?? service
   const placesAll = cluster.plan.placesAllLocalClients === true
   // Without `localClients`, the local server keeps the clients that it may serve.
   if (!placesAll && !needsEnforcement(service)) return { action: 'stay' }

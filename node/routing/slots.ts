@@ -29,7 +29,8 @@ export class SlotAssigner {
     const services = [...new Set([...table.all.filter(hasGate), ...own, ...table.all])]
     const slots = this.#slots.assign(
       services.flatMap((service) => {
-        const { protocol, ports, vips, targetPort } = service
+        const { protocol, ports, vips } = service
+        const { targetPort } = service.transition ?? service
         const addresses = vips && { addresses: vips.map(ipNumber) }
         const isGated = hasGate(service) && !service.transition?.isLocal
         const gate = isGated && { gate: { failsClosed: failsClosed(service), targetPort } }

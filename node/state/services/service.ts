@@ -16,6 +16,8 @@ export interface Service extends Omit<ServiceEntry, 'name' | 'port' | 'ports'> {
   readonly ports: readonly PortRange[]
   /** Set if a source reports the healthy backend nodes. They replace `nodes`, health checks and gossip. */
   readonly hasBackends?: true
+  /** Set if the service has been removed, and stays only for its connections. */
+  readonly isWithdrawn?: true
   /** Set while a shared document changes the service (staged.ts). The other keys then describe this backend node. */
   readonly transition?: ServiceTransition
 }
@@ -25,6 +27,8 @@ interface ServiceTransition {
   readonly entry: Service
   /** The ports of this node's server. */
   readonly ports: readonly PortRange[]
+  /** The port to which the gate translates. */
+  readonly targetPort: number | undefined
   /** The names that the service may have in the other stage, most likely first. */
   readonly names: readonly string[]
   /** Those `names` that no service has in this stage. */

@@ -24,13 +24,20 @@ export function stagedServices({ from, earlier, hasSwitched }: Stage, to: Servic
   const lookups = [other, ...earlier].map((one) => counterparts(table, one))
   return table.all.map((service) => {
     const others = lookups.flatMap((lookup) => lookup(service))
-    const next = hasSwitched ? [] : lookups[0]!(service)
-    const entry = next.length === 1 ? { ...service, ...entryKeysOf(next[0]!, service) } : service
+    const opposite = lookups[0]!(service)
+    const next = hasSwitched ? [] : opposite
+    const kept = next.filter(({ isWithdrawn }) => !isWithdrawn)
+    const entry = kept.length === 1 ? { ...service, ...entryKeysOf(kept[0]!, service) } : service
     const isLocal = !hasSwitched && from.placeOf(service.name) < 0
     if (!isLocal && others.every((one) => isAlike(one, service))) return entry
     const all = [service, ...others]
     const backend = [isLocal ? undefined : successorOf(service, next), ...all].find((one) => one && runsOn(one, self))
     const { check, containers, targetPort, ports } = backend ?? service
+    const failClosed = failsClosed(service) && (opposite.length === 0 || opposite.some(failsClosed))
+    // A server that needs a gate gets no flows while the gate is off.
+    const ungated = failClosed
+      ? undefined
+      : [backend, ...all].find((one) => one && !failsClosed(one) && runsOn(one, self))
     const names = others.map(({ name }) => name)
     const aliases = names.includes(service.name) ? [] : names.filter((name) => table.placeOf(name) < 0)
     const placed = isLocal ? { ...entry, mode: undefined, backups: undefined, failback: undefined } : entry
@@ -40,11 +47,12 @@ export function stagedServices({ from, earlier, hasSwitched }: Stage, to: Servic
       check,
       containers,
       targetPort,
-      failClosed: all.every(failsClosed),
+      failClosed,
       onMarkedDown: !isLocal && all.every(shutsDownSessions) ? 'shutdown-sessions' : 'keep-sessions',
       transition: {
         entry,
         ports,
+        targetPort: ungated ? ungated.targetPort : targetPort,
         aliases,
         names: [...new Set([...aliases, service.name, ...names])],
         isLocal,
