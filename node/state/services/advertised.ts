@@ -145,6 +145,7 @@ function settingsOf(service: Service): string[] {
     ports: _ports,
     check: _check,
     containers: _containers,
+    isWithdrawn: _isWithdrawn,
     transition: _transition,
     ...keys
   } = service
