@@ -86,6 +86,8 @@ export class Reloader {
   /** Whether a reload was requested before the components were connected. */
   #isPending = false
   #isFinishing = false
+  /** The supervisor's status line once a new document has outdated `SERVICES_NOT_IN_FORCE`. */
+  #laterStatus: string | undefined
 
   /** @param read rereads the configuration */
   constructor(host: Pick<Host, 'clock' | 'files'>, config: ConfigFile, read: () => ConfigFile, log: Logger) {
@@ -142,6 +144,7 @@ export class Reloader {
     const replaced = this.#shared?.replaced ?? this.#fileServices
     this.#shared = shared === null ? undefined : { services: shared, replaced }
     this.#problems = problems
+    if (this.#laterStatus !== undefined) parts?.supervisor.status(this.#laterStatus)
     if (problems.includes(NEEDS_RESTART)) return
     try {
       const withdrawals = this.#withdrawals.copy()
@@ -182,6 +185,7 @@ export class Reloader {
     try {
       if (transition) parts.record.setTransitionStep(transition.step)
       this.#adopt(parts, config, withdrawals)
+      if (!transition) this.#log.info({ event: 'services-in-force' }, 'the changed services are in force')
     } catch (error) {
       if (transition === undefined) throw error
       this.#log.warn({ event: 'reloaded', error }, 'cannot serve the old and the new services together; switching now')
@@ -247,6 +251,7 @@ export class Reloader {
     this.#isPending = parts === undefined
     if (parts === undefined) return { changed: [], needRestart: [] }
     let result: ReloadJson
+    this.#laterStatus = undefined
     try {
       result = this.#reload(parts)
     } catch (error) {
@@ -258,6 +263,7 @@ export class Reloader {
     if (partial === undefined) parts.warnings.clear('restart-needed')
     else parts.warnings.raise('restart-needed', partial)
     parts.supervisor.status(withNotInForce(partial, result))
+    if (result.notInForce) this.#laterStatus = partial ?? ''
     for (const listener of this.#listeners) listener()
     return result
   }

@@ -117,7 +117,7 @@ export class Withdrawals {
   servicesOver(config: ConfigFile): readonly Service[] {
     return withWithdrawn(
       serviceTableOf(config),
-      this.#services.map(({ item }) => item),
+      this.#services.map(({ item }) => ({ ...item, isWithdrawn: true })),
     ).all
   }
 }

@@ -8,9 +8,11 @@ import { hashesOf, serviceOn } from './services/advertised.ts'
 import { isGossiped, type Service } from './services/service.ts'
 import type { ServiceTable } from './services/table.ts'
 
-/** A service that a shared document is changing moves no VIP, because the peers are about to follow. */
+/** A service that is changing or withdrawn moves no VIP, because the peers are about to follow. */
 export function enforcedServices({ all }: Pick<ServiceTable, 'all'>): readonly Service[] {
-  return all.filter((service) => isGossiped(service) && needsEnforcement(service) && !service.transition)
+  return all.filter(
+    (service) => isGossiped(service) && needsEnforcement(service) && !service.transition && !service.isWithdrawn,
+  )
 }
 
 export class Enforcement {

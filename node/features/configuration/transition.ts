@@ -38,7 +38,7 @@ export class Transition implements Stage {
     const waitedMs = nowMs - this.#sinceMs
     if (this.step < goal) {
       if (waitedMs >= OWN_MS_MAX || isReady()) this.step = goal
-      return undefined
+      if (this.step < SWITCHED) return undefined
     }
     if (waitedMs < PEERS_MS_MAX && !havePeersReached(members, goal)) return undefined
     if (this.hasSwitched) return nowMs >= (this.#endMs ??= nowMs + LINGER_MS) ? 'finish' : undefined
@@ -50,8 +50,10 @@ export class Transition implements Stage {
 
 function havePeersReached(members: readonly Member[], step: number): boolean {
   const hash = members.find(({ self }) => self)!.record.document?.hash
-  return members.every(({ self, status, record: { document, transitionStep = Infinity } }) => {
-    if (self || status === 'dead' || status === 'left' || document === undefined) return true
-    return document.hash === hash && transitionStep >= step
+  return members.every(({ self, status, record: { document, transitionStep = Infinity, restartLeaseMs } }) => {
+    if (self || document === undefined) return true
+    if (document.hash !== hash) return status === 'dead' || status === 'left'
+    // A daemon that has exited in mid-transition may be back in a moment.
+    return transitionStep >= step && restartLeaseMs === 0
   })
 }

@@ -343,7 +343,8 @@ describe('a VIP or service removed from the configuration', () => {
     withdrawals.note(serving([P1, P2], [80, 443]), next, 0)
     expect(withdrawals.names()).toEqual([P2, 'tcp/443'])
     expect(withdrawals.over(next).published).toEqual([P1, P2])
-    expect(withdrawals.servicesOver(next)).toEqual(serviceTableOf(serving([P1], [80, 443])).all)
+    const [kept, removed] = serviceTableOf(serving([P1], [80, 443])).all
+    expect(withdrawals.servicesOver(next)).toEqual([kept, { ...removed, isWithdrawn: true }])
     expect(withdrawals.finish(flows({ [P2]: 3, 443: 1 }), nowhere, 1_000)).toBe(false)
     expect(withdrawals.finish(flows({ [P2]: 3 }), nowhere, 2_000)).toBe(true)
     expect(withdrawals.names()).toEqual([P2])
@@ -383,5 +384,65 @@ describe('a VIP or service removed from the configuration', () => {
     const withdrawals = new Withdrawals()
     withdrawals.note(serving([P1, P2], [80]), serving([P1], [80]), 0)
     expect(withdrawals.finish(flows({ [P2]: 3 }), (address) => address === P2, 0)).toBe(true)
+  })
+})
+
+describe('with a shared document', () => {
+  const shop = { name: 'shop', protocol: 'tcp', port: 443 }
+  const named = [{ ...shop, check: { use: 'own' } }]
+
+  function sharing(services: object[], keys: object = {}) {
+    key('one')
+    const made = reloader()
+    let file = config({}, keys)
+    const one = new Reloader(earlyLinuxHost(), file, () => file, made.parts.log)
+    one.useShared(services)
+    one.connect(made.parts)
+    const reload = (changes: object) => {
+      file = config({}, { ...keys, ...changes })
+      return one.reload()
+    }
+    return { ...made, one, reload, first: () => one.services.current.table.all[0]! }
+  }
+
+  it('a reload reports services that are not in force only if they were edited', () => {
+    const { one, reload, first, told, notified } = sharing([shop])
+    expect(reload({ capacity: 2 })).toEqual({ changed: ['capacity'], needRestart: [] })
+    expect(reload({ services: [shop] }).notInForce).toBeUndefined()
+    const services = [{ ...shop, deny: ['192.0.2.1'] }]
+    expect(reload({ services })).toEqual({ changed: [], needRestart: [], notInForce: ['services'] })
+    for (const text of [told.at(-1), notified.at(-1)]) expect(text).toContain('not in force')
+    expect(first().deny).toBeUndefined()
+    one.useShared(null)
+    expect(first().deny).toHaveLength(1)
+    expect(notified.at(-1)).not.toContain('not in force')
+  })
+
+  it('a reload changes a named check, but cannot remove it', () => {
+    const { reload, first } = sharing(named, { checks: { own: { type: 'tcp' } } })
+    expect(reload({ checks: { own: { type: 'http' } } }).changed).toEqual(['checks'])
+    expect(() => reload({ checks: undefined })).toThrow('does not fit the shared document')
+    expect(first().check?.type).toBe('http')
+  })
+
+  it('an existing problem blocks no reload, and a reload fixes it', () => {
+    const { one, reload, first } = sharing(named, { checks: { own: { type: 'https', ca: '/nonexistent/ca.pem' } } })
+    reload({ capacity: 2 })
+    expect([first().check?.type, one.sharedProblems.length]).toEqual(['missing', 1])
+    reload({ checks: { own: { type: 'tcp' } } })
+    expect([first().check?.type, one.sharedProblems.length]).toEqual(['tcp', 0])
+  })
+
+  it.each([
+    ['/nonexistent/check', named, { checks: { own: { type: 'program', command: '/nonexistent/check' } } }],
+    ['/nonexistent/ca.pem', named, { checks: { own: { type: 'https', ca: '/nonexistent/ca.pem' } } }],
+    ['no eBPF', [{ ...shop, targetPort: 8_443 }], {}],
+    ['addressing: nat', [{ ...shop, port: 444 }], { addressing: 'nat', publishedRanges: ['10.1.0.101/32'] }],
+  ])('a dry run reports %s, and changes nothing', (text, services, keys) => {
+    const { one, parts, heard } = sharing([shop], keys)
+    parts.obstacle = () => 'no eBPF'
+    expect(one.checkShared([shop])).toEqual([])
+    expect(one.checkShared(services).map(({ message }) => message)).toEqual([expect.stringContaining(text)])
+    expect([heard, one.sharedProblems]).toEqual([[], []])
   })
 })
