@@ -33,18 +33,11 @@ export async function loadOrCreateIdentity(
   files: Files,
   stateDirectory: string,
   generate: () => Promise<Uint8Array>,
-  isNamed: (key: Uint8Array) => boolean = () => false,
+  isNamed?: (key: Uint8Array) => boolean,
 ): Promise<Identity> {
   const path = join(stateDirectory, IDENTITY_FILE)
   const isFirst = !files.exists(path)
-  const present = files.readSecret({
-    path,
-    code: 'E_IDENTITY_INVALID',
-    bytesMax: IDENTITY_BYTES_MAX,
-    harm: 'other users could impersonate this node',
-    afterRemoval: 'the node then joins as a new member',
-    isNamed,
-  })
+  const present = readIdentity(files.readSecret, stateDirectory, isNamed)
   if (present !== undefined) return { key: present, path, created: false }
   const key = await generate()
   try {
@@ -56,4 +49,20 @@ export async function loadOrCreateIdentity(
     if (isFirst && !FULL.includes(errno)) throw error
     return { key, path, created: true, save: () => files.write(path, key, { mode: 0o600 }) }
   }
+}
+
+/** @returns undefined if there is no key yet @throws NodeError E_IDENTITY_INVALID */
+export function readIdentity(
+  read: Files['readSecret'],
+  stateDirectory: string,
+  isNamed: (key: Uint8Array) => boolean = () => false,
+): Uint8Array | undefined {
+  return read({
+    path: join(stateDirectory, IDENTITY_FILE),
+    code: 'E_IDENTITY_INVALID',
+    bytesMax: IDENTITY_BYTES_MAX,
+    harm: 'other users could impersonate this node',
+    afterRemoval: 'the node then joins as a new member',
+    isNamed,
+  })
 }

@@ -24,6 +24,8 @@ export interface PrivateFile {
   afterRemoval: string
   /** Whether the configuration explicitly lists this secret. If so, the file's owner is not checked. */
   isNamed?: (content: Uint8Array) => boolean
+  /** Leaves an untrusted file in place. */
+  isDryRun?: true
 }
 
 /**
@@ -41,7 +43,7 @@ export function readPrivateFile(file: PrivateFile): Uint8Array | undefined {
     const isOurs = !(error instanceof UntrustedFile) && !isOpenToOthers(dirname(path))
     if (isOurs && error instanceof NodeError) throw error
     if (isOurs) throw new NodeError(code, `cannot read ${path} (${errnoOf(error) ?? 'error'})`, { cause: error })
-    quarantineFile(path)
+    if (!file.isDryRun) quarantineFile(path)
     return undefined
   }
 }

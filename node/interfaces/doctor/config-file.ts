@@ -8,6 +8,7 @@ import { configFileOf, loadConfig, type Environment } from '../../base/config/co
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
+import { withStoredDocument } from '../../features/configuration/document-file.ts'
 import { readClusterKeyFile } from '../../features/members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../../host/files/owners.ts'
 import { checkCredentials } from '../../host/dns/open.ts'
@@ -42,9 +43,10 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     return { file, valid: false, problems: error.problems, notes }
   }
   const keys = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
-  const authorities = [
-    ...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.ca ?? [])),
-  ]
+  const services = [config, withStoredDocument(linuxFiles, config)].flatMap((one) =>
+    localServices(one, serviceTableOf(one)),
+  )
+  const authorities = [...new Set(services.flatMap(({ check }) => check?.ca ?? []))]
   const others = [
     ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(linuxFiles, path))),
     ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
@@ -56,9 +58,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   notes.push(
     ...invisibleCharacterNotes(config, ''),
     ...others.flatMap((each) => each.notes),
-    ...[...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.command ?? []))].flatMap(
-      programNotes,
-    ),
+    ...[...new Set(services.flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
     ...config.attachments
       .filter((attachment) => !USABLE_INTERFACE_NAME.test(attachment.interface))
       .map(

@@ -36,9 +36,9 @@ export function loadOrCreateWireguardKey(stateDirectory: string, keep?: Keep): W
 }
 
 /** Reads the key; undefined if there is none yet. @throws NodeError E_WIREGUARD_KEY */
-export function readWireguardKey(stateDirectory: string): WireguardKey | undefined {
+export function readWireguardKey(stateDirectory: string, read = readPrivateFile): WireguardKey | undefined {
   const path = join(stateDirectory, FILE_NAME)
-  const present = readPrivateFile({
+  const present = read({
     path,
     code: 'E_WIREGUARD_KEY',
     bytesMax: FILE_BYTES_MAX,
