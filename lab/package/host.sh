@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installation and removal steps. The Debian and RPM packages run this script. With the tarball, run it manually:
 #   /usr/lib/dpr/package/host activate
+#   /usr/lib/dpr/current/host check       fails if the running daemon would not start again
 #   /usr/lib/dpr/current/host remove      stops the node and keeps /etc/dpr and /var/lib/dpr
 #
 # A daemon loads files lazily, so its files must remain until it exits. Each version is therefore moved or hard-linked
@@ -27,12 +28,32 @@ service() {
   if command -v deb-systemd-invoke >/dev/null; then deb-systemd-invoke "$@"; else systemctl "$@"; fi
 }
 
+# $1: unit, $2: action
+is_forbidden() {
+  answer=0
+  [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d "$1" "$2" || answer=$?
+  [ "$answer" = 101 ]
+}
+
 # Starts a unit that waits for the end of the boot. Does not block, because the boot may be waiting for this script.
 # deb-systemd-invoke always blocks, so its checks are repeated here: policy-rc.d, and whether the unit is enabled.
 start_later() {
+  is_forbidden "$1" start || ! systemctl --quiet is-enabled "$1" || systemctl --no-block start "$1"
+}
+
+# Fails if the unit has a working daemon, and the version in directory $1 would not start in its place.
+check() {
+  has_systemd && systemctl --quiet is-active dpr.service || return 0
+  pid=$(systemctl show --property MainPID --value dpr.service)
+  # The unit may have its own mounts, such as credentials.
+  enter="nsenter --target $pid --mount --net"
+  [ -n "$pid" ] && $enter test -x "$1/cli/dpr" 2>/dev/null || enter=
   answer=0
-  [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d "$1" start || answer=$?
-  [ "$answer" = 101 ] || ! systemctl --quiet is-enabled "$1" || systemctl --no-block start "$1"
+  problems=$(NODE_DISABLE_COMPILE_CACHE=1 $enter "$1/cli/dpr" config check --pid "$pid" 2>&1) || answer=$?
+  # Any other exit code is no verdict on the configuration.
+  [ "$answer" = 4 ] || return 0
+  printf '%s\n' "$problems" >&2
+  return 1
 }
 
 # $1: linked, if package/ belongs to a package manager
@@ -122,11 +143,20 @@ case ${1:-} in
   activate)
     taken=
     before=$(readlink "$library/current" || true)
+    # If the policy forbids the restart, its author may be about to replace the configuration.
+    is_forbidden dpr.service restart || check "$unpacked" || {
+      again="$unpacked/host $*"
+      [ -z "${DPKG_MAINTSCRIPT_NAME:-}" ] || again='dpkg --configure dpr'
+      say "the upgrade is not complete, because the new version would not start. The running daemon keeps serving."
+      say "Fix the problem above, then run: $again"
+      exit 1
+    }
     settle "${2:-moved}"
     take_over
     start
     sweep
     ;;
+  check) check "$library/current" ;;
   # Runs before the files are removed, because they are needed to revert the daemon's changes to the host.
   retire | remove)
     # Disable the units first, or the stop would report that the node rejoins at the next boot.
@@ -146,7 +176,7 @@ case ${1:-} in
     ! has_systemd || systemctl daemon-reload
     ;;
   *)
-    say "usage: $0 activate|remove"
+    say "usage: $0 activate|check|remove"
     exit 2
     ;;
 esac

@@ -18,11 +18,23 @@ export default class ConfigCheck extends Command {
   static override args = {
     file: Args.string({ description: 'configuration file; default: DPR_CONFIG, then /etc/dpr/config.yaml' }),
   }
-  static override flags = { json: Flags.boolean({ summary: 'print the result as JSON' }) }
+  static override flags = {
+    pid: Flags.integer({
+      summary: 'check whether this version would start in place of that running daemon',
+      helpValue: 'PID',
+      min: 1,
+    }),
+    json: Flags.boolean({ summary: 'print the result as JSON' }),
+  }
 
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(ConfigCheck)
-    const verdict = validateConfigFile(args.file, process.env)
+    if (flags.pid !== undefined && args.file !== undefined)
+      throw new NodeError('E_USAGE', "--pid checks the daemon's own file", { remedy: 'omit the file or --pid' })
+    const verdict =
+      flags.pid === undefined
+        ? validateConfigFile(args.file, process.env)
+        : await (await import('../../restart-check.ts')).checkRestart(flags.pid)
     const { file, valid, problems, notes } = verdict
     if (flags.json) this.log(jsonText(verdict))
     else if (valid) this.log([`${file} is valid`, ...notes].map(escapeInvisible).join('\n'))
