@@ -128,6 +128,11 @@ export function waivesFailback({ record }: Member): boolean {
   return record.configured?.[NOPREEMPT_KEY] === 'true'
 }
 
+/** Whether a node advertises a VIP only because no file lists it. Such a VIP does not fail back. */
+export function keeps({ record }: Member, address: string): boolean {
+  return record.keptVips?.includes(address) === true
+}
+
 /**
  * Returns the failover candidates for a VIP in order (candidates.ts), which puts its preferred owners first among equals.
  * Health does not matter: a node whose local server is down still announces the VIP and redirects all flows.

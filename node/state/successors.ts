@@ -7,6 +7,7 @@ import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from './claims.ts'
 import { enforcedServices, Enforcement } from './enforcement.ts'
 import { isFitter } from './fitness.ts'
+import type { Config } from '../base/config/keys.ts'
 import { someOf } from '../base/format.ts'
 import { rendezvous } from './name-hashes.ts'
 import { mayServe, type ClusterState } from './cluster-state.ts'
@@ -92,4 +93,14 @@ export function isAnnouncedElsewhere({ addresses }: Pick<ClusterState, 'addresse
 /** Whether a live peer also has this address configured. */
 export function isPublishedElsewhere({ members }: Pick<ClusterState, 'members'>, address: string): boolean {
   return members.some(({ self, status, record }) => !self && status === 'alive' && record.homes.includes(address))
+}
+
+/** Returns the VIPs that this node removes from its configuration, and that no peer lists, alive or not. */
+export function retiredVips({ members }: Pick<ClusterState, 'members'>, before: Config, next: Config): string[] {
+  const listed = new Set([
+    ...next.published,
+    ...next.anycast,
+    ...members.flatMap(({ self, record }) => (self ? [] : record.homes)),
+  ])
+  return [...before.published, ...before.anycast].filter((vip) => !listed.has(vip))
 }

@@ -1,4 +1,4 @@
-/** `dpr peers forget`: removes a decommissioned node, and the VIPs that only it listed. */
+/** `dpr peers forget`: removes a decommissioned node, and says what becomes of its VIPs. */
 import { Args, Command, Flags } from '@oclif/core'
 import type { ForgetJson, RecallJson } from '../../../node/base/schema/control-api.ts'
 import { controlPost } from '../../../node/interfaces/api/control-client.ts'
@@ -8,7 +8,8 @@ import { jsonText } from '../../output.ts'
 export default class PeersForget extends Command {
   static override summary = 'Remove a dead or stopped node from the member list of the whole cluster.'
   static override description =
-    'VIPs that no other node lists are released ten seconds later, so remove them from DNS first. If the node comes ' +
+    'VIPs that no other node lists are retired ten seconds later, so remove them from DNS first. They stay in service ' +
+    "if another node has joined since, or if the node is dead and had all of the cluster's VIPs. If the node comes " +
     'back, it rejoins the cluster.'
   static override examples = ['<%= config.bin %> peers forget web-3', '<%= config.bin %> peers forget web-3 --undo']
   static override args = { name: Args.string({ description: 'node name or id', required: true }) }
@@ -28,7 +29,17 @@ export default class PeersForget extends Command {
     const body = { name: args.name, ...(flags.force && { force: true }) }
     const answer = await controlPost<ForgetJson>(flags.socket, '/v1/peers/forget', body)
     if (flags.json) return this.log(jsonText(answer))
-    this.log(`${args.name} removed; VIPs that no other node has configured will be released in ten seconds`)
+    const { kept = [], retired } = answer
+    const ofOlder = '; VIPs that no other node has configured will be released in ten seconds'
+    this.log(`${args.name} removed${retired === undefined ? ofOlder : ''}`)
+    for (const vip of retired ?? [])
+      this.log(`VIP ${vip} is retired, and stops answering in ten seconds; to keep it, repeat the command with --undo`)
+    for (const { address, by } of kept) {
+      this.log(
+        `VIP ${address} stays in service, although no configuration lists it; add it to published on one node and ` +
+          `reload, or run dpr node retire-vip ${address} on ${by}`,
+      )
+    }
   }
 
   async #recall(name: string, { socket, json }: { socket: string; json: boolean }): Promise<void> {
