@@ -13,6 +13,7 @@ const FILES = [
   'weights.json',
   'hash-key.json',
   'key-rotation.json',
+  'vips.json',
   'responses.json',
   'deploy.json',
   'deploy-grant.json',

@@ -24,6 +24,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   'node:weight': () => import('./commands/node/weight.ts'),
   'node:stop': () => import('./commands/node/stop.ts'),
   'node:remove': () => import('./commands/node/remove.ts'),
+  'node:retire-vip': () => import('./commands/node/retire-vip.ts'),
   'node:reload': () => import('./commands/node/reload.ts'),
   'node:rotate-key': () => import('./commands/node/rotate-key.ts'),
   'node:open': () => import('./commands/node/open.ts'),

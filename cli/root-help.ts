@@ -20,6 +20,7 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'node:weight',
       'node:stop',
       'node:remove',
+      'node:retire-vip',
       'node:open',
       'node:boot',
       'node:rotate-key',

@@ -198,6 +198,8 @@ export interface MemberRecord {
   attachments: Attachment[]
   /** VIPs for which this member is the preferred owner. This list and those below contain both IPv4 and IPv6. */
   homes: string[]
+  /** The floating VIPs among `homes` that the node's file does not list. Absent if there are none. */
+  keptVips?: string[]
   /** The anycast VIPs among `homes`. Absent if there are none, and in older versions. */
   anycast?: Anycast[]
   /**

@@ -79,6 +79,13 @@
       changed_when: (reload.stdout | from_json).changed != []
       failed_when: reload.rc not in [0, 54] # 54: some changed keys need a restart
 
+    - name: Check that the daemon would start again
+      ansible.builtin.command: /usr/lib/dpr/current/host check
+      when: reload is skipped or reload.rc == 54
+      register: check
+      changed_when: false
+      failed_when: check.rc == 1 # 2: an older package has no check
+
     - name: Restart the daemon if the configuration or version requires it
       ansible.builtin.systemd: { name: dpr, state: restarted }
       when: reload is skipped or reload.rc == 54

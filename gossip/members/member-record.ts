@@ -194,6 +194,7 @@ export function wrongField(
     sourceAddresses: (v) => v === undefined || isArrayOf(v, SOURCE_ADDRESSES_MAX, isIpAddress),
     attachments: (v) => isArrayOf(v, ATTACHMENTS_MAX, isAttachment),
     homes: (v) => isArrayOf(v, ADDRESSES_MAX, isPublished),
+    keptVips: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isIpAddress),
     anycast: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isAnycast),
     own: (v) => v === undefined || isArrayOf(v, OWN_MAX, isOwnAddress),
     announces: (v) => isArrayOf(v, CLAIMS_MAX, isClaim),
@@ -329,6 +330,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
       ...(subnets !== undefined && { subnets: frozenList(subnets, flat) }),
     })),
     homes: frozenList(map.homes, (address) => address),
+    ...(map.keptVips !== undefined && { keptVips: frozenList(map.keptVips, flat) }),
     ...(map.anycast !== undefined && {
       anycast: frozenList(map.anycast, ({ address, announced }) => ({ address, announced })),
     }),

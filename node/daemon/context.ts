@@ -1,4 +1,5 @@
 /** What all stages of one daemon share, from its start to its exit. */
+import type { ConfigFile } from '../base/config/keys.ts'
 import type { EventLog } from '../base/event-log.ts'
 import type { Logger } from '../base/log.ts'
 import type { Warnings } from '../base/warnings.ts'
@@ -8,9 +9,16 @@ import type { EarlyStart } from './early-start.ts'
 import type { Reloader } from './reload.ts'
 import type { UndoList } from './undo-list.ts'
 
+export interface ConfigSource {
+  readonly path: string
+  /** Reads the file, and applies the daemon's environment and flags. */
+  readonly read: () => ConfigFile
+}
+
 export interface DaemonContext {
   readonly host: Host
   readonly reloader: Reloader
+  readonly configSource: ConfigSource
   /** The early start, if the datapath is already forwarding packets. */
   readonly early: EarlyStart | undefined
   readonly exits: ExitRequests

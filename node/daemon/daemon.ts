@@ -15,7 +15,7 @@ import { parseIpv4 } from '../../system/ip/bytes.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
 import type { Host } from '../host/host.ts'
 import { AttachmentFollower } from '../host/links/attachment-follower.ts'
-import type { DaemonContext } from './context.ts'
+import type { ConfigSource, DaemonContext } from './context.ts'
 import { chooseDatapath } from './datapath-settings.ts'
 import type { EarlyStart } from './early-start.ts'
 import { EventLog } from '../base/event-log.ts'
@@ -69,14 +69,13 @@ const NOTE_SERVED_MS = 1_000
 /**
  * Runs the daemon until shutdown, and resolves with the exit code. A signal during startup aborts the startup after the
  * current step. Rejects with an error that has an error code.
- * @param read rereads the configuration on SIGHUP
  * @param supervised whether a supervisor restarts the daemon when it exits
  * @param early the early start, if the datapath is already forwarding packets
  */
 export async function runDaemon(
   host: Host,
   config: ConfigFile,
-  read: () => ConfigFile,
+  configSource: ConfigSource,
   supervised: boolean,
   early?: EarlyStart,
 ): Promise<number> {
@@ -84,7 +83,8 @@ export async function runDaemon(
   const exits = new ExitRequests(host.clock.boottimeMs)
   const context = {
     host,
-    reloader: new Reloader(host, config, read, log),
+    reloader: new Reloader(host, config, configSource.read, log),
+    configSource,
     early,
     exits,
     undo: new UndoList(log),
@@ -158,6 +158,7 @@ class Daemon {
     exits.asked.throwIfAborted()
     await parts.awaitDocument()
     await parts.hashKey.start()
+    parts.keptVips.tick()
     this.#follower = await bringUp.run()
     this.#follow(joined, parts, metrics, this.#follower)
     this.#rounds.every(NOTE_SERVED_MS, () => clients.note(servedOf(parts.control.clusterState)))

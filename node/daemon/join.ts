@@ -10,6 +10,7 @@ import { isReachOpen, readReach, serveObservedAddresses } from '../features/memb
 import { resolveSeeds } from '../features/members/seed-names.ts'
 import { initialState } from '../features/ownership/floating-ips/saved-state.ts'
 import { advertisedOf, readVerdicts } from '../features/ownership/roles/verdict-file.ts'
+import { storedVips } from '../features/ownership/vips/kept-vips.ts'
 import { type WireguardMesh, makeMesh } from '../features/tunnels/wireguard/mesh.ts'
 import { Saver } from '../host/files/saver.ts'
 import type { HostGossip } from '../host/host.ts'
@@ -42,6 +43,8 @@ export interface Joined {
   documents: Documents
   /** Whether a seed has accepted this node's cluster key. */
   hasSeed: boolean
+  isNewId: boolean
+  vips: ReturnType<typeof storedVips>
 }
 
 /** Joins without serving traffic yet. Needs the lock, and does not change the host's network configuration. */
@@ -53,6 +56,9 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   if (reachedBefore !== undefined) reloader.learnReach(reachedBefore)
   const documents = new Documents({ files, reloader, eventLog, log, warnings })
   undo.add('document file', () => documents.close())
+  const vips = storedVips({ files, stateDirectory: reloader.config.stateDirectory, log, warnings })
+  undo.add('kept VIPs', () => vips.close())
+  if (vips.value?.length) reloader.keepVips(vips.value)
   const { config } = reloader
   for (const directory of [config.stateDirectory, config.runtimeDirectory])
     await host.directories.removeHalfWritten(directory).catch(() => undefined)
@@ -113,7 +119,19 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     cluster.membership.setRecord(recordBy(reloader.config))
     asked.throwIfAborted()
   }
-  return { table, attachments, left, keys, mesh, cluster, reach, documents, hasSeed: isAnybodyThere }
+  return {
+    table,
+    attachments,
+    left,
+    keys,
+    mesh,
+    cluster,
+    reach,
+    documents,
+    hasSeed: isAnybodyThere,
+    isNewId: identity.created,
+    vips,
+  }
 }
 
 async function openIdentity(
@@ -166,8 +184,8 @@ function idOf(key: Uint8Array): string {
  * @returns whether at least one seed accepts this node
  * @throws NodeError E_CLUSTER_KEY_REFUSED if seeds respond but none accepts the cluster key
  */
-async function checkSeeds(
-  { probeSeeds }: HostGossip,
+export async function checkSeeds(
+  { probeSeeds }: Pick<HostGossip, 'probeSeeds'>,
   seeds: readonly string[],
   config: Config,
   clusterKeys: readonly Uint8Array[],

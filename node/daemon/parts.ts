@@ -6,6 +6,7 @@ import type { RecordedEvent } from '../base/event-log.ts'
 import { Weights } from '../features/maintenance/deploy/weights.ts'
 import { RoleWatch } from '../features/ownership/roles/role-watch.ts'
 import { PrivateNetwork } from '../features/tunnels/wireguard/private-network.ts'
+import { ConfigWatch } from './config-watch.ts'
 import { wireAccess } from './wiring/access.ts'
 import { wireCore } from './wiring/core.ts'
 import { wireDocuments } from './wiring/documents.ts'
@@ -51,7 +52,7 @@ export function makeParts(wiring: Wiring) {
     warnings,
     supervisor,
   })
-  const { forgetting, bans } = wireAccess(wiring, core, failover)
+  const { forgetting, keptVips, bans } = wireAccess(wiring, core, failover)
   return {
     datapath,
     prober,
@@ -80,6 +81,9 @@ export function makeParts(wiring: Wiring) {
     fitness,
     ...wireKeys(wiring, core),
     forgetting,
+    keptVips,
+    // On Kubernetes, a changed file is followed by a new pod.
+    configWatch: wiring.config.kubernetes === undefined ? new ConfigWatch(wiring, cluster) : undefined,
     bans,
     ...wireDocuments(wiring, core),
     names,

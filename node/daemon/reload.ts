@@ -27,7 +27,7 @@ import type { HostDatapath } from '../host/forwarding.ts'
 import type { Host } from '../host/host.ts'
 import { ServiceStore } from '../state/services/store.ts'
 import { ServiceTable, serviceTableOf } from '../state/services/table.ts'
-import { isAnnouncedElsewhere, isPublishedElsewhere } from '../state/successors.ts'
+import { isAnnouncedElsewhere, isPublishedElsewhere, retiredVips } from '../state/successors.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import { errorLines, problemsOf, sentenceOf, type Problem } from '../base/errors.ts'
 import type { RecordedEvent } from '../base/event-log.ts'
@@ -237,6 +237,14 @@ export class Reloader {
     return true
   }
 
+  /** Advertises VIPs that the file does not list. @throws GossipError E_GOSSIP_FACTS, without changing anything */
+  keepVips(keptVips: readonly string[]): void {
+    const config = { ...this.#config, keptVips }
+    if (this.#parts === undefined) this.#effective = this.#withdrawals.over(config)
+    else this.#adopt(this.#parts, config, this.#withdrawals)
+    this.#config = config
+  }
+
   /** Connects the components that a reload updates, and runs a reload that was requested earlier. */
   connect(parts: ReloaderParts): void {
     this.#parts = parts
@@ -279,7 +287,8 @@ export class Reloader {
   }
 
   #reread(next: ConfigFile) {
-    const file = withReach(next, this.#reachedAt) ?? next
+    const { keptVips } = this.config
+    const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }) }
     const shared = this.#shared
     const { config, keys, ...result } = reread(this.#host.files, this.file, () => file)
     if (shared === undefined) return { config, keys, problems: [], result }
@@ -309,6 +318,7 @@ export class Reloader {
     const next = this.#read()
     const { config, keys, problems, result: merged } = this.#reread(next)
     const { changed: reloaded, needRestart } = merged
+    const retired = retiredVips(parts.control.clusterState, this.#config, config)
     const withdrawals = this.#withdrawals.copy()
     withdrawals.note(this.#config, config, this.#host.clock.boottimeMs())
     this.#adopt(parts, config, withdrawals)
@@ -324,7 +334,12 @@ export class Reloader {
     this.#withdrawals.become(withdrawals)
     const overridden = parts.cluster.policy.isSet ? reloaded.filter((key) => key.startsWith('policy.')) : []
     const changed = reloaded.filter((key) => !overridden.includes(key))
-    const result = { ...merged, changed, ...(overridden.length > 0 && { overridden }) }
+    const result = {
+      ...merged,
+      changed,
+      ...(overridden.length > 0 && { overridden }),
+      ...(retired.length > 0 && { retired }),
+    }
     const withdrawn = this.#withdrawals.names()
     const allowed = config.gossip.allow?.length ?? null
     const facts = { keys: keys.fingerprints, allowed, ...result, ...(withdrawn.length > 0 && { withdrawn }) }

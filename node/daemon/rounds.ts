@@ -57,6 +57,8 @@ export interface RoundsParts {
   failover: Pick<FailoverRunner, 'tick'>
   floatingIps: Pick<FloatingIpParts, 'failover'> | undefined
   forgetting: Pick<Forgetting, 'removeReplaced'>
+  keptVips: { tick(): void }
+  configWatch: { tick(): void } | undefined
   cluster: Pick<Cluster, 'membership' | 'setAttachments'>
   mesh: Pick<WireguardMesh, 'tick'> | undefined
   privateNetwork: PrivateNetwork
@@ -136,6 +138,8 @@ export class Rounds {
     serviceDrain,
     evidence,
     forgetting,
+    keptVips,
+    configWatch,
     privateNetwork,
     reloader,
     resources,
@@ -166,6 +170,8 @@ export class Rounds {
       const addressOf = (number: number) => new MemberDirectory(clusterState).addressOf(number)
       conflicts.check({ conflict, members: clusterState.members, addressOf }, boottimeMs())
       forgetting.removeReplaced(clusterState)
+      keptVips.tick()
+      configWatch?.tick()
       evidence.tick()
       privateNetwork.tick(clusterState)
       const version = `${clusterState.engine.paths?.version} ${clusterState.version}`

@@ -8,7 +8,7 @@ import { CONTROL_SOCKET } from '../interfaces/api/control-client.ts'
 import { EventQueries } from '../interfaces/api/event-queries.ts'
 import { FlowQueries } from '../interfaces/api/flow-queries.ts'
 import { Metrics } from '../interfaces/api/metrics.ts'
-import { queryRoutes, actionRoutes } from '../interfaces/api/routes.ts'
+import { queryRoutes, actionRoutes, vipRoutes } from '../interfaces/api/routes.ts'
 import type { StatusJson } from '../base/schema/control-api.ts'
 import { banRoutes } from '../interfaces/api/ban-routes.ts'
 import { healthRoutes } from '../interfaces/api/health-routes.ts'
@@ -82,6 +82,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
     ...rotationRoutes(sources.cluster, reloader.config),
     ...actionsOf(sources),
     ...healthRoutes(sources.cluster.membership, sources.parts.control),
+    ...vipRoutes(sources.parts.keptVips),
     ...banRoutes(sources.parts.bans),
   }
   const console = new DaemonConsole(reloader.config)
@@ -138,6 +139,8 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.hashKey.conditions,
     ...parts.fitness.conditions,
     ...parts.failover.conditions,
+    ...parts.keptVips.conditions,
+    ...(parts.configWatch?.conditions ?? []),
     ...(parts.floatingIps?.failover.conditions ?? []),
     ...parts.names.conditions,
     ...parts.documents.conditions,

@@ -14,6 +14,8 @@ export interface Files {
   readonly readKey: (path: string, file: KeyFile) => string
   /** Reads the CA certificate of a health check. @throws NodeError E_CONFIG_INVALID */
   readonly readCa: (path: string) => string
+  /** Returns a text that changes with a file's content, owner or mode, without reading the file. Never throws. */
+  readonly stamp: (path: string) => string
   /** Whether a directory entry exists, even a dangling symlink. */
   readonly exists: (path: string) => boolean
   /** @throws NodeError E_FILE_EXISTS if `exclusive` is set and the file exists */

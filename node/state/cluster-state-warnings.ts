@@ -2,7 +2,7 @@
 import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from './vip-owners.ts'
-import { isClaimed, present, shownAddress, waivesFailback } from './claims.ts'
+import { isClaimed, keeps, present, shownAddress, waivesFailback } from './claims.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
 import type { Addressing, Config } from '../base/config/keys.ts'
 import { someOf } from '../base/format.ts'
@@ -41,7 +41,8 @@ export function memberConditions({ members, addresses, config, narrow, isIpv6 }:
  * another node IP, because its old id is then not recognized as replaced (gossip/replaced.ts).
  */
 function preferredOwnersWarning(row: AnnouncedAddress): string[] {
-  const { homes, vipOwners, isAnycast, isFloatingIp } = row
+  const { vipOwners, isAnycast, isFloatingIp } = row
+  const homes = row.homes.filter((home) => !keeps(home, row.address))
   const address = shownAddress(row)
   if (isAnycast === true || isFloatingIp === true || homes.length <= 1) return []
   const announced = `${vipOwners[0]?.record.name ?? 'no node'} currently announces it`

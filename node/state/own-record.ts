@@ -14,7 +14,7 @@ import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { Claim, FloatingIpsRecord, Member, OwnAddress, OwnRecord, Unfit } from '../../gossip/types.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
-import { type Config, flowsFullAt } from '../base/config/keys.ts'
+import { type Config, flowsFullAt, PUBLISHED_MAX } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { advertise, type Serving } from './services/advertised.ts'
 import type { Health } from './services/service.ts'
@@ -112,6 +112,9 @@ export function ownRecord(
   const [paused, withdrawn] = [drains.flatMap((one) => one.paused), drains.flatMap((one) => one.withdrawn)]
   const shares = new Map([...(own.shares ?? []), ...paused.map((name) => [name, 0] as const)])
   const isServing = stage === 'serving' || stage === 'restarting'
+  const keptVips = (config.keptVips ?? [])
+    .filter((vip) => !config.published.includes(vip) && !config.anycast.includes(vip) && withheld?.has(vip) !== true)
+    .slice(0, keptVipsMax(config))
   // Peers find a node IP by its alias address, except for the replies from a floating IP.
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
     (address) =>
@@ -127,10 +130,12 @@ export function ownRecord(
     attachments: attachments.map(gossipAttachment),
     homes: [
       ...config.published.filter((address) => withheld?.has(address) !== true),
+      ...keptVips,
       ...config.anycast,
       ...publishedNodeIps(config).map(({ inner }) => inner),
     ],
     ...(config.publishNodeAddress === true && { own: publishedNodeIps(config) }),
+    ...(keptVips.length > 0 && { keptVips }),
     ...(sourceAddresses.length > 0 && { sourceAddresses }),
     ...(config.anycast.length > 0 && {
       anycast: config.anycast.map((address) => ({ address, announced: routes?.includes(address) === true })),
@@ -177,9 +182,18 @@ function privateAddressOf(config: Config): Pick<OwnRecord, 'privateAddress'> {
   return { privateAddress: gossip.seeds.map(hostOf).some(isPublicIpv4) ? 'withhold' : privateAddress }
 }
 
+/** Kept VIPs get the space that the file leaves in the member record, so they cannot fail a start or a reload. */
+export function keptVipsMax(config: Config): number {
+  return Math.max(0, PUBLISHED_MAX - config.published.length - config.anycast.length - publishedNodeIps(config).length)
+}
+
 /** Returns the floating VIPs and floating IPs in this node's configuration. */
-export function configuredVips({ published, floatingIps }: Pick<Config, 'published' | 'floatingIps'>): string[] {
-  return [...published, ...(floatingIps?.addresses ?? [])]
+export function configuredVips({
+  published,
+  keptVips = [],
+  floatingIps,
+}: Pick<Config, 'published' | 'keptVips' | 'floatingIps'>): string[] {
+  return [...published, ...keptVips, ...(floatingIps?.addresses ?? [])]
 }
 
 type OwnKeys = Pick<Config, 'publishNodeAddress' | 'nodeAddress' | 'nodeAddressIpv6' | 'reachedAt'>

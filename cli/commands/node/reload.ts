@@ -23,6 +23,8 @@ export default class NodeReload extends Command {
     else {
       this.log(changed.length === 0 ? 'no changes applied' : `applied: ${changed.join(', ')}`)
       if (overridden) this.log(`overridden by dpr policy set: ${overridden.join(', ')}; run dpr policy reset to apply`)
+      for (const vip of result.retired ?? [])
+        this.log(`VIP ${vip} is retired: no node lists it, and it stops answering when its connections have drained`)
       if (notInForce) this.log(SERVICES_NOT_IN_FORCE)
     }
     if (needRestart.length > 0)

@@ -9,7 +9,7 @@ import { CONTROL_SOCKET, controlGet } from '../../../node/interfaces/api/control
 import { configFileOf, loadConfig } from '../../../node/base/config/config.ts'
 import type { ConfigFile } from '../../../node/base/config/keys.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
-import type { StatusJson } from '../../../node/base/schema/control-api.ts'
+import type { PeerJson, StatusJson } from '../../../node/base/schema/control-api.ts'
 import { setNonlocalBind } from '../../../node/host/boot/nonlocal-bind.ts'
 import { deleteClusterFiles } from '../../cluster-files.ts'
 import { operatorKeyFileBeside } from '../../operator-key.ts'
@@ -33,7 +33,8 @@ export default class NodeRemove extends Command {
     const isRemoved = !existsSync(file) && existsSync(file + SUFFIX)
     const config = loadConfig({ file: isRemoved ? file + SUFFIX : file, env: process.env, flags: {} })
     const socket = flags.socket ?? join(config.runtimeDirectory, CONTROL_SOCKET)
-    await refuseOtherDaemon(socket, config, file, isRemoved)
+    const status = await refuseOtherDaemon(socket, config, file, isRemoved)
+    const peers = status && (await controlGet<PeerJson[]>(socket, '/v1/peers'))
     const stopped = await stopNode(this, { ...flags, socket, json: false })
     this.log(resultText(stopped))
     // The configuration comes first: once it is gone, the node cannot return, and a second run finishes the rest.
@@ -57,15 +58,23 @@ export default class NodeRemove extends Command {
     if (floatingIps !== undefined && floatingIps.provider !== 'hook' && existsSync(floatingIps.keyFile)) {
       this.log(`${floatingIps.keyFile} still has the provider's credentials: delete it too.`)
     }
+    const served = status?.addresses.flatMap(({ address, inner }) => (inner ? [] : address)) ?? []
     const vips =
       config.published.length === 0 ? 'drop it from the member list now' : `retire ${config.published.join(', ')}`
+    if (served.length > 0 && peers?.every((peer) => peer.self || peer.status !== 'alive'))
+      this.log(`No peer was alive to take over ${served.join(', ')}.`)
     this.log(`To ${vips}, run on a peer: dpr peers forget ${config.name}`)
     failIfCut(this, stopped)
   }
 }
 
 /** Renaming a file that the running daemon does not use would not keep that daemon from returning. */
-async function refuseOtherDaemon(socket: string, config: ConfigFile, file: string, isRemoved: boolean): Promise<void> {
+async function refuseOtherDaemon(
+  socket: string,
+  config: ConfigFile,
+  file: string,
+  isRemoved: boolean,
+): Promise<StatusJson | undefined> {
   if (config.kubernetes !== undefined) {
     throw new NodeError('E_USAGE', 'on Kubernetes, the DaemonSet selects the nodes', {
       remedy: 'see docs/kubernetes.md',
@@ -73,7 +82,7 @@ async function refuseOtherDaemon(socket: string, config: ConfigFile, file: strin
   }
   const { answerUnlessGone } = await import('../../../node/daemon/stopped-host.ts')
   const status = await answerUnlessGone(() => controlGet<StatusJson>(socket, '/v1/status'))
-  if (status === undefined || (status.name === config.name && !isRemoved)) return
+  if (status === undefined || (status.name === config.name && !isRemoved)) return status
   throw new NodeError('E_USAGE', `the running daemon is node ${status.name}, which ${file} does not describe`, {
     remedy: "name the daemon's configuration with --config",
   })

@@ -27,6 +27,8 @@ export function simulatedFiles(node: SimulatedNode): Files {
     readSecret: ({ path }) => disk.get(path),
     readKey: (path) => read(path).toString(),
     readCa: (path) => read(path).toString(),
+    stamp: (path) =>
+      path === '/etc/dpr/config.yaml' ? JSON.stringify(node.config) : String(disk.get(path)?.toString('hex')),
     exists: (path) => disk.has(path),
     write(path, data, { exclusive }) {
       if (exclusive === true && disk.has(path)) throw new NodeError('E_FILE_EXISTS', `${path} already exists`)

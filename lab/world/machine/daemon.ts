@@ -81,7 +81,7 @@ export class SimulatedDaemon {
     const config = read()
     const early = await startEarly(host, config)
     await sleep(LOAD_MS.min + Math.random() ** 2 * (LOAD_MS.max - LOAD_MS.min))
-    await runDaemon(host, config, read, true, early)
+    await runDaemon(host, config, { path: '/etc/dpr/config.yaml', read }, true, early)
     this.process.exit()
   }
 

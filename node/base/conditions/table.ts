@@ -535,6 +535,23 @@ export const RAISED_CONDITIONS = {
     "A peer's shared document is signed with a key that the node does not trust",
     'only if the key is yours, add it to `operatorKeys` and run `dpr node reload`',
   ),
+  'config-invalid': warning(
+    'node',
+    'The configuration file, or a key or certificate file, is broken or missing',
+    'run `dpr config check` on that node, and fix the file before the next restart',
+  ),
+  'config-unapplied': warning(
+    'node',
+    'The configuration file or a cluster key has changed, and the change is not in force',
+    'reload or restart as the text says, or undo the change',
+    { textAdvises: true },
+  ),
+  'vip-unlisted': warning(
+    'address',
+    'A node keeps a VIP that no running node lists in its configuration',
+    'add the VIP to `published` on one node and reload, or run `dpr node retire-vip`',
+    { textAdvises: true },
+  ),
   'restart-needed': warning('node', 'A reloaded setting needs a restart', 'restart the daemon', {
     textAdvises: true,
     hasEvent: true,

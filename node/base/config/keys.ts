@@ -636,6 +636,8 @@ export type ConfigFile = DeepReadonly<z.output<typeof configSchema>>
 export type Config = Omit<ConfigFile, 'services'> & {
   /** Set at run time by the Kubernetes source. */
   readonly portGuard?: PortGuard
+  /** Set at run time: floating VIPs that this node advertises because no file lists them. */
+  readonly keptVips?: readonly string[]
 }
 
 export type FloatingIpSettings = NonNullable<Config['floatingIps']>

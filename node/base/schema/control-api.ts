@@ -98,6 +98,9 @@ export interface EjectionJson {
 /** Response to `POST /v1/peers/forget`. */
 export interface ForgetJson {
   forgotten: { name: string; id: string }[]
+  /** The VIPs that stay in service although no file lists them, and those that end. Absent in older versions. */
+  kept?: { address: string; by: string }[]
+  retired?: string[]
 }
 
 /** Response to `POST /v1/peers/recall`. */
@@ -124,6 +127,8 @@ export interface ReloadJson {
   needRestart: string[]
   /** Changed keys that take effect only after `dpr policy reset`. Absent if there are none. */
   overridden?: string[]
+  /** Removed VIPs that no other node lists. Absent if there are none. */
+  retired?: string[]
   /** Edited keys that the shared document replaces: `services`. Absent if there are none. */
   notInForce?: string[]
 }

@@ -4,6 +4,7 @@ import { Bans } from '../../features/access/bans.ts'
 import { whyServing } from '../../features/flows/resets/still-serving.ts'
 import { Forgetting } from '../../features/members/forgetting.ts'
 import type { FailoverRunner } from '../../features/ownership/vips/failover-runner.ts'
+import { KeptVips } from '../../features/ownership/vips/kept-vips.ts'
 import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
 
@@ -11,8 +12,16 @@ export function wireAccess(wiring: Wiring, { control }: Core, failover: Failover
   const { host, config, membership, undo, eventLog, log, warnings } = wiring
   const { files, bootId } = host
   const { boottimeMs } = host.clock
+  const keptVips = new KeptVips({
+    name: config.name,
+    stored: wiring.vips,
+    clusterState: () => control.latest(),
+    advertise: (vips) => wiring.reloader.keepVips(vips),
+    joinsWith: wiring.cluster.knownBefore.length > 0 ? undefined : wiring.isNewId ? 'new id' : 'old id',
+  })
   const forgetting = new Forgetting({
     membership,
+    inherit: (gone, force) => keptVips.inherit(gone, force),
     retire: (preferredOwner) => failover.retire(preferredOwner),
     whyServing: (id) => whyServing(control.now(), id),
     emit: (event) => eventLog.record(event),
@@ -30,5 +39,5 @@ export function wireAccess(wiring: Wiring, { control }: Core, failover: Failover
     wall: Date.now,
   })
   undo.add('bans', () => bans.close())
-  return { forgetting, bans }
+  return { forgetting, keptVips, bans }
 }

@@ -1,6 +1,6 @@
 /**
  * Implements `dpr peers forget`: removes a dead or departed member from all nodes, along with any VIPs that no other
- * member has configured. The removal list is a cluster setting, so it reaches offline members and survives restarts. It
+ * member lists or keeps. The removal list is a cluster setting, so it reaches offline members and survives restarts. It
  * holds the most recent removals, each with the incarnation that it applies to.
  *
  * Any member can remove any other, by mistake or maliciously. A removal therefore lasts only until the removed member
@@ -57,6 +57,8 @@ export interface ForgettingParts {
    * configured.
    */
   retire: (preferredOwner: string) => void
+  /** Takes over the VIPs that must outlive these members (../ownership/vips/kept-vips.ts). */
+  inherit: (gone: readonly Member[], force: boolean) => Pick<ForgetJson, 'kept' | 'retired'>
   /** Returns why a dead member's host may still serve connections, or undefined (../flows/resets/still-serving.ts). */
   whyServing: (id: string) => string | undefined
   emit: (event: RecordedEvent) => void
@@ -103,8 +105,9 @@ export class Forgetting {
       if (why === undefined) continue
       throw new NodeError('E_PEER_RESTARTING', `${record.name} ${why}; removing it would break its connections`)
     }
+    const vips = this.#parts.inherit(gone, force)
     this.#remove(gone)
-    return { forgotten: gone.map(({ record }) => ({ name: record.name, id: record.id })) }
+    return { forgotten: gone.map(({ record }) => ({ name: record.name, id: record.id })), ...vips }
   }
 
   /**

@@ -13,6 +13,7 @@ import type { Health } from '../../state/services/service.ts'
 import type { ServiceTable } from '../../state/services/table.ts'
 import {
   aliasNumbersByNodeIp,
+  configuredVips,
   ownRecord,
   STARTING,
   type AdvertisedDns,
@@ -89,7 +90,7 @@ export class RecordPublisher {
       serves: stage === 'serving' && !drained,
       isHeldBack: stage === 'serving' && drained,
       ...(stage === 'leaving' && { isLeaving: true }),
-      withheld: new Set(this.#config.published.filter((address) => withheld?.has(address))),
+      withheld: new Set(configuredVips(this.#config).filter((address) => withheld?.has(address))),
     }))
   }
 

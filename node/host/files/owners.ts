@@ -19,6 +19,7 @@ const STATE_FILES = [
   'deploy-grant.json',
   'weights.json',
   'hash-key.json',
+  'vips.json',
   'incarnation.json',
   'key-rotation.json',
   'kubernetes.json',

@@ -1,5 +1,5 @@
 /** The files of a Linux host. The CLI uses them too, so this module loads no native code. */
-import { rmSync } from 'node:fs'
+import { rmSync, statSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
 import { removeHalfWritten } from '../../../system/files/atomic-file.ts'
 import { readStored, quarantineFile } from '../../../system/files/stored-file.ts'
@@ -16,6 +16,14 @@ export const linuxFiles: Files = {
   readSecret: readPrivateFile,
   readKey: readKeyFile,
   readCa: readCaFile,
+  stamp(path) {
+    try {
+      const stats = statSync(path, { throwIfNoEntry: false })
+      return stats === undefined ? '' : `${stats.ino} ${stats.size} ${stats.ctimeMs}`
+    } catch (error) {
+      return String(error)
+    }
+  },
   exists: (path) => namesIn(dirname(path)).includes(basename(path)),
   write: writeFileAtomic,
   replace: replaceFileAtomic,

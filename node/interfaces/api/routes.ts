@@ -11,6 +11,7 @@ import type { Weights } from '../../features/maintenance/deploy/weights.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { ClusterPolicy } from '../../features/members/cluster-policy.ts'
 import type { Forgetting } from '../../features/members/forgetting.ts'
+import type { KeptVips } from '../../features/ownership/vips/kept-vips.ts'
 import type { PeerJson, ReloadJson, RotateKeyJson, StatusJson, StopJson } from '../../base/schema/control-api.ts'
 import { DEPLOY_STEPS, type LastDeployJson } from '../../base/schema/deploy-api.ts'
 import type { DrainJson } from '../../base/schema/drain-api.ts'
@@ -37,6 +38,7 @@ const stopBody = z.strictObject({ drainMs: z.int().min(0).max(DRAIN_MS_MAX).opti
 const policyBody = z.strictObject({ change: z.record(z.string(), z.unknown()), force: z.boolean().default(false) })
 const recallBody = z.strictObject({ name: z.string().max(128) })
 const forgetBody = recallBody.extend({ force: z.boolean().default(false) })
+const retireBody = z.strictObject({ address: z.string().max(64) })
 const emptyBody = z.strictObject({})
 
 export interface QueryHandlers {
@@ -186,6 +188,10 @@ export function actionRoutes({
     },
     '/v1/peers/recall': { post: (body) => forgetting.recall(parseBody(recallBody, body).name) },
   }
+}
+
+export function vipRoutes(vips: Pick<KeptVips, 'retire'>): Routes {
+  return { '/v1/retire-vip': { post: (body) => vips.retire(parseBody(retireBody, body).address) } }
 }
 
 /** Validates a request body. @throws NodeError E_USAGE */

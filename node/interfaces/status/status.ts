@@ -183,7 +183,11 @@ export function statusJson(
       ...floatingIpsHere(clusterState),
       ...ownAnnounced(clusterState),
     ],
-    homes: [...config.published, ...config.anycast, ...publishedNodeIps(config).map(({ address }) => address)],
+    homes: [
+      ...new Set([...config.published, ...(config.keptVips ?? [])]),
+      ...config.anycast,
+      ...publishedNodeIps(config).map(({ address }) => address),
+    ],
     ...reachJson(config, host),
     addresses: clusterState.addresses.map((row) => addressJson(row, clusterState)),
     // On Kubernetes, a failed node's IP leaves the Services' statuses, so a lack of DNS failover needs no warning.

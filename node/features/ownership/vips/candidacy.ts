@@ -2,6 +2,7 @@
 import type { Member } from '../../../../gossip/types.ts'
 import {
   isNearFront,
+  keeps,
   present,
   segmentsFor,
   successors,
@@ -83,7 +84,7 @@ export class Candidacy {
     if (advantage > 0 && !this.#isUnable(address)) return 'unfit'
     if (owner.record.draining) return 'drained'
     const isFailback =
-      homes.some((home) => home.self && !waivesFailback(home)) &&
+      homes.some((home) => home.self && !waivesFailback(home) && !keeps(home, address)) &&
       !this.#isUnable(address) &&
       fitnessOf(this.#self.record, address) > FITNESS.cutOff &&
       !homes.some(({ record }) => record.id === owner.record.id)
@@ -181,6 +182,7 @@ export class Candidacy {
     const { history, leases } = this.#parts
     const mayReturn = (home: Member): boolean =>
       !waivesFailback(home) &&
+      !keeps(home, address) &&
       !this.enforcement.excludes(address, home) &&
       fitnessOf(home.record, address) === FITNESS.fit
     if (homes.length === 0 || homes.some(mayReturn)) return undefined
