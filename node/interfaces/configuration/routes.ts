@@ -64,6 +64,7 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
   const { stateDirectory } = file()
   const validator = new Validator({
     files: host.files,
+    nowMs: host.clock.boottimeMs,
     stateDirectory,
     fileServices,
     servicesInForce,

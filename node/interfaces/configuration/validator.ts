@@ -3,6 +3,7 @@
  * nothing, runs no health check, and is charged to that member's CPU budget.
  */
 import { createHash } from 'node:crypto'
+import { setTimeout as sleep } from 'node:timers/promises'
 import type { CpuAccount } from '../../../gossip/topic.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { diffServices } from '../../base/config/services-diff.ts'
@@ -15,12 +16,14 @@ import { ITEMS_MAX, printable, type Page } from './messages.ts'
 /** Each member has one unfinished upload, and the oldest is dropped. */
 const UPLOADS_MAX = 8
 const SERVICES_LIMITS: JsonLimits = { bytes: SERVICES_BYTES_MAX, values: 131_072 }
+const PAUSE_MS_MAX = 1_000
 const HEADER_BYTES = 4_096
 /** The CPU time charged for a trial write. It limits a member to 2.5 writes or 500 kB per second. */
 const WRITE_MS = { each: 20, perByte: 1e-4 }
 
 export interface ValidatorSources {
   files: Pick<Files, 'replace' | 'remove'>
+  nowMs: () => number
   stateDirectory: string
   fileServices: () => unknown[]
   servicesInForce: () => unknown[]
@@ -32,6 +35,7 @@ export interface ValidatorSources {
 export class Validator {
   readonly #of: ValidatorSources
   readonly #uploads = new Map<string, Buffer>()
+  #pauseEndMs = 0
   #written: Promise<Problem[]> = Promise.resolve([])
 
   constructor(sources: ValidatorSources) {
@@ -40,8 +44,18 @@ export class Validator {
 
   /** @returns the result after the last page */
   async receive(from: string, page: Page, cpu: CpuAccount): Promise<Validation | undefined> {
+    const { nowMs } = this.#of
+    // The budget allows a burst that would stall gossip, so each validation is followed by a pause of equal length.
+    while (nowMs() < this.#pauseEndMs) await sleep(Math.ceil(this.#pauseEndMs - nowMs()))
     const json = this.#assemble(from, page)
     if (json === undefined) return undefined
+    const startMs = nowMs()
+    const validation = cpu.work(() => this.#validate(json, page, cpu))
+    this.#pauseEndMs = nowMs() + Math.min(PAUSE_MS_MAX, nowMs() - startMs)
+    return validation
+  }
+
+  async #validate(json: Buffer, page: Page, cpu: CpuAccount): Promise<Validation> {
     const services = parseJson(json, SERVICES_LIMITS)
     if (!Array.isArray(services))
       throw new Error(`the services exceed ${SERVICES_LIMITS.values} values, or are malformed`)

@@ -13,9 +13,10 @@ const pagesOf = (json: string, toFiles = false) =>
   encodePages(Buffer.from(json), toFiles).map((page) => TOPIC_CONFIG_VALIDATE.read(page)!)
 const withCheck = (send: string) => [{ name: 'db', protocol: 'tcp', port: 1, check: { type: 'tcp', send } }]
 
-function validator(problems = 0): Validator {
+function validator(problems = 0, nowMs = () => 0): Validator {
   return new Validator({
     files: { replace: async () => undefined, remove: () => undefined },
+    nowMs,
     stateDirectory: '/state',
     fileServices: () => [],
     servicesInForce: () => [],
@@ -38,6 +39,17 @@ test("one member cannot displace another's upload, and many cannot fill the memo
   }
   expect(await uploadBeside(() => 'h2')).toMatchObject({ problems: [] })
   await expect(uploadBeside(String)).rejects.toThrow('too many validations')
+})
+
+test('a validation pauses the next one for as long as it has taken', async () => {
+  let nowMs = 0
+  const node = validator(0, () => nowMs)
+  const slow = { ...NO_CPU_ACCOUNT, work: <T>(act: () => T) => ((nowMs += 5), act()) }
+  const both = Promise.all(['h1', 'h2'].map((from) => node.receive(from, pagesOf('[]')[0]!, slow)))
+  expect(nowMs).toBe(5)
+  nowMs = 10
+  await both
+  expect(nowMs).toBe(15)
 })
 
 test('a response fits into one message, and names keys without their values', async () => {
