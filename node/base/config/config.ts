@@ -54,19 +54,28 @@ export function loadConfig({ file, env, flags }: LoadConfigInput): ConfigFile {
   return parseConfig(readText(path), path, env, flags)
 }
 
-/** Reads the top-level keys that are valid by themselves. A file that cannot be read or parsed counts as empty. */
-export function loadValidSections(path: string, env: Environment): Sections & Pick<ConfigFile, 'runtimeDirectory'> {
+export type ValidSections = Sections & Pick<ConfigFile, 'runtimeDirectory' | 'stateDirectory'>
+
+/** The lines that identify the node and its files. They are used even if the rest is not valid YAML. */
+const LOCATING_LINES = /^(?:name|clusterKeyFile|stateDirectory|runtimeDirectory): .*$/gmu
+
+/** Reads the top-level keys that are valid by themselves. A file that cannot be read counts as empty. */
+export function loadValidSections(path: string, env: Environment, flags: FlagValues = {}): ValidSections {
   const sectionsOf = (text: string): Sections => {
     const file = parseYaml(text, () => path)
-    if ('problems' in file) return sectionsOf('{}')
-    return readSections(withOptionalRanges(applyOverrides(file.value, file.place, env, {}).value)).sections
+    if ('problems' in file) {
+      const lines = [...new Set(text.match(LOCATING_LINES))].filter((line) => 'value' in parseYaml(line, () => path))
+      return sectionsOf(lines.join('\n') === text ? '{}' : lines.join('\n'))
+    }
+    return readSections(withOptionalRanges(applyOverrides(file.value, file.place, env, flags).value)).sections
   }
   const runtimeDirectory = configSchema.shape.runtimeDirectory.parse(undefined)
+  const stateDirectory = configSchema.shape.stateDirectory.parse(undefined)
   try {
-    return { runtimeDirectory, ...sectionsOf(readText(path)) }
+    return { runtimeDirectory, stateDirectory, ...sectionsOf(readText(path)) }
   } catch (error) {
     if (!(error instanceof NodeError)) throw error
-    return { runtimeDirectory, ...sectionsOf('{}') }
+    return { runtimeDirectory, stateDirectory, ...sectionsOf('{}') }
   }
 }
 
