@@ -21,7 +21,7 @@ import { homedir } from 'node:os'
 import { dirname, join, relative } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { gzipSync } from 'node:zlib'
-import { BOOT_UNIT, BOOT_UNIT_LINK } from '../../node/host/boot/systemd-unit.ts'
+import { BOOT_UNIT, BOOT_UNIT_LINK, NFTABLES_DROP_IN } from '../../node/host/boot/systemd-unit.ts'
 import { releaseLine } from '../../node/interfaces/doctor/node-release.ts'
 import { bundle, PROJECT } from './bundle.ts'
 import { bashCompletion, zshCompletion } from './completion.ts'
@@ -46,6 +46,7 @@ const RELEASED_UNITS = [
   '04b1294f3bc5d26105d009f7ab2cdd32cf5779b06127f5dccad6f055385f2755',
   'beb4684c04973f9f6c179a8fdb89ebc3dc1032cb9c9957493ffba4d554fcc244',
   '22f20eb4b2723afbcd99688a0c060876297d110bb931847c4cc30ed3ea8ab9e4',
+  '25babd7c5818b1ad7a0130f4be6558f4490ba5342cf8e1b762d7d18437e85e93',
 ]
 
 export interface Build {
@@ -119,6 +120,10 @@ export async function writeTree(root: string, program: Program, machine: Machine
   const link = join(root, 'usr/lib/systemd/system', BOOT_UNIT_LINK)
   mkdirSync(dirname(link))
   symlinkSync(`../${BOOT_UNIT}`, link)
+  writeInto(
+    join(root, 'usr/lib/systemd/system', NFTABLES_DROP_IN),
+    readFileSync(join(PROJECT, 'docs/dpr-nftables.conf')),
+  )
   const sums = units.map(([, text]) => createHash('sha256').update(text).digest('hex'))
   writeInto(join(place, 'former-units'), [...RELEASED_UNITS, ...sums, ''].join('\n'))
 

@@ -12,6 +12,7 @@ import type { UdpTunnelsOptions, UdpTunnels } from '../../datapath/kernel/udp-tu
 import type { WorkerDatapath, WorkerDatapathOptions } from '../../datapath/tun/worker-datapath.ts'
 import type { Config } from '../base/config/keys.ts'
 import type { Logger } from '../base/log.ts'
+import type { AccessTable } from './boot/access-plan.ts'
 
 export type HostDatapath = Datapath &
   FlowAccess &
@@ -94,6 +95,8 @@ export interface Forwarding {
   arpFallback(): KernelArpFallback
   /** Decapsulates tunnel packets while no daemon runs. */
   fallbackDecap(restoring: FallbackRestoring | undefined, hasDelivery: boolean): FallbackDecap
+  /** Enforces the access lists while no datapath does. Absent on a host without nftables. */
+  accessTable?(runtimeDirectory: string): AccessTable
   /** Wraps tunnel packets in UDP. */
   udpTunnels(options: UdpTunnelsOptions): Pick<UdpTunnels, 'attach' | 'isMissing' | 'setMembers' | 'close'>
   /** Observes and rewrites the packets of floating IPs. @param device name of the TUN device @throws HostError */

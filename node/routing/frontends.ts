@@ -72,7 +72,7 @@ interface Access {
 /** The datapath recompiles the lists when it gets a new array, so the result is cached. */
 const accesses = new WeakMap<ServiceTable, Access>()
 
-function accessOf(table: ServiceTable): Access {
+export function accessOf(table: ServiceTable): Access {
   const known = accesses.get(table)
   if (known !== undefined) return known
   const lists: SnapshotAccess[] = []

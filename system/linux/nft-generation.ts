@@ -14,6 +14,7 @@ import { requestAttribute } from './netlink-request.ts'
 const NFT_GETCHAIN = (10 << 8) | 4
 const NFT_GETGEN = (10 << 8) | 16
 const NFGENMSG_BYTES = 4
+const NFPROTO = { inet: 1, ip: 2, ip6: 10 }
 const NFTA = { generation: 1, table: 1, chain: 3 }
 const REQUEST = { protocol: libc.NETLINK_NETFILTER, flags: NLM_F_ACK, header: fixedHeader(NFGENMSG_BYTES) }
 
@@ -26,8 +27,8 @@ export function nftGeneration(): number | undefined {
   return value && u32(value, 0)
 }
 
-export function hasNftChain(family: 'ip' | 'ip6', table: string, chain: string): boolean {
-  const header = fixedHeader(NFGENMSG_BYTES, family === 'ip' ? libc.AF_INET : libc.AF_INET6)
+export function hasNftChain(family: keyof typeof NFPROTO, table: string, chain: string): boolean {
+  const header = fixedHeader(NFGENMSG_BYTES, NFPROTO[family])
   const names = [textAttribute(NFTA.table, table), textAttribute(NFTA.chain, chain)]
   return requestAttribute({ ...REQUEST, type: NFT_GETCHAIN, header }, names, [NFTA.chain]).length > 0
 }

@@ -102,7 +102,7 @@ describe('an error produces one stderr line and an exit code', () => {
   test('each configuration problem gets a line that names its source', async () => {
     const file = join(dir, 'bad.yaml')
     writeFileSync(file, 'name: h1\npublishedRanges: ["10.1.0.96/28"]\nservices: [{ protocol: tcp, port: 0 }]\n')
-    const env = { DPR_CONFIG: file, DPR_GOSSIP_PORT: 'x', DPR_NODE_ADDRESS: '10.1.0.2' }
+    const env = { DPR_CONFIG: file, DPR_GOSSIP_PORT: 'x', DPR_NODE_ADDRESS: '10.1.0.2', DPR_STATE_DIRECTORY: dir }
     const { exitCode, stderr } = await runDpr(['node', 'start', '--node-address', 'h1'], env)
     expect(exitCode).toBe(4)
     expect(stderr).toEqual([

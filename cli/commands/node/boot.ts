@@ -1,15 +1,17 @@
 /** `dpr node boot`: makes the host changes that must precede the servers. dpr-boot.service runs this command. */
 import { existsSync } from 'node:fs'
 import { Command, Flags } from '@oclif/core'
-import { configFileOf, loadValidSections } from '../../../node/base/config/config.ts'
+import { configFileOf, loadConfig, loadValidSections } from '../../../node/base/config/config.ts'
+import { installAccessLists } from '../../../node/daemon/early-access.ts'
 import { setNonlocalBind, vipFamilies } from '../../../node/host/boot/nonlocal-bind.ts'
+import { accessTable } from '../../../node/host/linux/access-table.ts'
 import { configFlags } from '../../socket-flags.ts'
 
 export default class NodeBoot extends Command {
-  static override summary = 'Prepare the host early at boot, so that servers can bind VIPs before the daemon runs.'
+  static override summary = 'Prepare the host early at boot: install the access lists, and let servers bind VIPs.'
   static override description =
     'Sets ip_nonlocal_bind for each address family that has VIPs, and adds no address. dpr-boot.service runs this ' +
-    'command; without systemd, run it before the servers start. The change stays after dpr node stop. A missing or ' +
+    'command; without systemd, run it before the servers start. The sysctl stays after dpr node stop. A missing or ' +
     'invalid configuration is not an error.'
   static override examples = ['<%= config.bin %> node boot', '<%= config.bin %> node boot --undo']
   static override flags = {
@@ -22,11 +24,26 @@ export default class NodeBoot extends Command {
     const file = flags.config ?? configFileOf(process.env)
     // An error in an unrelated key stops the daemon, and must not stop the servers too.
     const sections = loadValidSections(file, process.env)
+    if (flags.undo) {
+      const wasHeld = await accessTable(sections.runtimeDirectory).remove()
+      if (wasHeld) this.log('the access lists are lifted whenever no daemon enforces them')
+    } else {
+      const config = wholeConfig(file) ?? { broken: sections }
+      if (await installAccessLists(config, (text) => this.warn(text))) this.log('the access lists are in force')
+    }
     if (!flags.undo && sections.publishedRanges === undefined) {
       if (existsSync(file)) this.warn(`cannot read the VIP ranges from ${file}; run dpr config check`)
       return
     }
     const families = flags.undo ? [] : vipFamilies(sections)
     for (const assignment of await setNonlocalBind(families, sections.runtimeDirectory)) this.log(assignment)
+  }
+}
+
+function wholeConfig(file: string) {
+  try {
+    return { valid: loadConfig({ file, env: process.env, flags: {} }) }
+  } catch {
+    return undefined
   }
 }

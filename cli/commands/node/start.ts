@@ -1,5 +1,6 @@
 /** `dpr node start`: runs the daemon in the foreground. */
 import { Command, Flags } from '@oclif/core'
+import type { ConfigFile } from '../../../node/base/config/keys.ts'
 import { overrideFlags, overrideValues } from '../../override-flags.ts'
 
 export default class NodeStart extends Command {
@@ -20,14 +21,34 @@ export default class NodeStart extends Command {
     ...overrideFlags('start'),
   }
 
+  #hasLists = false
+
+  override async catch(error: Error): Promise<never> {
+    if (this.#hasLists) {
+      const { LISTS_HOLD } = await import('../../../node/host/linux/access-table.ts')
+      this.logToStderr(`dpr: ${LISTS_HOLD}`)
+    }
+    throw error
+  }
+
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeStart)
     // Raise the scheduling priority first, because loading the other modules takes seconds on a busy host.
     const { raisePriority } = await import('../../../node/host/process/priority.ts')
     raisePriority()
-    const { configFileOf, loadConfig } = await import('../../../node/base/config/config.ts')
-    const read = () => loadConfig({ file: flags.config, env: process.env, flags: overrideValues('start', flags) })
-    const config = read()
+    const { configFileOf, loadConfig, loadValidSections } = await import('../../../node/base/config/config.ts')
+    const { installAccessLists } = await import('../../../node/daemon/early-access.ts')
+    const [file, overrides] = [flags.config ?? configFileOf(process.env), overrideValues('start', flags)]
+    const read = () => loadConfig({ file, env: process.env, flags: overrides })
+    const warn = (text: string): void => this.logToStderr(`dpr: ${text}`)
+    let config: ConfigFile
+    try {
+      config = read()
+    } catch (error) {
+      this.#hasLists = await installAccessLists({ broken: loadValidSections(file, process.env, overrides) }, warn)
+      throw error
+    }
+    this.#hasLists = await installAccessLists({ valid: config }, warn)
     const { isSupervised } = await import('../../../node/host/process/exits.ts')
     // Start forwarding packets before the rest of the daemon is loaded.
     const { startEarly } = await import('../../../node/daemon/early-start.ts')
@@ -35,8 +56,8 @@ export default class NodeStart extends Command {
     const host = earlyLinuxHost()
     const early = await startEarly(host, config)
     const { addMissingBootUnit } = await import('../../../node/host/boot/unit-upgrade.ts')
-    addMissingBootUnit(config, flags.config ?? configFileOf(process.env), process.env['DPR_CALLED_AS'] ?? '').catch(
-      (error: Error) => this.warn(`cannot install dpr-boot.service: ${error.message}`),
+    addMissingBootUnit(config, file, process.env['DPR_CALLED_AS'] ?? '', this.#hasLists).catch((error: Error) =>
+      this.warn(`cannot install dpr-boot.service: ${error.message}`),
     )
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
     const { linuxHost } = await import('../../../node/host/linux/linux-host.ts')

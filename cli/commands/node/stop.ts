@@ -6,6 +6,14 @@ import type { StatusJson, StopJson } from '../../../node/base/schema/control-api
 import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
 import { CONTROL_SOCKET_DEFAULT, controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
+import {
+  accessTable,
+  areListsHeld,
+  hasAccessScript,
+  LISTS_HOLD,
+  LISTS_LIFTED,
+} from '../../../node/host/linux/access-table.ts'
+import { isUnitStopping, keepListsFlag } from '../../access-lists.ts'
 import { dnsWaitOn, waitForDns } from '../../dns-wait.ts'
 import { isInOwnContainer } from '../../own-container.ts'
 import { milliseconds } from '../../quantities.ts'
@@ -39,19 +47,20 @@ export default class NodeStop extends Command {
     'Drains the node, waits for its connections (at most exits.drainTimeoutMs or --timeout), hands over its VIPs, ' +
     'and reverts all changes to the host. If no daemon is running, waits for the connections that the kernel still ' +
     'handles and cleans up after the last daemon. Exits with 0 if no connections were dropped. To keep the node ' +
-    'from rejoining at the next boot, use dpr node remove.'
+    'from rejoining at the next boot, use dpr node remove. The stop lifts the access lists, except at shutdown.'
   static override examples = [
     '<%= config.bin %> node stop',
     '<%= config.bin %> node stop --timeout 5min',
     '<%= config.bin %> node stop --wait-for-dns',
     '<%= config.bin %> node stop --no-drain',
   ]
-  static override flags = { ...stopFlags, ...socketFlags }
+  static override flags = { ...stopFlags, ...keepListsFlag, ...socketFlags }
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeStop)
     const stopped = await stopNode(this, flags)
-    if (flags.json) this.log(jsonText({ daemon: stopped.daemonRan, left: stopped.left ?? null }))
+    if (flags.json)
+      this.log(jsonText({ daemon: stopped.daemonRan, left: stopped.left ?? null, accessLists: stopped.lists }))
     else {
       this.log(resultText(stopped))
       const isAtBoot =
@@ -71,6 +80,7 @@ interface StopOptions {
   json: boolean
   timeout?: string | undefined
   'no-drain': boolean
+  'keep-access-lists'?: boolean
   'wait-for-dns': boolean
   'dns-ttl'?: string | undefined
 }
@@ -79,6 +89,8 @@ interface Stopped {
   daemonRan: boolean
   /** Whether a killed or failed daemon had left host changes behind. */
   wasLeft: boolean
+  /** Undefined on a host without access lists. */
+  lists: 'kept' | 'lifted' | undefined
   /** The last drain status. */
   left: DrainJson | undefined
 }
@@ -108,7 +120,17 @@ export async function stopNode(command: Pick<Command, 'log' | 'warn'>, flags: St
   // A daemon may have started in the meantime.
   if (asked === undefined && (await isInstanceAlive())) asked = await ask()
   if (asked !== undefined) left = await follow(socket, asked, flags.json)
-  return { daemonRan: asked !== undefined, wasLeft: await undoStoppedHost(dirname(socket), log, UNDO_MS), left }
+  const wasLeft = await undoStoppedHost(dirname(socket), log, UNDO_MS)
+  const lists = await endLists(dirname(socket), flags['keep-access-lists'] === true || isUnitStopping())
+  return { daemonRan: asked !== undefined, wasLeft, left, lists }
+}
+
+/** Lifts the access lists, except at shutdown, when the servers outlive the daemon. */
+async function endLists(directory: string, keep: boolean): Promise<Stopped['lists']> {
+  const { isHostShuttingDown } = await import('../../../node/host/linux/process.ts')
+  if (keep || (hasAccessScript(directory) && (await isHostShuttingDown())))
+    return (await areListsHeld(directory)) ? 'kept' : undefined
+  return (await accessTable(directory).remove()) ? 'lifted' : undefined
 }
 
 async function warnBeforeStop(command: Pick<Command, 'warn'>, socket: string): Promise<void> {
@@ -179,7 +201,9 @@ function drainParameters(noDrain: boolean, timeout: string | undefined): { drain
   return timeout === undefined ? {} : { drainMs: Math.round(milliseconds('timeout', timeout)) }
 }
 
-export function resultText({ daemonRan, wasLeft }: Stopped): string {
-  if (daemonRan) return 'daemon stopped; all changes to the host were reverted'
-  return wasLeft ? 'no daemon was running; its leftover changes to the host were reverted' : 'no daemon is running'
+export function resultText({ daemonRan, wasLeft, lists }: Stopped): string {
+  const reverted = `changes to the host were reverted${lists === 'kept' ? ', except the access lists' : ''}`
+  const idle = wasLeft ? `no daemon was running; its leftover ${reverted}` : 'no daemon is running'
+  const text = daemonRan ? `daemon stopped; all ${reverted}` : idle
+  return lists === undefined ? text : `${text}\n${lists === 'kept' ? LISTS_HOLD : LISTS_LIFTED}`
 }

@@ -7,6 +7,7 @@ import { CONFIG_FILE_DEFAULT } from '../../base/config/keys.ts'
 export const BOOT_UNIT = 'dpr-boot.service'
 /** A link in a unit directory that makes any dpr.service pull in the boot unit, even an old or modified copy. */
 export const BOOT_UNIT_LINK = `dpr.service.wants/${BOOT_UNIT}`
+export const NFTABLES_DROP_IN = 'nftables.service.d/dpr-nftables.conf'
 export const LOCAL_UNITS = '/etc/systemd/system'
 
 /** Unit directories from systemd.unit(5). Distributions use either /usr/lib or /lib for packaged units. */

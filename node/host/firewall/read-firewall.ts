@@ -18,6 +18,8 @@ export async function readFirewall(commands: Commands): Promise<FirewallTable[]>
   const listed = nftTables(await commands.run('nft', ['-j', 'list', 'ruleset']))
   const written = [...(await readIptables('ip')), ...(await readIptables('ip6'))]
   const names = new Set(written.map(({ name }) => name))
+  // DPR's copy of the access lists ignores the packets that a datapath delivers.
+  names.add('table inet dpr_access')
   // DPR's rules for routed clients concern no client from outside. Only they have one of these chains.
   const isForRoutedClients = ({ name, chains }: FirewallTable) =>
     name === 'table inet dpr_ports' && (chains.has('deciding') || chains.has('closed'))

@@ -29,6 +29,7 @@ import type { Logger } from '../../base/log.ts'
 import type { DatapathChoice, Forwarding, DatapathRequest } from '../forwarding.ts'
 import { workersOf } from '../links/host-table.ts'
 import { localRoutesOf } from '../links/local-routes.ts'
+import { accessTable } from './access-table.ts'
 
 /**
  * Size of the address translation table on a node whose clients connect only to VIPs. The table can be small, because
@@ -56,6 +57,7 @@ export const linuxForwarding: Forwarding = {
   },
   arpFallback: () => createKernelArpFallback(createCommands()),
   fallbackDecap: createFallbackDecap,
+  accessTable,
   udpTunnels: (options) => new UdpTunnels(options),
   floatingFilter: (device) => new FloatingFilter(() => interfaceIndex(device)),
 }

@@ -1,5 +1,6 @@
-/** Checks that servers which bind a VIP can start at boot, before the daemon has added the VIP to the host. */
+/** Checks that servers which bind a VIP can start at boot, and that the access lists precede them. */
 import { configuredSysctl, type ConfiguredSysctl } from '../../../system/linux/sysctl-files.ts'
+import { loadValidSections, type Environment } from '../../base/config/config.ts'
 import { CONFIG_FILE_DEFAULT } from '../../base/config/keys.ts'
 import { blockContains } from '../../base/config/rule.ts'
 import { someOf } from '../../base/format.ts'
@@ -11,6 +12,7 @@ import {
   type VipConfig,
 } from '../../host/boot/nonlocal-bind.ts'
 import { BOOT_UNIT, bootUnitState, type BootUnitState } from '../../host/boot/systemd-unit.ts'
+import { areListsHeld, hasAccessScript, LISTS_HOLD } from '../../host/linux/access-table.ts'
 import { ok, warning, type CheckResult } from './check.ts'
 import { readListeningProcesses, type Listener } from './listeners.ts'
 
@@ -43,6 +45,20 @@ export async function checkBoot(config: VipConfig, configFile: string): Promise<
     unit: bootUnitState(configFile),
     configured: (family) => configuredSysctl(nonlocalBindKey(family)),
   })
+}
+
+/** Also works with a broken configuration file. */
+export async function checkAccessLists(configFile: string, env: Environment): Promise<CheckResult[]> {
+  const { runtimeDirectory } = loadValidSections(configFile, env)
+  if (!hasAccessScript(runtimeDirectory)) return []
+  if (!(await areListsHeld(runtimeDirectory)))
+    return [warning('the access lists are missing from nftables', 'run dpr node boot, or start the daemon')]
+  const unit = bootUnitState(configFile)
+  if (unit === 'runs') return [ok(LISTS_HOLD)]
+  const [cause, remedy] = OBSTACLES[unit]
+  // Another init system may run the command.
+  if (unit === 'unused') return [ok(`${LISTS_HOLD}; at boot, ${remedy}`)]
+  return [ok(LISTS_HOLD), warning(`servers will start without the access lists at boot: ${cause}`, remedy)]
 }
 
 /** Returns one result for each address family in which a server binds a VIP. */

@@ -27,7 +27,7 @@ import {
 } from './balancing.ts'
 import { readCgroupError } from '../../host/checks/local-program.ts'
 import { evaluateCheckPrograms } from './check-programs.ts'
-import { checkBoot } from './boot.ts'
+import { checkAccessLists, checkBoot } from './boot.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkDocker } from './docker.ts'
 import { checkEncryption } from './encryption.ts'
@@ -134,6 +134,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   await check('VPN', () => evaluateVpn(subject))
   await examineKernel(subject, loadError, check)
   if (attachments.length > 0) await examineNetwork(subject, check)
+  await check('access lists', () => checkAccessLists(file ?? configFileOf(env), env))
   if (config !== undefined && kubernetes === undefined)
     await check('boot', () => checkBoot(config, file ?? configFileOf(env)))
   if (config !== undefined && kubernetes !== undefined) {

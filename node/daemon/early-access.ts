@@ -1,0 +1,65 @@
+/** Installs the access lists at boot and at the beginning of a start, whatever fails afterwards. */
+import { networkInterfaces } from 'node:os'
+import { isInterfaceName } from '../../datapath/host/plan.ts'
+import type { ValidSections } from '../base/config/config.ts'
+import type { ConfigFile } from '../base/config/keys.ts'
+import { hostAddress } from '../base/config/placeholder.ts'
+import { blockContains } from '../base/config/rule.ts'
+import { sentenceOf } from '../base/errors.ts'
+import { accessPlanOf, readAccessPlan, saveAccessPlan } from '../features/access/access-file.ts'
+import { readDocument, withStoredDocument } from '../features/configuration/document-file.ts'
+import type { AccessPlan } from '../host/boot/access-plan.ts'
+import { accessTable, areListsHeld, hasAccessScript } from '../host/linux/access-table.ts'
+import { linuxFiles as files } from '../host/linux/files.ts'
+import { isInstanceAlive } from '../host/process/single-instance.ts'
+import { serviceTableOf } from '../state/services/table.ts'
+
+/**
+ * Does nothing beside another daemon, and on Kubernetes, whose services are not in the file. Never rejects.
+ * @param config the whole configuration, or the usable part of a broken file
+ * @returns whether lists were installed
+ */
+export async function installAccessLists(
+  config: { valid: ConfigFile } | { broken: ValidSections },
+  warn: (message: string) => void,
+): Promise<boolean> {
+  const { stateDirectory, runtimeDirectory, kubernetes } = 'valid' in config ? config.valid : config.broken
+  try {
+    if (kubernetes !== undefined || (await isInstanceAlive())) return false
+    const saved = readAccessPlan(files, stateDirectory)
+    let plan = saved
+    if ('valid' in config) plan = planOf(withStoredDocument(files, config.valid), saved)
+    else if (!saved && !readDocument(files, stateDirectory)?.services) plan = planOf(config.broken, saved)
+    const table = accessTable(runtimeDirectory)
+    const isSame = JSON.stringify(plan) === JSON.stringify(saved)
+    // Packets wait while the TUN datapath restarts.
+    if (isSame && plan !== undefined && (await areListsHeld(runtimeDirectory))) return true
+    // The kernel may lack nft_fib_inet, which only the early rule needs.
+    if (plan !== undefined) await table.install(plan, true).catch(() => table.install(plan, false))
+    else if ('valid' in config && hasAccessScript(runtimeDirectory)) await table.remove()
+    // The daemon reports an unwritable state directory.
+    if ('valid' in config && !isSame) await saveAccessPlan(files, stateDirectory, plan).catch(() => undefined)
+    return plan !== undefined
+  } catch (error) {
+    warn(`cannot install the access lists: ${sentenceOf(error)}`)
+    return false
+  }
+}
+
+function planOf(config: Partial<ConfigFile>, saved: AccessPlan | undefined): AccessPlan | undefined {
+  const { services = [], publishedRanges = [], nodeAddress } = config
+  if (!services.some(({ allow, deny }) => allow ?? deny)) return undefined
+  const plan = accessPlanOf(config, serviceTableOf({ services }), () => {
+    const nodeIp = nodeAddress && hostAddress({ ...config, nodeAddress })
+    const present = Object.entries(networkInterfaces()).flatMap(([name, addresses = []]) =>
+      name !== 'lo' && isInterfaceName(name) && addresses.some(({ address }) => address === nodeIp) ? name : [],
+    )
+    return {
+      interfaces: [...present, ...(saved?.interfaces ?? [])],
+      vips: saved?.vips.filter((vip) => publishedRanges.some((range) => blockContains(range, vip))) ?? [],
+      elsewhere: saved?.elsewhere ?? [],
+      members: saved?.members ?? [],
+    }
+  })
+  return plan && plan.vips.length + plan.nodeIps.length > 0 ? plan : undefined
+}

@@ -1,0 +1,97 @@
+/** Keeps the nftables copy of the access lists and `access.json` current, because the daemon may die at any time. */
+import { isDeepStrictEqual } from 'node:util'
+import { isAliasAddress } from '../../../system/ip/alias-address.ts'
+import type { Logger } from '../../base/log.ts'
+import { Memo } from '../../base/memo.ts'
+import type { Warnings } from '../../base/warnings.ts'
+import type { AccessPlan, AccessTable } from '../../host/boot/access-plan.ts'
+import type { Files } from '../../host/files.ts'
+import { Saver } from '../../host/files/saver.ts'
+import { nodeSourcesOf } from '../../routing/node-sources.ts'
+import type { ClusterState } from '../../state/cluster-state.ts'
+import { isAnnouncedElsewhere } from '../../state/successors.ts'
+import { accessPlanOf, readAccessPlan, saveAccessPlan } from './access-file.ts'
+
+/** Interval between checks that the table still exists, and the delay after a failed update. */
+const [CHECK_MS, RETRY_MS] = [1_000, 10_000]
+
+export interface AccessFollowerOptions {
+  table: AccessTable
+  files: Files
+  stateDirectory: string
+  log: Logger
+  warnings: Warnings
+}
+
+export class AccessFollower {
+  readonly #options: AccessFollowerOptions
+  readonly #saver: Saver
+  readonly #savedMembers: string[] | undefined
+  readonly #planned = new Memo<void>()
+  /** Null until the first cluster state, and undefined without lists. */
+  #plan: AccessPlan | undefined | null = null
+  /** Null while the table's content is unknown. */
+  #installed: AccessPlan | undefined | null = null
+  #updating = Promise.resolve()
+  #dueMs = Infinity
+
+  constructor(options: AccessFollowerOptions) {
+    this.#options = options
+    this.#savedMembers = readAccessPlan(options.files, options.stateDirectory)?.members
+    const write = () =>
+      saveAccessPlan(options.files, options.stateDirectory, this.#installed ?? this.#plan ?? undefined)
+    this.#saver = new Saver({ ...options, write, about: 'access-file', harm: 'the access lists are not saved' })
+  }
+
+  follow(state: ClusterState): void {
+    const { config, services, plan: hostPlan, addresses, members, version, nowMs } = state
+    this.#planned.get([config, services.table, hostPlan, addresses, version, state.isAwaiting], () => {
+      const plan = accessPlanOf(config, services.table, () => {
+        const names = hostPlan.interfaces.flatMap(({ name, isWgIngress }) => (isWgIngress ? [] : name))
+        return {
+          interfaces: names.length > 0 ? names : (this.#plan?.interfaces ?? []),
+          vips: hostPlan.vips.filter((address) => !isAliasAddress(address)),
+          elsewhere: Object.keys(config.floatingIps?.anchors ?? {}).filter((vip) => isAnnouncedElsewhere(state, vip)),
+          members: nodeSourcesOf(members, state.isAwaiting ? this.#savedMembers : []),
+        }
+      })
+      if (isDeepStrictEqual(plan, this.#plan)) return
+      this.#plan = plan
+      this.#dueMs = nowMs
+    })
+    if (nowMs < this.#dueMs) return
+    this.#dueMs = Infinity
+    this.#updating = this.#updating.then(() => this.#update(nowMs))
+  }
+
+  /** Brings the table and the file up to date for the last time, and leaves both in place. */
+  async close(state: ClusterState): Promise<void> {
+    this.#dueMs = state.nowMs
+    this.follow(state)
+    await this.#updating
+    await this.#saver.stop({ once: true })
+  }
+
+  async #update(nowMs: number): Promise<void> {
+    const { table, log, warnings } = this.#options
+    const plan = this.#plan
+    try {
+      const state = await table.state()
+      // `dpr node boot --undo` precedes a downgrade, and the older version could not remove the table.
+      if (state === 'removed' && this.#installed) return
+      if (!plan) await table.remove()
+      else if (plan !== this.#installed || state === 'flushed') await table.install(plan, false)
+      const isNew = plan !== this.#installed
+      this.#installed = plan
+      // The file follows the table, because a start does not replace a table whose plan is saved.
+      if (isNew) void this.#saver.save()
+      if (plan) this.#dueMs = nowMs + CHECK_MS
+      warnings.clear('host-update-failed', { key: 'access' })
+    } catch (error) {
+      this.#installed = null
+      this.#dueMs = nowMs + RETRY_MS
+      if (warnings.raise('host-update-failed', error, { key: 'access' }))
+        log.warn({ event: 'host-update-failed', error }, 'failed to copy the access lists to nftables; retrying')
+    }
+  }
+}

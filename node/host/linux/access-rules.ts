@@ -1,0 +1,123 @@
+/**
+ * Generates the nftables table that applies the access lists to packets which no datapath has seen. Pure.
+ *
+ *   arriving ─▶ in: by address ─▶ in_at_N, in_any: by port ─▶ in_list_N: by client ─▶ in_excluded: drop
+ *
+ * The `out` chains match UDP in the other direction, and note the host's own requests so that their responses pass.
+ * A conntrack match would turn on connection tracking for the whole host.
+ */
+import { JUDGED_MARK } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { formatPortRange } from '../../base/config/ports.ts'
+import type { AccessPlan } from '../boot/access-plan.ts'
+
+export const ACCESS_TABLE = 'dpr_access'
+export const DELETE_ACCESS_TABLE = `add table inet ${ACCESS_TABLE}\ndelete table inet ${ACCESS_TABLE}\n`
+
+/** Hook priorities: before `dpr_guard` clears the mark and before DNAT, and after SNAT. */
+const [ARRIVING, LEAVING] = [-398, 101]
+/** The timeout is that of conntrack for UDP streams. */
+const REQUESTS = 'flags dynamic,timeout; timeout 120s; size 65536'
+/** These clients address the node itself if its IP is also an anchor, as in floating.bpf.c. */
+const PRIVATE = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12', '192.168.0.0/16']
+
+const FAMILIES = [
+  { ip: 'ip', proto: 'ipv4', has: (text: string) => !isIpv6Text(text) },
+  { ip: 'ip6', proto: 'ipv6', has: isIpv6Text },
+]
+const IN = { name: 'in', server: 'd', client: 's' }
+const OUT = { name: 'out', server: 's', client: 'd' }
+
+const chain = (name: string, rules: readonly string[]): string => [`chain ${name} {`, ...rules, '}'].join('\n')
+
+/** nft rejects an empty set, so the result is empty without elements. */
+function withSet(before: string, elements: readonly string[], after = ''): string[] {
+  return elements.length === 0 ? [] : [`${before} { ${elements.join(', ')} } ${after}`]
+}
+
+/** @param isEarly also match the interface that has the destination address, which may be unknown or renamed */
+export function accessScript(plan: AccessPlan, isEarly: boolean): string {
+  const udp = plan.services.filter(({ protocol }) => protocol === 'udp')
+  const noted = udp.some(({ list }) => list !== undefined) ? FAMILIES : []
+  const quoted = plan.interfaces.map((name) => `"${name}"`)
+  const leaving = () => [
+    chain(
+      'out_excluded',
+      noted.map(({ ip }) => `update @requests_${ip} { ${ip} daddr . udp dport . udp sport }`),
+    ),
+    ...matchingChains({ ...plan, services: udp }, OUT),
+    chain('leaving', [`type filter hook postrouting priority ${LEAVING};`, 'meta l4proto udp goto out']),
+  ]
+  return [
+    `${DELETE_ACCESS_TABLE}table inet ${ACCESS_TABLE} {`,
+    ...noted.map(
+      ({ ip, proto }) => `set requests_${ip} { type ${proto}_addr . inet_service . inet_service; ${REQUESTS}; }`,
+    ),
+    ...plan.lists.flatMap(listSets),
+    chain('in_excluded', [
+      ...noted.map(({ ip }) => `${ip} saddr . udp sport . udp dport @requests_${ip} accept`),
+      // The lists do not apply to a program that a peer sends here.
+      ...FAMILIES.flatMap(({ ip, has }) => [
+        ...withSet(`${ip} daddr`, plan.nodeIps.filter(has), 'counter drop'),
+        ...withSet(`${ip} saddr`, plan.members.filter(has), 'accept'),
+      ]),
+      'counter drop',
+    ]),
+    ...matchingChains(plan, IN),
+    chain('arriving', [
+      `type filter hook prerouting priority ${ARRIVING};`,
+      `meta mark & ${JUDGED_MARK} != 0 accept`,
+      'tcp flags & (syn | ack) != syn accept',
+      ...withSet('iifname', quoted, 'goto in'),
+      ...(isEarly ? ['iif != lo fib daddr . iif type local goto in'] : []),
+    ]),
+    ...(noted.length > 0 ? leaving() : []),
+    '}\n',
+  ].join('\n')
+}
+
+function listSets(list: AccessPlan['lists'][number], index: number): string[] {
+  return FAMILIES.flatMap(({ ip, proto, has }) =>
+    (['allow', 'deny'] as const).flatMap((kind) => {
+      const head = `set ${kind}_${index}_${ip} { type ${proto}_addr; flags interval; auto-merge; elements =`
+      return withSet(head, list[kind]?.filter(has) ?? [], '; }')
+    }),
+  )
+}
+
+/** Returns the chains that lead from `NAME` to `NAME_excluded`. */
+function matchingChains({ services, lists, vips, nodeIps, anchors }: AccessPlan, { name, server, client }: typeof IN) {
+  const byClient = (index: number): string[] =>
+    FAMILIES.flatMap(({ ip, proto, has }) => {
+      const { allow, deny } = lists[index] ?? {}
+      const unlisted = allow?.some(has) ? `${ip} ${client}addr != @allow_${index}_${ip}` : `meta nfproto ${proto}`
+      return [deny?.some(has) ? `${ip} ${client}addr @deny_${index}_${ip}` : [], allow ? unlisted : []].flat()
+    }).map((match) => `${match} goto ${name}_excluded`)
+  const byPort = (some: typeof services): string[] =>
+    [...Map.groupBy(some, ({ protocol }) => protocol)].flatMap(([protocol, group]) => {
+      const verdicts = group.flatMap(({ ports, list }) =>
+        ports.map((one) => `${formatPortRange(one)} : ${list === undefined ? 'accept' : `goto ${name}_list_${list}`}`),
+      )
+      return withSet(`${protocol} ${server}port vmap`, verdicts)
+    })
+  const listed = [...new Set(services.flatMap((service) => service.vips ?? []))]
+  const verdictAt = (vip: string) => `goto ${name}_${listed.includes(vip) ? `at_${listed.indexOf(vip)}` : 'any'}`
+  const used = new Set(services.flatMap(({ list }) => list ?? []))
+  return [
+    ...[...used].map((index) => chain(`${name}_list_${index}`, byClient(index))),
+    chain(`${name}_any`, byPort(services.filter((service) => service.vips === undefined))),
+    ...listed.map((vip, index) =>
+      chain(`${name}_at_${index}`, [...byPort(services.filter((one) => one.vips?.includes(vip))), `goto ${name}_any`]),
+    ),
+    chain(name, [
+      ...anchors.map(({ vip, anchor, isNodeIp }) => {
+        const clients = withSet(`ip ${client}addr !=`, isNodeIp ? PRIVATE : []).join('')
+        return `ip ${server}addr ${anchor} ${clients}${verdictAt(vip)}`
+      }),
+      ...FAMILIES.flatMap(({ ip, has }) => {
+        const verdicts = [...new Set([...vips, ...nodeIps])].filter(has).map((one) => `${one} : ${verdictAt(one)}`)
+        return withSet(`${ip} ${server}addr vmap`, verdicts)
+      }),
+    ]),
+  ]
+}

@@ -1,0 +1,56 @@
+/**
+ * Installs and removes the table of access-rules.ts. The table outlives the daemon's cleanup, so it is not in the
+ * journal. Its script stays in the runtime directory, from which docs/dpr-nftables.conf restores it after a flush.
+ */
+import { existsSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import type { AccessTable } from '../boot/access-plan.ts'
+import { writeFileAtomic } from '../files/atomic-file.ts'
+import { makeDirectory } from '../files/directory.ts'
+import { ACCESS_TABLE, accessScript, DELETE_ACCESS_TABLE } from './access-rules.ts'
+
+export const LISTS_HOLD = 'the access lists stay in force without a daemon; dpr node stop lifts them'
+export const LISTS_LIFTED = 'the access lists are lifted: all clients can reach the servers on this host'
+
+const scriptIn = (runtimeDirectory: string): string => join(runtimeDirectory, 'access.nft')
+
+// The imports are dynamic, because they load native code that most commands do not need.
+async function run(script: string): Promise<void> {
+  await (await import('../../../system/linux/command.ts')).createCommands().run('nft', ['-f', '-'], script)
+}
+
+/** False without CAP_NET_ADMIN. */
+async function hasTable(): Promise<boolean> {
+  return (await import('../../../system/linux/nft-generation.ts')).hasNftChain('inet', ACCESS_TABLE, 'arriving')
+}
+
+export function hasAccessScript(runtimeDirectory: string): boolean {
+  return existsSync(scriptIn(runtimeDirectory))
+}
+
+export async function areListsHeld(runtimeDirectory: string): Promise<boolean> {
+  return hasAccessScript(runtimeDirectory) && (await hasTable())
+}
+
+export function accessTable(runtimeDirectory: string): AccessTable {
+  const path = scriptIn(runtimeDirectory)
+  return {
+    async install(plan, isEarly) {
+      const script = accessScript(plan, isEarly)
+      // The file comes first, because nftables.service may be starting. A full disk must not keep out the table.
+      try {
+        makeDirectory(runtimeDirectory, 0o755)
+        writeFileAtomic(path, script, { mode: 0o600 })
+      } finally {
+        await run(script)
+      }
+    },
+    async remove() {
+      if (existsSync(path)) rmSync(path, { force: true })
+      if (!(await hasTable())) return false
+      await run(DELETE_ACCESS_TABLE)
+      return true
+    },
+    state: async () => ((await hasTable()) ? 'installed' : existsSync(path) ? 'flushed' : 'removed'),
+  }
+}

@@ -1,0 +1,200 @@
+/** Tests the access lists of a host without a daemon, with real packets between two network namespaces. */
+import { execFileSync } from 'node:child_process'
+import { createSocket } from 'node:dgram'
+import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
+import { enterOwnNetworkNamespace } from '../../../../lab/harness/own-namespace.ts'
+import { acquireSingleInstance } from '../../../../node/host/process/single-instance.ts'
+import { runDpr, startDpr } from '../../../cli/run-dpr.ts'
+import { eventually } from '../../../patience.ts'
+import { scratchDirectory } from '../../../scratch.ts'
+
+const CLIENTS = `access${process.pid}`
+const [NODE, NODE6, OTHER, VIP, OPEN_VIP] = ['10.1.0.1', '2001:db8::1', '10.1.0.2', '10.1.0.101', '10.1.0.102']
+const [OFFICE, DENIED, UNLISTED, PUBLIC, CLIENT6] = [
+  '10.1.0.9',
+  '10.1.0.10',
+  '10.1.0.20',
+  '198.51.100.7',
+  '2001:db8::9',
+]
+const WEB = `{ protocol: tcp, port: 80, allow: [10.1.0.8/29, ${OFFICE}], deny: [${DENIED}] }`
+const NODE_IP_MODE = `publishNodeAddress: true\nnodeAddressIpv6: "${NODE6}"\npublishedRanges: []`
+const VIP_MODE = `publishedRanges: [10.1.0.96/28]\npublished: [${VIP}, ${OPEN_VIP}]`
+/** Sends one SYN or datagram from port 999. */
+const SEND = `use IO::Socket::IP; ($proto, $from, $to, $port) = @ARGV;
+  $s = IO::Socket::IP->new(Proto => $proto, LocalHost => $from, LocalPort => 999, PeerHost => $to, PeerPort => $port,
+    Blocking => 0) or die $@; $s->send("x") if $proto eq "udp"`
+
+const sh = (script: string): string => execFileSync('sh', ['-ec', script], { encoding: 'utf8' })
+const hasTable = (): boolean => sh('nft list tables').includes('dpr_access')
+let directory: string
+
+beforeAll(() => {
+  enterOwnNetworkNamespace()
+  sh(`ip netns add ${CLIENTS}; ip link add eth0 type veth peer name eth0 netns ${CLIENTS}
+    ip link set lo up; ip link set eth0 up; ip -n ${CLIENTS} link set eth0 up
+    for a in ${NODE}/24 ${OTHER}/24 '${NODE6}/64 nodad'; do ip address add $a dev eth0; done
+    for a in ${VIP} ${OPEN_VIP}; do ip address add $a dev lo; done; ip route add default dev eth0
+    for a in ${OFFICE}/24 ${DENIED} ${UNLISTED} ${PUBLIC} '${CLIENT6}/64 nodad'; do
+      ip -n ${CLIENTS} address add $a dev eth0; done`)
+})
+afterAll(() => void sh(`ip netns delete ${CLIENTS}`))
+beforeEach(() => {
+  directory = scratchDirectory('access')
+  sh('nft flush ruleset')
+})
+
+function configure(services: string, mode = NODE_IP_MODE): void {
+  const paths = `stateDirectory: ${directory}/state\nruntimeDirectory: ${directory}/run\nclusterKeyFile: ${directory}/key`
+  writeFileSync(
+    join(directory, 'config.yaml'),
+    `name: h1\nnodeAddress: ${NODE}\n${paths}\n${mode}\nservices: [${services}]\n`,
+  )
+}
+
+async function dpr(line: string, env: Record<string, string> = {}): Promise<string> {
+  const paths = { DPR_CONFIG: join(directory, 'config.yaml'), DPR_SOCKET: join(directory, 'run/control.sock') }
+  const { stdout, stderr } = await (line === 'node start' ? startDpr : runDpr)(line.split(' '), { ...paths, ...env })
+  return stdout + stderr.join('\n')
+}
+
+/** Counts a packet before and after DPR's rules, so that a drop needs no timeout. */
+async function passes(from: string, to: string, port = 80, protocol = 'tcp'): Promise<boolean> {
+  const counter = (priority: number) =>
+    `chain c${-priority} { type filter hook prerouting priority ${priority}; ${protocol} sport 999 counter; };`
+  sh(`nft 'add table inet seen; delete table inet seen; table inet seen { ${counter(-500)} ${counter(-300)} }'`)
+  execFileSync('ip', ['netns', 'exec', CLIENTS, 'perl', '-e', SEND, protocol, from, to, String(port)])
+  const hasCounted = (chain: string) => !sh(`nft list chain inet seen ${chain}`).includes('packets 0 ')
+  await eventually('the packet', () => hasCounted('c500'), Boolean)
+  return hasCounted('c300')
+}
+
+async function expectVerdicts(rows: [boolean, ...Parameters<typeof passes>][]): Promise<void> {
+  expect(await dpr('config check')).not.toContain('E_CONFIG_INVALID')
+  expect(await dpr('node boot')).toContain('the access lists are in force')
+  for (const [expected, ...packet] of rows) expect(await passes(...packet), packet.join(' ')).toBe(expected)
+}
+
+it('filters only the service ports of the node IPs', { tags: 'long' }, async () => {
+  configure(
+    `${WEB}, { protocol: udp, ports: [5000-5100], allow: ["::/0"] }, { protocol: tcp, port: 81, deny: [0.0.0.0/0] }`,
+  )
+  await expectVerdicts([
+    [true, OFFICE, NODE],
+    [false, DENIED, NODE],
+    [false, UNLISTED, NODE],
+    [false, CLIENT6, NODE6],
+    [true, UNLISTED, OTHER],
+    [true, UNLISTED, NODE, 22],
+    [true, UNLISTED, NODE, 80, 'udp'],
+    [false, OFFICE, NODE, 5_100, 'udp'],
+    [true, CLIENT6, NODE6, 5_100, 'udp'],
+    [false, OFFICE, NODE, 81],
+    [true, CLIENT6, NODE6, 81],
+  ])
+})
+
+describe('without a daemon', { tags: 'long' }, () => {
+  it("a VIP's own service takes precedence", async () => {
+    configure(
+      `${WEB}, { protocol: tcp, port: 80, vips: [${OPEN_VIP}] }, { protocol: tcp, port: 81, vips: [${VIP}], deny: [${OFFICE}] }`,
+      VIP_MODE,
+    )
+    await expectVerdicts([
+      [false, UNLISTED, VIP],
+      [true, UNLISTED, OPEN_VIP],
+      [true, UNLISTED, NODE],
+      [false, OFFICE, VIP, 81],
+      [true, OFFICE, OPEN_VIP, 81],
+    ])
+  })
+
+  it.each([
+    [OTHER, false],
+    [NODE, true],
+  ])('the anchor %s stands for its floating IP', async (anchor, admitsPrivate) => {
+    configure(
+      WEB,
+      `floatingIps: { provider: digitalocean, server: "1", addresses: [203.0.113.10], anchors: { 203.0.113.10: ${anchor} } }`,
+    )
+    await expectVerdicts([
+      [false, PUBLIC, anchor],
+      [admitsPrivate, UNLISTED, anchor],
+    ])
+  })
+
+  it('the lists precede the address of the interface', async () => {
+    configure(WEB)
+    sh('ip link set eth0 down; ip link set eth0 name early')
+    await dpr('node boot')
+    sh(`ip link set early name eth0 up; ip route add default dev eth0; ip address add ${NODE6}/64 dev eth0 nodad`)
+    expect(await passes(UNLISTED, NODE)).toBe(false)
+  })
+
+  it("responses to the host's UDP requests pass", async () => {
+    configure(`{ protocol: udp, port: 123, allow: [${OFFICE}] }`)
+    await expectVerdicts([[false, UNLISTED, NODE, 123, 'udp']])
+    const socket = createSocket('udp4').bind(123, NODE)
+    await once(socket, 'listening')
+    await new Promise((resolve) => {
+      socket.send('x', 999, UNLISTED, resolve)
+    })
+    socket.close()
+    expect([await passes(UNLISTED, NODE, 123, 'udp'), await passes(DENIED, NODE, 123, 'udp')]).toEqual([true, false])
+  })
+
+  it('the largest configuration fits', async () => {
+    const blocks = (i: number) => Array.from({ length: 15 }, (_, j) => `11.${i >> 8}.${i & 255}.${2 * j}`).join()
+    const service = (i: number) => `{ protocol: tcp, port: ${1_000 + i}, allow: [${OFFICE},${blocks(i)}] }`
+    configure(Array.from({ length: 1_024 }, (_, i) => service(i)).join(), VIP_MODE)
+    await expectVerdicts([
+      [true, OFFICE, VIP, 2_023],
+      [false, UNLISTED, VIP, 2_023],
+    ])
+  })
+
+  it.each([
+    ['a missing cluster key', WEB],
+    ['a misspelled list', WEB.replace('allow', 'alow')],
+    ['invalid YAML', '['],
+  ])('a start with %s installs the lists', async (_, services) => {
+    configure(WEB)
+    await dpr('node boot')
+    expect(await dpr('node stop')).toContain('lists are lifted')
+    configure(services)
+    expect(await dpr('node start')).toMatch(/lists stay in force.*\ndpr: E_/u)
+    expect([await passes(OFFICE, NODE), await passes(UNLISTED, NODE)]).toEqual([true, false])
+    expect(await dpr('status')).toContain('lists stay in force')
+    expect(await dpr('node remove')).toContain('lists are lifted')
+    expect(hasTable()).toBe(false)
+  })
+
+  it('a removed list does not return with a broken file', async () => {
+    for (const services of [WEB, '{ protocol: tcp, port: 80 }', '[']) {
+      configure(services)
+      await dpr('node boot')
+      expect(hasTable()).toBe(services === WEB)
+    }
+  })
+
+  it('a second daemon changes nothing', async () => {
+    const lock = await acquireSingleInstance()
+    onTestFinished(() => lock.release())
+    configure(WEB)
+    expect(await dpr('node start')).toContain('E_ALREADY_RUNNING')
+    expect(hasTable()).toBe(false)
+  })
+
+  it.each(['node stop', 'node open'])('dpr %s lifts the lists only for the operator', async (command) => {
+    configure(WEB)
+    await dpr('node boot')
+    expect(await dpr(command, { SERVICE_RESULT: 'success' })).toContain('lists stay in force')
+    expect(await dpr(`${command} --keep-access-lists`)).toContain('lists stay in force')
+    expect(await dpr(command)).toContain('lists are lifted')
+    expect(await passes(UNLISTED, NODE)).toBe(true)
+    expect(await dpr(command)).not.toContain('lists')
+  })
+})
