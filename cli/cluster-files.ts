@@ -9,6 +9,7 @@ const FILES = [
   'settings.json',
   'document.json',
   'lost-services.yaml',
+  'access.json',
   'bans.json',
   'weights.json',
   'hash-key.json',

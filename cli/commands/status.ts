@@ -1,4 +1,5 @@
 /** `dpr status`: shows the state of this node or the whole cluster. */
+import { dirname } from 'node:path'
 import { Command, Flags } from '@oclif/core'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import type {
@@ -17,6 +18,7 @@ import { requestFacts } from '../../node/interfaces/display/requests.ts'
 import { activeText, isPassive } from '../../node/base/role-texts.ts'
 import { selectionText } from '../../node/interfaces/display/service-texts.ts'
 import { kubernetesNames, unansweredOf } from '../../node/interfaces/display/services.ts'
+import { errnoOf } from '../../node/base/errors.ts'
 import { VERSION } from '../../node/base/version.ts'
 import { duration, someOf, volume, type Paint, mostImportant } from '../../node/base/format.ts'
 import { settledText, timeoutError, waitUntilSettled } from '../convergence-wait.ts'
@@ -52,6 +54,15 @@ export default class Status extends Command {
     }),
     nodes: Flags.string({ summary: 'also wait until at least N nodes are alive', helpValue: 'N', dependsOn: ['wait'] }),
     ...socketFlags,
+  }
+
+  override async catch(error: Error): Promise<never> {
+    if (errnoOf(error) === 'E_SOCKET_UNREACHABLE') {
+      const { areListsHeld, LISTS_HOLD } = await import('../../node/host/linux/access-table.ts')
+      const { flags } = await this.parse(Status)
+      if (await areListsHeld(dirname(flags.socket))) this.logToStderr(`dpr: ${LISTS_HOLD}`)
+    }
+    throw error
   }
 
   override async run(): Promise<void> {

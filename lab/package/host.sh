@@ -12,8 +12,10 @@ library=/usr/lib/dpr
 unpacked=$library/package
 link=/usr/local/bin/dpr
 services='dpr.service dpr-shutdown.service'
-# dpr.service pulls in this unit, so it is never enabled. postrm searches this script for its name.
+# dpr.service pulls in this unit, so it is never enabled.
 boot=dpr-boot.service
+# postrm searches this script for both names, depending on its version.
+drop_in=nftables.service.d/dpr-nftables.conf
 
 say() {
   echo "dpr: $*" >&2
@@ -169,10 +171,11 @@ case ${1:-} in
     [ "$(readlink "$link" || true)" != /usr/bin/dpr ] || rm "$link"
     [ "$1" = remove ] || exit 0
     rm -rf "$library" /usr/bin/dpr /usr/lib/systemd/system/dpr.service /usr/lib/systemd/system/dpr-shutdown.service \
-      "/usr/lib/systemd/system/$boot" /usr/lib/systemd/system/dpr.service.wants \
+      "/usr/lib/systemd/system/$boot" "/usr/lib/systemd/system/$drop_in" /usr/lib/systemd/system/dpr.service.wants \
       /usr/share/doc/dpr /usr/share/man/man8/dpr.8.gz /usr/share/man/man8/dpr-*.8.gz \
       /usr/share/bash-completion/completions/dpr /usr/share/zsh/vendor-completions/_dpr \
       /usr/share/lintian/overrides/dpr
+    rmdir "/usr/lib/systemd/system/${drop_in%/*}" 2>/dev/null || true
     ! has_systemd || systemctl daemon-reload
     ;;
   *)

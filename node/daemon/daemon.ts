@@ -13,6 +13,7 @@ import { DEVICE_ADDRESS } from '../../datapath/host/host-setup.ts'
 import type { KernelLink } from '../../system/linux/links.ts'
 import { parseIpv4 } from '../../system/ip/bytes.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
+import { AccessFollower } from '../features/access/access-follower.ts'
 import type { Host } from '../host/host.ts'
 import { AttachmentFollower } from '../host/links/attachment-follower.ts'
 import type { ConfigSource, DaemonContext } from './context.ts'
@@ -116,6 +117,7 @@ class Daemon {
   readonly #owners: OwnersWatch
   #parts: DaemonParts | undefined
   #follower: HostFollower | undefined
+  #access: AccessFollower | undefined
   #bringUp: BringUp | undefined
   #source: ServiceSource | undefined
   readonly #startedMs: number
@@ -286,7 +288,10 @@ class Daemon {
     const interfaces = new AttachmentFollower({ config, hasLocalClients, table: watched, attachments, log, warnings })
     const directories = [config.stateDirectory, config.runtimeDirectory]
     const resources = new ResourceWatch(directories, warnings, eventLog, host.resources.read)
-    const rest = { host, reloader, resources, warnings, eventLog, log }
+    const lists = config.kubernetes ? undefined : host.forwarding.accessTable?.(config.runtimeDirectory)
+    const { stateDirectory } = config
+    this.#access = lists && new AccessFollower({ table: lists, files: host.files, stateDirectory, log, warnings })
+    const rest = { access: this.#access, host, reloader, resources, warnings, eventLog, log }
     this.#rounds.start({ ...parts, cluster, metrics, follower, interfaces, ...rest })
   }
 
@@ -301,15 +306,19 @@ class Daemon {
 
   /** Shuts down as requested (restart or stop). Idempotent. @returns the errors of failed cleanup steps */
   async end(): Promise<unknown[]> {
-    const { exits, log } = this.#context
+    const { exits, host, reloader, log } = this.#context
     const { exit, by } = exits.request!
     this.#supervisor.stopping()
     if (this.#serving) await this.#leave(exit, by)
     this.#supervisor.extend(UNDO_MS)
     const failures = await this.#undoAll(exit)
     if (failures.length > 0) return failures
+    const lists = await host.forwarding.accessTable?.(reloader.config.runtimeDirectory).state()
+    const except = lists === 'installed' ? ', except the access lists, which dpr node stop lifts' : ''
     const message =
-      exit === 'restart' ? 'exited for restart; the next daemon takes over' : 'stopped; all host changes were reverted'
+      exit === 'restart'
+        ? 'exited for restart; the next daemon takes over'
+        : `stopped; all host changes were reverted${except}`
     log.info({ event: exit === 'restart' ? 'ended' : 'stopped', by }, message)
     return []
   }
@@ -353,6 +362,7 @@ class Daemon {
     this.#rounds.stop()
     this.#parts?.documentSync.close()
     await this.#follower?.stop()
+    await this.#access?.close(this.#parts!.control.clusterState)
     return this.#context.undo.undoAll(exit)
   }
 

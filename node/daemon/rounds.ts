@@ -8,6 +8,7 @@ import { HostError } from '../../system/errors.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { Host } from '../host/host.ts'
 import type { AttachmentFollower } from '../host/links/attachment-follower.ts'
+import type { AccessFollower } from '../features/access/access-follower.ts'
 import type { Cluster } from '../features/members/cluster.ts'
 import type { Forgetting } from '../features/members/forgetting.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
@@ -72,6 +73,7 @@ export interface RoundsParts {
   names: Pick<DnsUpdates, 'tick'>
   roles: Pick<RoleWatch, 'follow'>
   follower: Pick<HostFollower, 'follow' | 'isUpdated'>
+  access: Pick<AccessFollower, 'follow'> | undefined
   interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
   reloader: Pick<Reloader, 'finishWithdrawals' | 'advance'>
   resources: Pick<ResourceWatch, 'tick'>
@@ -247,6 +249,7 @@ function stateFollower(parts: RoundsParts): () => void {
     mesh?.tick({ members, version, mtu: smallestMtu(wanted), privateAddresses: privateNetwork.addresses })
     handoff.tick()
     parts.roles.follow(clusterState)
+    parts.access?.follow(clusterState)
     resets.follow(clusterState)
     follower.follow(interfaces.changeCount, nowMs)
   }

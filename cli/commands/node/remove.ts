@@ -6,11 +6,12 @@ import { existsSync, renameSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { Command } from '@oclif/core'
 import { CONTROL_SOCKET, controlGet } from '../../../node/interfaces/api/control-client.ts'
-import { configFileOf, loadConfig } from '../../../node/base/config/config.ts'
+import { configFileOf, loadConfig, loadValidSections } from '../../../node/base/config/config.ts'
 import type { ConfigFile } from '../../../node/base/config/keys.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import type { PeerJson, StatusJson } from '../../../node/base/schema/control-api.ts'
 import { setNonlocalBind } from '../../../node/host/boot/nonlocal-bind.ts'
+import { hasAccessScript } from '../../../node/host/linux/access-table.ts'
 import { deleteClusterFiles } from '../../cluster-files.ts'
 import { operatorKeyFileBeside } from '../../operator-key.ts'
 import { configFlags } from '../../socket-flags.ts'
@@ -31,7 +32,7 @@ export default class NodeRemove extends Command {
     const { flags } = await this.parse(NodeRemove)
     const file = resolve(flags.config ?? configFileOf(process.env))
     const isRemoved = !existsSync(file) && existsSync(file + SUFFIX)
-    const config = loadConfig({ file: isRemoved ? file + SUFFIX : file, env: process.env, flags: {} })
+    const config = readConfig(this, isRemoved ? file + SUFFIX : file)
     const socket = flags.socket ?? join(config.runtimeDirectory, CONTROL_SOCKET)
     const status = await refuseOtherDaemon(socket, config, file, isRemoved)
     const peers = status && (await controlGet<PeerJson[]>(socket, '/v1/peers'))
@@ -68,10 +69,22 @@ export default class NodeRemove extends Command {
   }
 }
 
+/** A broken file must not keep the operator from removing a node whose access lists are in force. */
+function readConfig(command: Pick<Command, 'warn'>, file: string) {
+  try {
+    return loadConfig({ file, env: process.env, flags: {} })
+  } catch (error) {
+    const { name, clusterKeyFile, ...rest } = loadValidSections(file, process.env)
+    if (name === undefined || clusterKeyFile === undefined || !hasAccessScript(rest.runtimeDirectory)) throw error
+    command.warn(`${file} is invalid, so key files that it names may remain`)
+    return { published: [], gossip: { otherClusterKeyFiles: [] }, ...rest, name, clusterKeyFile }
+  }
+}
+
 /** Renaming a file that the running daemon does not use would not keep that daemon from returning. */
 async function refuseOtherDaemon(
   socket: string,
-  config: ConfigFile,
+  config: Pick<ConfigFile, 'name' | 'kubernetes'>,
   file: string,
   isRemoved: boolean,
 ): Promise<StatusJson | undefined> {

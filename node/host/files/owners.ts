@@ -12,6 +12,7 @@ import { someOf } from '../../base/format.ts'
 /** Files that the daemon stores in its state and runtime directories. */
 const SECRETS = ['identity.key', 'wireguard.key', 'console.token', 'console-proxy.conf']
 const STATE_FILES = [
+  'access.json',
   'bans.json',
   'deploy.json',
   'document.json',
@@ -29,6 +30,7 @@ const STATE_FILES = [
   'settings.json',
 ]
 const RUNTIME = [
+  'access.nft',
   'connections.json',
   'control.sock',
   'datapath.bin',
