@@ -15,6 +15,7 @@ import { EVENT_TYPES } from '../../node/base/event-log.ts'
 import { checkedServices } from '../../node/features/health/checks/checked-services.ts'
 import { valueFullAt } from '../../node/features/health/load/own-load.ts'
 import { configSchema, LOAD_SOURCES, flowsFullAt } from '../../node/base/config/keys.ts'
+import { serveConfig } from '../../node/interfaces/configuration/routes.ts'
 import { convergenceRoutes } from '../../node/interfaces/convergence/convergence.ts'
 import { clusterQueryRoutes } from '../../node/interfaces/cluster-query/routes.ts'
 import { pathTestRoutes } from '../../node/interfaces/doctor/path-test.ts'
@@ -168,6 +169,7 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
     ...healthRoutes(stub, stub),
     ...clusterQueryRoutes(stub, stub),
     ...convergenceRoutes(stub),
+    ...serveConfig({ host: stub, file: () => ({}), membership: { onAsk: () => undefined } } as never).routes,
     ...pathTestRoutes(stub),
     ...new DaemonConsole(stub).routes,
   }
