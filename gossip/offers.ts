@@ -65,6 +65,15 @@ export function countOffers(offers: Uint8Array): number {
   return (offers.length - 1) / offers[0]!
 }
 
+/** Whether two members have the same ids and digests. */
+export function haveSameDefinitions(a: Uint8Array, b: Uint8Array): boolean {
+  if (countOffers(a) !== countOffers(b)) return false
+  for (let inA = 1, inB = 1; inA < a.length; inA += a[0]!, inB += b[0]!) {
+    for (let i = 0; i < STATE; i++) if (a[inA + i] !== b[inB + i]) return false
+  }
+  return true
+}
+
 export function offerIds(offers: Uint8Array): number[] {
   return Array.from({ length: countOffers(offers) }, (_, i) => readNumber(offers, 1 + i * offers[0]!, OFFER_ID_BYTES))
 }

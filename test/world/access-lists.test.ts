@@ -87,3 +87,14 @@ it('an applied change raises no warning, unless a node does not follow', { tags:
     expect(await c.warnings(['h1'])).toMatch(/h3 has operatorKeys [^]*web: allow differs on h3; .* dpr config apply/u)
   }),
 )
+
+it('the key is named for a node that returns with its old file', { tags: 'long' }, () =>
+  inCluster({ config: { services: [WEB] } }, async (c) => {
+    const boot = c.powerOff('h1')
+    await setServices(c, ['h2', 'h3'], { ...WEB, allow })
+    await c.pass(10_000)
+    boot()
+    await c.pass(6_000)
+    expect(await c.warnings(['h2'])).toContain('web: allow differs on h1')
+  }),
+)

@@ -3,7 +3,7 @@
  * peer is asked for the name and for a hash of each key. Nothing is requested while the digests match.
  */
 import { z } from 'zod'
-import { findOffer } from '../../../gossip/offers.ts'
+import { findOffer, haveSameDefinitions } from '../../../gossip/offers.ts'
 import type { MemberRecord } from '../../../gossip/types.ts'
 import type { Condition } from '../../base/conditions/condition.ts'
 import { Memo } from '../../base/memo.ts'
@@ -47,6 +47,7 @@ export class PeerServices {
   readonly #asked = new Set<string>()
   /** By node id: the hashes of both nodes' documents, and the end of their grace period. */
   #documents = new Map<string, { hashes: string; untilMs: number }>()
+  readonly #differs = new Memo<boolean>()
   readonly #conditions = new Memo<Condition[]>()
   /** The conditions are computed again at this time. */
   #dueMs = Infinity
@@ -70,8 +71,20 @@ export class PeerServices {
     const key = `${peer.id} ${id} ${digest}`
     const known = this.#responses.get(key)
     if (known !== undefined && this.#nowMs() < known.retryMs) this.#dueMs = Math.min(this.#dueMs, known.retryMs)
-    else if (!this.#asked.has(peer.id) && this.#asked.size < REQUESTS_MAX) void this.#ask(peer.id, id, digest, key)
+    else if (!this.#asked.has(peer.id) && this.#asked.size < REQUESTS_MAX) void this.#ask(peer, id, digest, key)
     return known === undefined ? 'pending' : known.keys
+  }
+
+  /** Sends the requests that the next status needs. Call it once per second. */
+  tick(clusterState: ClusterState, isShared: boolean): void {
+    const { members, membershipState, self } = clusterState
+    const own = self.member.record.offers
+    const differs = this.#differs.get([membershipState], () =>
+      members.some(
+        ({ status, record: { offers } }) => status === 'alive' && own && offers && !haveSameDefinitions(own, offers),
+      ),
+    )
+    if (differs) this.conditions(clusterState, isShared)
   }
 
   /** @param isShared whether this node's services come from the shared document */
@@ -100,13 +113,18 @@ export class PeerServices {
     })
   }
 
-  async #ask(peer: string, id: number, digest: number, key: string): Promise<void> {
+  async #ask({ id: peer, document }: MemberRecord, id: number, digest: number, key: string): Promise<void> {
     this.#asked.add(peer)
     const response = await askPeer(this.#membership, peer, SERVICE_KEYS_QUERY, { id })
     const keys = response !== 'older version' && response?.digest === digest ? response : undefined
     this.#asked.delete(peer)
     if (this.#responses.size >= RESPONSES_MAX) this.#responses.delete(this.#responses.keys().next().value!)
-    const retryMs = keys ? Infinity : response === 'older version' ? RETRY_MS.older : RETRY_MS.failed
+    // A starting node has no handler yet, like an older one.
+    const retryMs = keys
+      ? Infinity
+      : response === 'older version' && document === undefined
+        ? RETRY_MS.older
+        : RETRY_MS.failed
     this.#responses.set(key, { keys, retryMs: this.#nowMs() + retryMs })
     this.#version++
   }
