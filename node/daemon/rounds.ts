@@ -175,6 +175,7 @@ export class Rounds {
       keptVips.tick()
       configWatch?.tick()
       evidence.tick()
+      control.peerServices.tick(clusterState, reloader.isShared)
       privateNetwork.tick(clusterState)
       const version = `${clusterState.engine.paths?.version} ${clusterState.version}`
       if (version !== pathsVersion) pathLog.update(pathsJson(clusterState))
