@@ -2,11 +2,11 @@
  * A backend node drops the clients that its access list excludes. To an entry node without that list, they look like
  * failures of the backend node (docs/design/ejection.md#differing-access-lists).
  */
-import type { HandshakeCounts } from '../../../../datapath/datapath.ts'
-import type { ClusterState } from '../../../state/cluster-state.ts'
-import { differingKeys, hashesOf, hasOtherSettings } from '../../../state/services/advertised.ts'
-import type { PeerServices } from '../../members/peer-services.ts'
-import { serviceOfRow } from './ejector.ts'
+import type { HandshakeCounts } from '../../../datapath/datapath.ts'
+import type { ClusterState } from '../../state/cluster-state.ts'
+import { differingKeys, hashesOf, hasOtherSettings } from '../../state/services/advertised.ts'
+import type { PeerServices } from './peer-services.ts'
+import { serviceOfRow } from '../health/ejection/ejector.ts'
 
 /** Removes the unanswered handshakes of the backend nodes that have other access lists than this node. */
 export function withoutExcludedClients(
