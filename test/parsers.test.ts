@@ -39,7 +39,7 @@ import * as responses from '../node/features/health/responses/messages.ts'
 import * as deploy from '../node/features/maintenance/deploy/messages.ts'
 import { PEERS_MAX, readPathTestResponse, TOPIC_PATH_TEST } from '../node/interfaces/doctor/path-test-messages.ts'
 import { TOPIC_HANDSHAKE } from '../node/features/health/ejection/diagnosis.ts'
-import { SERVICE_KEYS_QUERY } from '../node/features/members/peer-services.ts'
+import { SERVICE_KEYS_QUERY } from '../node/features/access/peer-services.ts'
 import { decodePorts, encodePorts } from '../node/features/kubernetes/port-reports.ts'
 import {
   acceptedFlows,
