@@ -61,7 +61,7 @@ export default class NodeStart extends Command {
     )
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
     const { linuxHost } = await import('../../../node/host/linux/linux-host.ts')
-    const source = { path: flags.config ?? configFileOf(process.env), read }
+    const source = { path: file, read }
     const code = await runDaemon(linuxHost(host), config, source, isSupervised(process.env, flags.supervised), early)
     // Exit explicitly, because libp2p leaves a timer running. Waiting for the timer would delay a restart by a second.
     process.exit(code)
