@@ -11,6 +11,8 @@ import { GossipError } from '../errors.ts'
 const HEADER = '/key/swarm/psk/1.0.0/'
 const ENCODING = '/base16/'
 const KEY_BYTES = 32
+/** Maximum number of active keys. A rotation needs two. */
+export const KEYS_MAX = 4
 
 /** Generates the contents of a new key file, including the final newline. */
 export function generateClusterKey(): string {

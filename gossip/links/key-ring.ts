@@ -16,7 +16,7 @@ import type { ConnectionProtector, Logger, MessageStream, MultiaddrConnection } 
 import { AbstractMultiaddrConnection, byteStream, type SendResult } from '@libp2p/utils'
 import { Socket } from 'node:net'
 import xsalsa20 from 'xsalsa20'
-import { parseClusterKey } from './cluster-key.ts'
+import { KEYS_MAX, parseClusterKey } from './cluster-key.ts'
 import { enableFastPath } from './direct-streams.ts'
 import { GossipError } from '../errors.ts'
 import type { DialStage } from '../network.ts'
@@ -25,8 +25,6 @@ import type { DialStage } from '../network.ts'
 const NONCE_BYTES = 24
 /** The multistream-select 1.0 header that both ends send first: a length byte and the protocol line. */
 const MULTISTREAM_HEADER = Buffer.from('\x13/multistream/1.0.0\n', 'latin1')
-/** Maximum number of active keys. A rotation needs two. */
-export const KEYS_MAX = 4
 /** Default handshake timeout, used if the caller passes no abort signal. */
 const HANDSHAKE_MS = 1_000
 /** Maximum bytes buffered before the nonce and header are read. A normal peer sends about 60 bytes and then waits. */

@@ -202,6 +202,7 @@ export class Libp2pNetwork implements Network {
     const below = dialled.connection
     try {
       const probe = await below.newStream(PROBE_PROTOCOL, { signal })
+      if (!this.#keys.isCurrent(below)) throw new Error('the key was removed during the handshake')
       return { ok: true, connection: this.#wrap(below, probe, address) }
     } catch {
       abortConnection(below, 'no probe stream')
@@ -214,6 +215,8 @@ export class Libp2pNetwork implements Network {
       probe.abort(new Error('duplicate probe stream'))
       return
     }
+    // `setKeys` does not see a connection that has no probe stream yet.
+    if (!this.#keys.isCurrent(below)) return abortConnection(below, 'the key was removed during the handshake')
     const connection = this.#wrap(below, probe, addressOfPeer(below.remoteAddr))
     this.#shared.handlers.opened(connection)
     connection.begin()

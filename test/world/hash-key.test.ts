@@ -89,6 +89,20 @@ describe('the hash key', { tags: 'long' }, () => {
     }),
   )
 
+  it('returns to a node that has lost it and starts alone', () =>
+    inCluster({ ...SETUP, nodes: 2 }, async (c) => {
+      const { oldKey } = await rotate(c, 'h1')
+      await c.pass(10_000)
+      const heal = c.partition(['h2'])
+      c.crash('h2')()
+      c.node('h2').disk.delete(FILE)
+      await c.pass(1_000)
+      await c.within(SETTLE_MS, () => c.node('h2').daemon!.isReady)
+      await c.pass(100)
+      heal()
+      await c.within(SETTLE_MS, async () => (await c.status('h2')).hashKey === oldKey)
+    }))
+
   it('does not follow a single node', () =>
     inCluster(SETUP, async (c) => {
       const before = await placement(c)

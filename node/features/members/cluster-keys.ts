@@ -10,7 +10,7 @@ import type { Config } from '../../base/config/keys.ts'
 import type { Files } from '../../host/files.ts'
 import type { KeyFile } from '../../host/files/private-file.ts'
 import { mdnsTag } from '../../host/mdns/mdns-records.ts'
-import { clusterKeyText, parseClusterKey, generateClusterKey } from '../../../gossip/links/cluster-key.ts'
+import { clusterKeyText, KEYS_MAX, parseClusterKey, generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import { NodeError } from '../../base/errors.ts'
 import { readHashKeyFile, readRotationFile, type HashKey } from './key-state.ts'
 
@@ -64,7 +64,7 @@ export function readClusterKeys(
   const rotation = readRotationFile(files, config.stateDirectory)
   const isRotating = rotation.during.includes(digestOf(secret))
   if (isRotating) all.push(...rotation.secrets.map((digits) => Buffer.from(digits, 'hex')))
-  const secrets = [...new Map(all.map((one) => [digestOf(one), one])).values()]
+  const secrets = [...new Map(all.map((one) => [digestOf(one), one])).values()].slice(0, KEYS_MAX)
   const fingerprints = secrets.map((one) => digestOf(one).slice(0, FINGERPRINT_DIGITS))
   const probeKeys = secrets.map((one) => new Uint8Array(hkdfSync('sha256', one, '', 'dpr flow hash', HASH_KEY_BYTES)))
   const { key, origin, clusterKeys } = readHashKeyFile(files, config.stateDirectory)

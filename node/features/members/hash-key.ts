@@ -57,7 +57,7 @@ export class HashKeyAgreement {
       membership.onAsk(TOPIC_HASH_KEY, () => cluster.hashKey.bytes),
       membership.onEvent((event) => {
         if (event.type === 'forgotten') this.#votes.delete(event.id)
-        else if (!('member' in event) || (!this.#note(event.member) && event.type !== 'status')) return
+        else if ('member' in event) this.#note(event.member)
         this.#schedule(0)
       }),
     ]
@@ -97,11 +97,8 @@ export class HashKeyAgreement {
     return conditions
   }
 
-  /** @returns whether the member's vote has changed */
-  #note({ self, record: { id, hashKey } }: Member): boolean {
-    if (self || hashKey === undefined || this.#votes.get(id) === hashKey) return false
-    this.#votes.set(id, hashKey)
-    return true
+  #note({ self, record: { id, hashKey } }: Member): void {
+    if (!self && hashKey !== undefined) this.#votes.set(id, hashKey)
   }
 
   #isUnanimous(): boolean {

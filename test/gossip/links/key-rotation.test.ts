@@ -7,8 +7,7 @@ import { yamux } from '@libp2p/yamux'
 import { multiaddr } from '@multiformats/multiaddr'
 import { createLibp2p, type Libp2p } from 'libp2p'
 import { afterEach, describe, expect, test } from 'vitest'
-import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
-import { KEYS_MAX } from '../../../gossip/links/key-ring.ts'
+import { generateClusterKey, KEYS_MAX } from '../../../gossip/links/cluster-key.ts'
 import { Libp2pNetwork } from '../../../gossip/links/libp2p-network.ts'
 import type { DialOutcome, PeerConnection } from '../../../gossip/network.ts'
 import { probeSeeds } from '../../../gossip/links/seeds.ts'
@@ -174,6 +173,20 @@ describe('two key rings', () => {
     expect(a.network.setKeys([NEW])).toEqual(first.ok ? [first.connection] : [])
     expect(c.network.setKeys([NEW])).toEqual([])
     expect(second.ok).toBe(true)
+  })
+
+  test.each([0, 1])('close a connection whose key is removed during the handshake, at end %i', async (end) => {
+    const ends = [await listen(OLD), await listen(OLD)] as const
+    const [a, b] = ends
+    await new Promise((resolve) => {
+      a.network.dial(b.address, 60_000, resolve, (stage) => {
+        if (stage === 'answered') ends[end]!.network.setKeys([NEW])
+      })
+    })
+    // `setKeys` returns the connections that use another key.
+    const other = ends[1 - end]!.network
+    await until('closed', () => other.connectionsByKey()[0] === 0 || ends[end]!.network.setKeys([NEW]).length > 0)
+    expect(ends[end]!.network.setKeys([NEW])).toEqual([])
   })
 
   test('reject zero keys, too many keys and invalid keys', async () => {
