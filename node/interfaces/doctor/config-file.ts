@@ -9,7 +9,7 @@ import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
 import { withStoredDocument } from '../../features/configuration/document-file.ts'
-import { readClusterKeyFile } from '../../features/members/cluster-keys.ts'
+import { readClusterKeyFile, rereadClusterKeys } from '../../features/members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../../host/files/owners.ts'
 import { checkCredentials } from '../../host/dns/open.ts'
 import { checkCredentials as checkProviderKey } from '../../host/floating-ips/open.ts'
@@ -42,12 +42,14 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     if (!(error instanceof NodeError)) throw error
     return { file, valid: false, problems: error.problems, notes }
   }
-  const keys = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
+  const keys = config.gossip.otherClusterKeyFiles
+  const withOneKey = { ...config, gossip: { ...config.gossip, otherClusterKeyFiles: [] } }
   const services = [config, withStoredDocument(linuxFiles, config)].flatMap((one) =>
     localServices(one, serviceTableOf(one)),
   )
   const authorities = [...new Set(services.flatMap(({ check }) => check?.ca ?? []))]
   const others = [
+    validateReferencedFile(() => rereadClusterKeys(linuxFiles, withOneKey)),
     ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(linuxFiles, path))),
     ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
     ...(config.names === undefined ? [] : [validateReferencedFile(() => checkCredentials(config.names!))]),
