@@ -35,13 +35,13 @@ describe('distribution', { tags: 'long' }, () => {
     [20, 3_000],
   ])('puts a change in force on %i nodes within %i ms', (nodes, ms) =>
     inCluster({ ...THREE, nodes }, async (c) => {
-      expect((await c.status('h2')).configuration).toEqual({ source: 'file', document: null })
+      expect((await c.status('h2')).configuration).toEqual({ source: 'files', document: null })
       const { hash } = await applyOn(c, 'h1', marked(1))
       await untilMark(c, ms, 1)
       expect((await c.status('h2')).configuration).toMatchObject({ source: 'document', document: { version: 1, hash } })
       await applyOn(c, 'h3', null)
       await untilMark(c, ms, 0)
-      expect((await c.status('h2')).configuration).toMatchObject({ source: 'file', document: { version: 2 } })
+      expect((await c.status('h2')).configuration).toMatchObject({ source: 'files', document: { version: 2 } })
     }),
   )
 

@@ -12,7 +12,7 @@ import { signedTextSchema, verifyText, type SignedText } from './operator-key.ts
 export const PAGE_BYTES = 61_440
 const HASH_BYTES = 16
 /** A header with all ancestors takes 1.7 KB. */
-export const HEADER_LIMITS = { bytes: 8_192, values: 64 }
+const HEADER_LIMITS = { bytes: 8_192, values: 64 }
 
 /** A header with a correct signature, whose signer may be untrusted. */
 export type VerifiedHeader = DocumentHeader & { readonly signed: SignedText }

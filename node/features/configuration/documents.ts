@@ -144,10 +144,10 @@ export class Documents {
   status(): ConfigurationJson {
     const { current, isInForce: inForce, isSaved: saved } = this
     if (current === undefined)
-      return { source: this.#options.reloader.config.kubernetes ? 'kubernetes' : 'file', document: null }
+      return { source: this.#options.reloader.config.kubernetes ? 'kubernetes' : 'files', document: null }
     const { version, hash, by, signedAtMs, services } = current
     return {
-      source: services === null ? 'file' : 'document',
+      source: services === null ? 'files' : 'document',
       document: { version, hash, by, signedAtMs, inForce, saved },
     }
   }
@@ -187,6 +187,7 @@ export class Documents {
       this.#saved = stored
       try {
         // A peer's document may have arrived during the write.
+        if (document.hash === this.current?.hash) return
         this.#checkSuccessor(document)
         this.#adopt(stored)
       } finally {
