@@ -202,7 +202,7 @@ function servicesText({ services = [], serviceSettings, conditions = [], evidenc
 function sourceRows({ configuration }: StatusJson): [string, string][] {
   if (configuration === undefined || configuration.source === 'kubernetes') return []
   const { source, document } = configuration
-  if (source === 'file' || document === null) return [['services from', "this node's file"]]
+  if (source === 'files' || document === null) return [['services from', "this node's file"]]
   return [['services from', `shared document, version ${document.version}${document.inForce ? '' : ', being applied'}`]]
 }
 

@@ -544,7 +544,7 @@ export interface StatusJson {
 
 export interface ConfigurationJson {
   /** Where the node's services come from. */
-  source: 'file' | 'document' | 'kubernetes'
-  /** The node's shared document. After `dpr config reset`, there is one although the source is `file`. */
+  source: 'files' | 'document' | 'kubernetes'
+  /** The node's shared document. After `dpr config reset`, there is one although the source is `files`. */
   document: { version: number; hash: string; by: string; signedAtMs: number; inForce: boolean; saved: boolean } | null
 }
