@@ -5,27 +5,26 @@
  */
 import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { isAlias, isMap, isScalar, isSeq, parseDocument, visit, type Document, type Node } from 'yaml'
-import type { z } from 'zod'
 import { NodeError, errnoOf, remedyForUnreadable, type Problem } from '../errors.ts'
 import { decodeText, escapeInvisible } from '../text.ts'
-import { nearest } from './did-you-mean.ts'
+import { describeFindings, PROBLEMS_SHOWN_MAX, shortened, shown, type Place } from './findings.ts'
 import type { KeyFlag } from './key-notes.ts'
-import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, kubernetesConfigSchema, type ConfigFile } from './keys.ts'
+import { CONFIG_FILE_DEFAULT, KEYS, configSchema, kubernetesConfigSchema, type ConfigFile } from './keys.ts'
 import { withPoolRanges } from './kubernetes-keys.ts'
 import { splitReference, withNamedCheck } from './named-checks.ts'
 import type { KeyPath, RuleProblem, Sections } from './rule.ts'
 import { checkRules } from './rules.ts'
 import { formatService, remedyForService } from './service-syntax.ts'
-import { isMapping, withStandardSpelling } from './spellings.ts'
+import { deepFreeze, valueAt } from './tree.ts'
+import { withStandardSpelling } from './spellings.ts'
 import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
 
+export { valueAt }
+
 /** Maximum file size. A configuration has only a few dozen lines, so a file above this size cannot be one. */
 const CONFIG_BYTES_MAX = 1_048_576
-/** Maximum number of errors shown. More errors usually mean that the wrong file was given. */
-const PROBLEMS_SHOWN_MAX = 50
-const VALUE_CHARACTERS_MAX = 60
 const REASON_CHARACTERS_MAX = 200
 /** Maximum depth of nested YAML aliases. A hand-written file has one or two levels. */
 const ALIAS_DEPTH_MAX = 16
@@ -190,12 +189,6 @@ export function invalid(name: string, problems: readonly Problem[]): NodeError {
   return new NodeError('E_CONFIG_INVALID', `${name}: ${count}`, { problems: problems.slice(0, PROBLEMS_SHOWN_MAX) })
 }
 
-export function deepFreeze<T>(value: T): T {
-  if (typeof value !== 'object' || value === null) return value
-  for (const child of Object.values(value)) deepFreeze(child)
-  return Object.freeze(value)
-}
-
 export function readText(
   path: string,
   kind: 'configuration' | 'services' = 'configuration',
@@ -231,18 +224,6 @@ export function readText(
 }
 
 // -- YAML parsing and source locations --------------------------------------------------------------------------------
-
-export interface Place {
-  /** Returns the location of a value: `FILE:LINE:COLUMN`, `from DPR_NAME` or `from --name`. */
-  where(at: KeyPath): string
-  /** Returns the location of the key rather than its value. Used to report unknown keys. */
-  whereKey(at: KeyPath): string
-  /**
-   * Detects a decimal comma that YAML parsed as a separator. For example, `{ tolerance: 0,05 }` yields an unknown key
-   * 5, for which this function returns `0.05`.
-   */
-  decimal(at: KeyPath): string | undefined
-}
 
 /** Parses YAML. On a syntax error, returns only the errors, because nothing else can be validated. */
 export function parseYaml(text: string, at: At): { value: unknown; place: Place } | { problems: Problem[] } {
@@ -437,120 +418,4 @@ const convert = {
 /** Splits a list given in a flag or variable at commas, semicolons and whitespace. No item can contain these. */
 export function items(given: string): string[] {
   return given.split(/[\s,;]+/u).filter((item) => item !== '')
-}
-
-// -- error messages, formatted as LOCATION: KEY is VALUE; FIX ---------------------------------------------------------
-
-/** An error that the schema or a rule has found. */
-export type Finding = z.core.$ZodIssue | RuleProblem
-
-/** Describes the findings, up to one more than are shown. @param tree the values as written, with their references */
-export function describeFindings(findings: readonly Finding[], tree: unknown, place: Place): Problem[] {
-  const seen = new Set<string>()
-  const describe = (found: Finding): Problem[] => {
-    if ('because' in found) return [ruleProblem(found, tree, place)]
-    // A value of the wrong type also fails the key's other checks, and those errors add no information.
-    const key = JSON.stringify(found.path)
-    if (seen.has(key)) return []
-    seen.add(key)
-    return issueProblems(found, found.path, tree, place)
-  }
-  return findings
-    .values()
-    .flatMap(describe)
-    .take(PROBLEMS_SHOWN_MAX + 1)
-    .toArray()
-}
-
-/** Converts one schema issue to errors. An issue about unknown keys yields one error per key. */
-function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, place: Place): Problem[] {
-  if (issue.code === 'unrecognized_keys') {
-    return issue.keys.slice(0, PROBLEMS_SHOWN_MAX + 1).map((key) => unknownKeyProblem(key, path, place))
-  }
-  const value = valueAt(tree, path)
-  const key = keyText(path)
-  if (value === null) {
-    const isSection = knownKeys(path).length > 0
-    const message = `${place.whereKey(path)}: ${key} has ${isSection ? 'no nested keys' : 'no value'}`
-    return [{ message, remedy: isSection ? 'indent its keys below it, or remove the line' : issue.message }]
-  }
-  const what =
-    value === undefined
-      ? `${key} is missing`
-      : path.length === 0
-        ? 'this is not a YAML mapping'
-        : `${key} is ${shown(value)}`
-  return [{ message: `${place.where(path)}: ${what}`, remedy: issue.message }]
-}
-
-function ruleProblem(found: RuleProblem, tree: unknown, place: Place): Problem {
-  const { path, because, remedy } = found
-  const value = valueAt(tree, path)
-  const use = path[2] === 'check' && value === undefined ? valueAt(tree, [...path.slice(0, 3), 'use']) : undefined
-  // The values of a named check may be secret.
-  const what =
-    use !== undefined
-      ? because === ''
-        ? `missing in the check ${shown(use)}`
-        : `set by the check ${shown(use)}, ${because}`
-      : value === undefined && because === ''
-        ? 'missing'
-        : `${shown(value)}, ${because}`
-  return { message: `${place.where(path)}: ${keyText(path)} is ${what}`, remedy }
-}
-
-function unknownKeyProblem(key: string, parent: KeyPath, place: Place): Problem {
-  const known = [...knownKeys(parent), ...(parent[2] === 'check' ? ['use'] : [])]
-  const guess = nearest(key, known)
-  const path = [...parent, key]
-  const decimal = place.decimal(path)
-  if (decimal !== undefined) {
-    const message = `${place.whereKey(path)}: ${key} is parsed as a separate key because it follows a comma`
-    return { message, remedy: `use a decimal point: ${decimal}` }
-  }
-  const sections = parent.length > 0 ? [] : known.filter((section) => knownKeys([section]).includes(key))
-  const [section, ...inner] = key.split('.')
-  let remedy = `use one of ${known.join(', ')}`
-  // The user wrote a dotted key such as `gossip.port`. Messages and the manual use that notation, but the file needs
-  // nested keys.
-  if (inner.length > 0 && known.includes(section!)) remedy = `nest ${shortened(inner.join('.'))} under ${section}`
-  else if (sections.length > 0) remedy = `indent it under ${sections.join(' or ')}`
-  else if (guess !== undefined) remedy = `did you mean ${keyText([...parent, guess])}?`
-  return { message: `${place.whereKey(path)}: ${keyText(path)} is not a known key`, remedy }
-}
-
-/** Formats a key path for messages, such as `gossip.seeds[0]`. */
-export function keyText(path: KeyPath): string {
-  return path
-    .map((step, index) =>
-      typeof step === 'number' ? `[${step}]` : `${index === 0 ? '' : '.'}${shortened(String(step))}`,
-    )
-    .join('')
-}
-
-export function valueAt(tree: unknown, path: KeyPath): unknown {
-  let value = tree
-  for (const step of path) {
-    if (typeof value !== 'object' || value === null || !Object.hasOwn(value, step)) return undefined
-    value = (value as Record<PropertyKey, unknown>)[step]
-  }
-  return value
-}
-
-function shown(value: unknown): string {
-  if (typeof value === 'number') return String(value)
-  // Each value takes a character, so the rest is never shown. It may be circular, or nested too deeply for the stack.
-  let count = 0
-  const head = (one: unknown): unknown => {
-    if (count++ > VALUE_CHARACTERS_MAX) return 0
-    if (Array.isArray(one)) return one.slice(0, VALUE_CHARACTERS_MAX).map(head)
-    if (!isMapping(one)) return one
-    return Object.fromEntries(Object.entries(one).map(([key, child]) => [key, head(child)]))
-  }
-  return shortened(JSON.stringify(head(value)) ?? 'undefined')
-}
-
-function shortened(whole: string): string {
-  const text = escapeInvisible(whole.slice(0, VALUE_CHARACTERS_MAX + 1))
-  return text.length > VALUE_CHARACTERS_MAX ? `${text.slice(0, VALUE_CHARACTERS_MAX)}…` : text
 }

@@ -3,7 +3,7 @@
  * come from any member, so the work is linear in its size. Pure.
  */
 import { z } from 'zod'
-import type { Finding } from './config.ts'
+import type { Finding } from './findings.ts'
 import { hasCredentials, MISSING_CHECK, splitReference, type Check } from './named-checks.ts'
 import type { KeyPath, RuleProblem, ServiceEntry } from './rule.ts'
 import { PREFIXES_MAX as LIST_MAX, SERVICES_MAX, servicesSchema, VIPS_MAX } from './service-keys.ts'

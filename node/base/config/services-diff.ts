@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { z } from 'zod'
 import { nameOfEntry } from './ports.ts'
 import { servicesSchema } from './service-keys.ts'
-import { inlineYaml } from './services-file.ts'
+import { inlineYaml } from './services-yaml.ts'
 import { isMapping, type Mapping } from './spellings.ts'
 
 /** Limits of the text. The data is complete. */

@@ -1,7 +1,8 @@
 /** The services file, which `dpr config apply` reads and `dpr config show` writes: `services` in YAML or JSON. */
 import { someOf } from '../format.ts'
 import { escapeInvisible } from '../text.ts'
-import { describeFindings, invalid, keyText, locator, parseYaml, readText, type At, type Place } from './config.ts'
+import { invalid, locator, parseYaml, readText, type At } from './config.ts'
+import { describeFindings, keyText, type Place } from './findings.ts'
 import { nearest } from './did-you-mean.ts'
 import { knownKeys } from './keys.ts'
 import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'

@@ -1,6 +1,6 @@
 /** Converts between the services of a shared document and those of one node (docs/design/configuration.md). Pure. */
 import type { Problem } from '../errors.ts'
-import { deepFreeze, describeFindings } from './config.ts'
+import { describeFindings } from './findings.ts'
 import type { ConfigFile } from './keys.ts'
 import { isPrivateCheck, namesOfCheck, withNamedCheck, type Check } from './named-checks.ts'
 import { nameOfEntry } from './ports.ts'
@@ -8,6 +8,7 @@ import type { KeyPath, Sections, ServiceEntry } from './rule.ts'
 import { selects } from './selectors.ts'
 import { canonicalEntry, readEntries, unsharedParts } from './service-entries.ts'
 import { applicableServices, ruleProblems } from './service-fallback.ts'
+import { deepFreeze } from './tree.ts'
 
 /** Returns the services of a node's file in canonical form. Checks that must stay on the node become references. */
 export function shareableServices(config: Pick<ConfigFile, 'services' | 'checks'>): unknown[] {

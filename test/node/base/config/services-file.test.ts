@@ -9,9 +9,9 @@ import { diffLines, diffServices } from '../../../../node/base/config/services-d
 import {
   loadServicesFile,
   parseServicesFile,
-  renderServices,
   SERVICES_FILE_BYTES_MAX,
 } from '../../../../node/base/config/services-file.ts'
+import { renderServices } from '../../../../node/base/config/services-yaml.ts'
 import { resolveServices } from '../../../../node/base/config/shared-services.ts'
 import { errorLines } from '../../../../node/base/errors.ts'
 import { MINIMAL, withLine } from './config-fixtures.ts'
