@@ -1,7 +1,7 @@
 /** `dpr config show`: prints the services in force, in the form that `dpr config apply` reads. */
 import { Command, Flags } from '@oclif/core'
 import { loadConfig } from '../../../node/base/config/config.ts'
-import { renderServices } from '../../../node/base/config/services-file.ts'
+import { renderServices } from '../../../node/base/config/services-yaml.ts'
 import { shareableServices } from '../../../node/base/config/shared-services.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import { loadDocument } from '../../../node/features/configuration/document-file.ts'
