@@ -1,20 +1,8 @@
 /** `dpr config check --pid`: finds out whether this version would start in place of a running daemon of any version. */
 import { readFileSync } from 'node:fs'
 import { Parser } from '@oclif/core'
-import { hostOf } from '../gossip/endpoint.ts'
-import { probeSeeds } from '../gossip/links/seeds.ts'
 import { configFileOf, loadConfig } from '../node/base/config/config.ts'
-import type { ConfigFile } from '../node/base/config/keys.ts'
-import { hostAddress } from '../node/base/config/placeholder.ts'
 import { NodeError, errnoOf, exitCodeOf, problemsOf } from '../node/base/errors.ts'
-import { readDocument } from '../node/features/configuration/document-file.ts'
-import { checkStartFiles } from '../node/features/configuration/start-files.ts'
-import { checkSeeds } from '../node/daemon/join.ts'
-import { resolveSeeds } from '../node/features/members/seed-names.ts'
-import { attachmentsAtStart } from '../node/host/links/host-facts.ts'
-import { HostTable } from '../node/host/links/host-table.ts'
-import { linuxFiles } from '../node/host/linux/files.ts'
-import { lookupName } from '../node/host/linux/name-lookup.ts'
 import type { FileVerdict } from '../node/interfaces/doctor/config-file.ts'
 import NodeStart from './commands/node/start.ts'
 import { overrideValues } from './override-flags.ts'
@@ -24,6 +12,7 @@ export async function checkRestart(pid: number): Promise<FileVerdict> {
   const { words, env } = enterProcess(pid)
   const { flags } = await Parser.parse(words, { flags: NodeStart.flags })
   const file = flags.config ?? configFileOf(env)
+  const { checkStart } = await import('../node/daemon/start-check.ts')
   try {
     await checkStart(loadConfig({ file, env, flags: overrideValues('start', flags) }))
     return { file, valid: true, problems: [], notes: [] }
@@ -32,23 +21,6 @@ export async function checkRestart(pid: number): Promise<FileVerdict> {
     if (exitCodeOf(error) === 1) throw error
     return { file, valid: false, problems: problemsOf(error), notes: [] }
   }
-}
-
-/** Runs the steps of a start that depend on the configuration and change nothing. */
-async function checkStart(config: ConfigFile): Promise<void> {
-  const isShared = Boolean(readDocument(linuxFiles, config.stateDirectory)?.services)
-  const keys = checkStartFiles(linuxFiles, config, isShared)
-  const table = new HostTable(config)
-  table.open()
-  try {
-    attachmentsAtStart(config, table.read())
-  } finally {
-    table.close()
-  }
-  const { endpoints } = await resolveSeeds(config.gossip.seeds, lookupName)
-  const own = [hostAddress(config), config.nodeAddressIpv6, config.reachedAt]
-  const seeds = endpoints.filter((seed) => !own.includes(hostOf(seed)))
-  await checkSeeds({ probeSeeds }, seeds, config, keys.contents)
 }
 
 /** Changes to the daemon's working directory. @returns its environment, and its arguments after `node start` */

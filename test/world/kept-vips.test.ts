@@ -56,6 +56,7 @@ describe('a VIP that no file lists', { tags: 'long' }, () => {
         await expectServed(c, ['h1'])
         expect(await c.get<PeerJson[]>('h2', 'peers')).toHaveLength(2)
       }
+      expect(await forget(c, 'h2', 'h1')).toMatchObject({ kept: [{ address: VIP, by: 'h1' }], retired: [] })
       await powerCycle(c)
       expect(await c.post('h1', 'reload')).toEqual({ changed: [], needRestart: [] })
       await expectServed(c, ['h1'])

@@ -30,16 +30,20 @@ export default class PeersForget extends Command {
     const answer = await controlPost<ForgetJson>(flags.socket, '/v1/peers/forget', body)
     if (flags.json) return this.log(jsonText(answer))
     const { kept = [], retired } = answer
-    const ofOlder = '; VIPs that no other node has configured will be released in ten seconds'
-    this.log(`${args.name} removed${retired === undefined ? ofOlder : ''}`)
-    for (const vip of retired ?? [])
-      this.log(`VIP ${vip} is retired, and stops answering in ten seconds; to keep it, repeat the command with --undo`)
-    for (const { address, by } of kept) {
-      this.log(
-        `VIP ${address} stays in service, although no configuration lists it; add it to published on one node and ` +
+    const outcomes = [
+      ...(retired?.map(
+        (vip) =>
+          `VIP ${vip} is retired, and stops answering in ten seconds; to keep it, repeat the command with --undo`,
+      ) ??
+        // An older daemon does not name them.
+        ['VIPs that no other node has configured will be released in ten seconds']),
+      ...kept.map(
+        ({ address, by }) =>
+          `VIP ${address} stays in service, although no configuration lists it; add it to published on one node and ` +
           `reload, or run dpr node retire-vip ${address} on ${by}`,
-      )
-    }
+      ),
+    ]
+    this.log(`${args.name} removed; ${outcomes.join('\n') || 'no VIP is retired'}`)
   }
 
   async #recall(name: string, { socket, json }: { socket: string; json: boolean }): Promise<void> {

@@ -58,7 +58,7 @@ export interface ForgettingParts {
    */
   retire: (preferredOwner: string) => void
   /** Takes over the VIPs that must outlive these members (../ownership/vips/kept-vips.ts). */
-  inherit: (gone: readonly Member[], force: boolean) => Pick<ForgetJson, 'kept' | 'retired'>
+  inherit: (gone: readonly Pick<Member, 'record'>[], force: boolean) => Pick<ForgetJson, 'kept' | 'retired'>
   /** Returns why a dead member's host may still serve connections, or undefined (../flows/resets/still-serving.ts). */
   whyServing: (id: string) => string | undefined
   emit: (event: RecordedEvent) => void
@@ -96,8 +96,21 @@ export class Forgetting {
    * @throws NodeError E_PEER_UNKNOWN, E_PEER_LIVES, E_PEER_RESTARTING
    */
   forget(name: string, force = false): ForgetJson {
-    const named = this.#parts.membership.members().filter(({ record }) => record.name === name || record.id === name)
+    const { membership, inherit } = this.#parts
+    const isNamed = ({ record }: Pick<Member, 'record'>): boolean => record.name === name || record.id === name
+    const resultOf = (some: readonly Pick<Member, 'record'>[]): ForgetJson => ({
+      forgotten: some.map(({ record }) => ({ name: record.name, id: record.id })),
+      ...inherit(some, force),
+    })
+    const named = membership.members().filter(isNamed)
     const gone = named.filter(isGone)
+    // The old id of a rebuilt node goes by itself once its VIPs are kept, often just before the operator removes it.
+    const kept = new Set(membership.members().flatMap(({ record }) => record.keptVips ?? []))
+    const former = membership
+      .forgotten()
+      .filter((one) => isNamed(one) && one.record.homes.some((vip) => kept.has(vip)))
+      .filter(({ record }) => !named.map(idOf).includes(record.id))
+    if (gone.length === 0 && former.length > 0) return resultOf(former)
     if (named.length === 0) throw new NodeError('E_PEER_UNKNOWN', `no member is named ${JSON.stringify(name)}`)
     if (gone.length === 0) throw new NodeError('E_PEER_LIVES', `${name} is ${named[0]!.status}`)
     for (const { record } of force ? [] : gone) {
@@ -105,9 +118,9 @@ export class Forgetting {
       if (why === undefined) continue
       throw new NodeError('E_PEER_RESTARTING', `${record.name} ${why}; removing it would break its connections`)
     }
-    const vips = this.#parts.inherit(gone, force)
+    const result = resultOf(gone)
     this.#remove(gone)
-    return { forgotten: gone.map(({ record }) => ({ name: record.name, id: record.id })), ...vips }
+    return result
   }
 
   /**

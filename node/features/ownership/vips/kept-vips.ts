@@ -87,7 +87,7 @@ export class KeptVips {
    * Decides on the VIPs of members that are about to be forgotten, and takes those that must stay.
    * @throws NodeError E_USAGE if only another node can keep a VIP
    */
-  inherit(gone: readonly Member[], force: boolean): Required<Pick<ForgetJson, 'kept' | 'retired'>> {
+  inherit(gone: readonly Pick<Member, 'record'>[], force: boolean): Required<Pick<ForgetJson, 'kept' | 'retired'>> {
     const state = this.#parts.clusterState()
     const { addresses, members, config } = state
     const isGone = ({ record }: Member): boolean => gone.some((one) => one.record.id === record.id)
