@@ -1,9 +1,8 @@
 /** The services file, which `dpr config apply` reads and `dpr config show` writes: `services` in YAML or JSON. */
 import { someOf } from '../format.ts'
-import { escapeInvisible } from '../text.ts'
 import { invalid, locator, parseYaml, readText, type At } from './config.ts'
-import { describeFindings, keyText, type Place } from './findings.ts'
 import { nearest } from './did-you-mean.ts'
+import { describeFindings, keyText, type Place } from './findings.ts'
 import { knownKeys } from './keys.ts'
 import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
 import { canonicalEntry, readEntries } from './service-entries.ts'
@@ -13,7 +12,6 @@ import { isMapping } from './spellings.ts'
 
 /** Leaves space for indentation and comments. */
 export const SERVICES_FILE_BYTES_MAX = 2 * SERVICES_BYTES_MAX
-const LINE_CHARACTERS_MAX = 120
 const FORM_REMEDY = 'write services: [{ protocol: tcp, port: 80 }], or start from the output of dpr config show'
 const SIZE_REMEDY = 'merge the addresses in allow and deny into blocks, or list fewer services'
 
@@ -98,31 +96,4 @@ function expandsBeyond(root: unknown, bytesMax: number): boolean {
     if (characters + 2 * values.length > bytesMax) return true
   }
   return false
-}
-
-/** Writes canonical services as YAML without control characters. `parseServicesFile` reads back the same value. */
-export function renderServices(services: readonly unknown[]): string {
-  const entries = services.map((service) => {
-    const lines = isMapping(service) ? Object.entries(service).flatMap(keyLines) : [inlineYaml(service)]
-    return `  - ${lines.join('\n    ')}\n`
-  })
-  return `services:\n${entries.join('')}`
-}
-
-function keyLines([key, value]: [string, unknown]): string[] {
-  const line = `${inlineYaml(key)}: ${inlineYaml(value)}`
-  const isLong = ['vips', 'allow', 'deny'].includes(key) && line.length > LINE_CHARACTERS_MAX
-  return isLong && Array.isArray(value) ? [`${key}:`, ...value.map((item) => `  - ${inlineYaml(item)}`)] : [line]
-}
-
-/** Words, paths, IPv4 addresses and port ranges that are text without quotes, also in YAML 1.1. */
-const PLAIN = /^(?!(?:true|false|null|yes|no|on|off|y|n)$)(?:[a-z/][\w./=@-]*|(?:\d+\.){3}[\d/]+|\d+-\d+)$/iu
-
-export function inlineYaml(value: unknown): string {
-  if (Array.isArray(value)) return `[${value.map(inlineYaml).join(', ')}]`
-  if (isMapping(value)) {
-    const pairs = Object.entries(value).map((pair) => pair.map(inlineYaml).join(': '))
-    return `{ ${pairs.join(', ')} }`
-  }
-  return typeof value === 'string' && PLAIN.test(value) ? value : escapeInvisible(JSON.stringify(value))
 }
