@@ -8,6 +8,7 @@ import { linuxFiles } from '../../node/host/linux/files.ts'
 import type { Routes } from '../../node/host/servers.ts'
 import { actionRoutes, queryRoutes } from '../../node/interfaces/api/routes.ts'
 import { healthRoutes } from '../../node/interfaces/api/health-routes.ts'
+import { rotationRoutes } from '../../node/interfaces/api/rotation-routes.ts'
 import { banRoutes } from '../../node/interfaces/api/ban-routes.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
 import { DaemonConsole } from '../../node/daemon/console.ts'
@@ -171,6 +172,7 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
     ...convergenceRoutes(stub),
     ...serveConfig({ host: stub, file: () => ({}), membership: { onAsk: () => undefined } } as never).routes,
     ...pathTestRoutes(stub),
+    ...rotationRoutes(stub, stub),
     ...new DaemonConsole(stub).routes,
   }
   const served = Object.entries(routes).flatMap(([path, methods]) =>
