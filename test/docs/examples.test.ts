@@ -33,8 +33,10 @@ function configOf(name: string, allow?: string[], inventory = hosts): string {
     published,
     seeds,
     allow,
+    operator_keys: [`ed25519:${'A'.repeat(43)}`],
   }
   const text = textOf('ansible/config.yaml.j2')
+    .replace(/\{% if operator_keys is defined %\}\n([^%]*)\{% endif %\}\n/u, '$1')
     .replace(/\{% if allow is defined %\}\n([^%]*)\{% endif %\}\n/u, allow === undefined ? '' : '$1')
     .replace(/\{% if published is defined %\}\n([^%]*)\{% else %\}\n([^%]*)\{% endif %\}\n/u, published ? '$1' : '$2')
     .replace(/\{\{ other_keys\.files .*? \}\}/u, '[]')
@@ -55,6 +57,7 @@ test.each(Object.keys(hosts))('ansible: the configuration for %s is valid', (nam
   expect(config).toMatchObject({ name, nodeAddress: hosts[name]!.ansible_host, published: hosts[name]!.published })
   expect(config.gossip).toMatchObject({ seeds, otherClusterKeyFiles: [] })
   expect(config.gossip.allow).toBeUndefined()
+  expect(config.operatorKeys).toHaveLength(1)
   expect(parseConfig(configOf(name, [ID]), 'config.yaml.j2').gossip.allow).toEqual([ID])
 })
 
