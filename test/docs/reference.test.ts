@@ -6,7 +6,7 @@ import { z } from 'zod'
 import { COMMANDS } from '../../cli/commands.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
 import type { Routes } from '../../node/host/servers.ts'
-import { actionRoutes, queryRoutes } from '../../node/interfaces/api/routes.ts'
+import { actionRoutes, queryRoutes, vipRoutes } from '../../node/interfaces/api/routes.ts'
 import { healthRoutes } from '../../node/interfaces/api/health-routes.ts'
 import { rotationRoutes } from '../../node/interfaces/api/rotation-routes.ts'
 import { banRoutes } from '../../node/interfaces/api/ban-routes.ts'
@@ -166,6 +166,7 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
   const routes: Routes = {
     ...queryRoutes(stub),
     ...actionRoutes(stub),
+    ...vipRoutes(stub),
     ...banRoutes(stub),
     ...healthRoutes(stub, stub),
     ...clusterQueryRoutes(stub, stub),

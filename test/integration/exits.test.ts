@@ -179,6 +179,7 @@ describe('a reload', () => {
     expect(await controlPost<ReloadJson>(socketOf('h1'), '/v1/reload')).toEqual({
       changed: ['published'],
       needRestart: [],
+      retired: [added],
     })
     await eventually(
       'addresses of h1',
