@@ -60,8 +60,9 @@ const CHANGES: Change[] = [
 ]
 
 /** Opens a flow to every address every 20 ms. A retransmission counts as a loss. */
-function startLoad(c: Cluster, uses: readonly ServiceName[] = ['web']) {
+function startLoad(c: Cluster, uses: readonly ServiceName[] = ['web'], reusesPorts = true) {
   const clients = new ClientMachine(c.site.world)
+  if (!reusesPorts) clients.release = () => undefined
   const requests: { service: ServiceName; address: string; atMs: number; backend?: string | undefined }[] = []
   const send = (service: ServiceName, address: string): void => {
     const request = requests[requests.push({ service, address, atMs: c.nowMs }) - 1]!
@@ -140,7 +141,8 @@ describe.each(['floating-vip', 'node-ip'] as const)('%s', { tags: 'long' }, (mod
       await c.pass(5_000)
       const moves = await c.events('announcer')
       const used = [...uses]
-      const load = startLoad(c, used)
+      // A port that is added again meets its old flow entries; see the limits in docs/design/transitions.md.
+      const load = startLoad(c, used, !isAdded)
       for (const order of [c.names, c.names.toReversed()]) {
         used[0] = uses[0]!
         await applyInOrder(c, order, to)
