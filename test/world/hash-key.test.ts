@@ -1,4 +1,5 @@
 /** Sticky clients keep their node through rotations of the cluster key. */
+import { hash } from 'node:crypto'
 import { describe, expect, it } from 'vitest'
 import { clusterKeyText } from '../../gossip/links/cluster-key.ts'
 import { addressesOf } from '../../lab/world/spec.ts'
@@ -53,6 +54,18 @@ async function plant(c: Cluster, names: readonly string[]): Promise<void> {
   }
 }
 
+it('keeps the hash key if the only peer changes its vote', () =>
+  withScriptedPeer({ nodes: 2, config: SETUP.config }, async (c, peer) => {
+    const before = (await c.status('h1')).hashKey
+    const key = new Uint8Array(16)
+    peer.membership.onAsk({ name: 'hash-key', questionBytes: 1_024, answerBytes: 1_024, read: () => true }, () => key)
+    for (const hashKey of [peer.peers[0]!.record.hashKey!, `00000000${hash('sha256', key).slice(0, 16)}`]) {
+      peer.advertise({ hashKey })
+      await c.pass(1_000)
+    }
+    expect([(await c.status('h1')).hashKey, await conditionsOn(c, 'h1')]).toEqual([before, ['hash-key-differs']])
+  }))
+
 describe('the hash key', { tags: 'long' }, () => {
   it.each([
     ['the command', 'bpf', (c: Cluster) => rotate(c, 'h1')],
@@ -88,6 +101,11 @@ describe('the hash key', { tags: 'long' }, () => {
       expect(await placement(c)).toEqual(before)
     }),
   )
+
+  it('keeps the connections of the policy hash through a rotation', () =>
+    inCluster({ config: { ...TRUST, policy: { name: 'hash' } } }, (c) =>
+      c.withTraffic(() => rotate(c, 'h1').then(() => c.pass(5_000))),
+    ))
 
   it('returns to a node that has lost it and starts alone', () =>
     inCluster({ ...SETUP, nodes: 2 }, async (c) => {
@@ -133,6 +151,10 @@ describe('the hash key', { tags: 'long' }, () => {
       disk.set('/etc/dpr/other', disk.get(KEY_FILE)!).set(KEY_FILE, Buffer.from(clusterKeyText(new Uint8Array(32))))
       await c.reload('h1', { gossip: { ...(config['gossip'] as object), otherClusterKeyFiles: ['/etc/dpr/other'] } })
       expect(await c.warnings(['h1'])).toContain('the older version on h3')
+      // A starting node of this version has not voted yet.
+      peer.advertise({ document: peer.peers[0]!.record.document! })
+      await c.pass(2_000)
+      expect(await conditionsOn(c, 'h1')).toEqual([])
       peer.advertise({ hashKey: '0'.repeat(24) })
       await c.pass(2_000)
       expect(await c.warnings(['h2'])).toContain('the hash key differs on h3')

@@ -37,6 +37,15 @@ async function interrupt(c: Cluster, steps: number): Promise<string> {
   return newKey.slice(0, 8)
 }
 
+it('rotates the cluster key, and keeps the hash key through a restart', () =>
+  inCluster({ ...SETUP, nodes: 2 }, async (c) => {
+    const { oldKey, newKey, resumed } = await rotate(c, 'h1')
+    for (const name of c.names) c.crash(name)()
+    await c.pass(5_000)
+    const status = { keys: [{ fingerprint: newKey }], hashKey: oldKey, members: { alive: 2 } }
+    expect([resumed, await c.status('h2')]).toMatchObject([false, status])
+  }))
+
 describe('cluster key rotation', { tags: 'long' }, () => {
   it.each(['floating-vip', 'node-ip', 'anycast'] as const)('loses no request in %s mode', (mode) =>
     inCluster({ ...SETUP, mode, services: ['web', 'ftp'] }, (c) =>
@@ -53,7 +62,7 @@ describe('cluster key rotation', { tags: 'long' }, () => {
       for (const name of c.names) c.powerOff(name)()
       await expectConnected(c)
       expect(await c.warnings()).toContain('rotation is unfinished')
-      expect(await rotate(c, 'h3')).toMatchObject({ retired: true, newKey })
+      expect(await rotate(c, 'h3')).toMatchObject({ retired: true, resumed: true, newKey })
       await expectOnly(c, newKey)
     }),
   )
@@ -90,6 +99,34 @@ describe('cluster key rotation', { tags: 'long' }, () => {
       await rotate(c, 'h3')
       await expectOnly(c, first.newKey)
     }))
+
+  it('reports no success if a node fails before it has retired the old key', () =>
+    inCluster(SETUP, async (c) => {
+      const h3 = (await c.status('h3')).id
+      let powerOn: (() => void) | undefined
+      const ask: RotationOptions['ask'] = (id, request) => {
+        if (id === h3 && readStep(request.step?.text ?? '')?.action === 'retire') powerOn ??= c.powerOff('h3')
+        return relay(c, 'h1', id, request)
+      }
+      expect(await rotate(c, 'h1', { ask })).toMatchObject({ retired: false, waitingFor: ['h3'] })
+      expect(await rotate(c, 'h1')).toMatchObject({ retired: false, waitingFor: ['h3'] })
+      powerOn!()
+      await expectConnected(c)
+      await expectOnly(c, (await rotate(c, 'h1')).newKey)
+    }))
+
+  it.each([3, 6])('includes a node that has only the key of a token from after %i steps', (steps) =>
+    inCluster(SETUP, async (c) => {
+      const newKey = await interrupt(c, steps)
+      const powerOn = c.powerOff('h3')
+      for (const file of ['key-rotation', 'hash-key']) c.node('h3').disk.delete(`/var/lib/dpr/${file}.json`)
+      powerOn()
+      await expectConnected(c)
+      const { oldKey } = await rotate(c, 'h3')
+      await expectOnly(c, newKey)
+      expect((await c.status('h3')).hashKey).toBe(oldKey)
+    }),
+  )
 
   it('waits for a node whose record has expired, unless forced', () =>
     inCluster(SETUP, async (c) => {
@@ -162,13 +199,28 @@ describe('cluster key rotation', { tags: 'long' }, () => {
       expect(await send({})).toEqual(before.toReversed())
     }))
 
-  it('does not reload a retired key from a restored file', () =>
+  it('refuses a retired key as the new key, which a malicious relay could get signed', () =>
+    inCluster(SETUP, async (c) => {
+      const { id } = await c.status('h1')
+      const state = () => relay(c, 'h1', id, {}) as Promise<RotationResponse>
+      const [{ key: newKey }, secret] = [await state(), String(c.node('h1').disk.get(KEY_FILE)).split('\n')[2]]
+      await rotate(c, 'h1')
+      const { key: oldKey, nonce } = await state()
+      const text = JSON.stringify({ action: 'accept', oldKey, newKey, nodes: [id], from: id, to: id, nonce })
+      await relay(c, 'h1', id, { step: signText(OPERATOR, 'rotation', text), secret })
+      expect(await keysOn(c, 'h1')).toHaveLength(1)
+    }))
+
+  it('does not return to a retired key from a restored file', () =>
     inCluster(SETUP, async (c) => {
       const { disk } = c.node('h2')
       const old = disk.get(KEY_FILE)!
-      await rotate(c, 'h1')
+      const { newKey } = await rotate(c, 'h1')
       disk.set(KEY_FILE, old)
       await expect(c.reload('h2', {})).rejects.toThrow('has retired')
+      c.powerOff('h2')()
+      await expectConnected(c)
+      expect([await keysOn(c, 'h2'), await conditionsOn(c, 'h2')]).toEqual([[newKey], ['cluster-key-retired']])
       await expectOnly(c, (await rotate(c, 'h1')).newKey)
     }))
 })

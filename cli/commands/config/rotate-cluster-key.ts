@@ -18,7 +18,8 @@ export default class RotateClusterKey extends Command {
   static override summary = 'Replace the cluster key on all nodes, without downtime.'
   static override description =
     'Lists the members and asks for confirmation. Only confirmed nodes get the new key. The old key stays valid while ' +
-    'a node is away. The command needs the operator key, and resumes an unfinished rotation, also on another node.'
+    'a node is away. The command needs the operator key, and resumes an unfinished rotation, also on another node. ' +
+    'After a finished rotation, it replaces the key again.'
   static override examples = ['<%= config.bin %> config rotate-cluster-key']
   static override flags = {
     nodes: Flags.string({
@@ -96,11 +97,12 @@ function nodeLines(nodes: readonly { name: string; id: string; state: string }[]
   return nodes.map(({ name, id, state }) => escapeInvisible(`${name.padEnd(width)}  ${id}  ${state}`))
 }
 
-function resultText({ nodes, dryRun, retired, oldKey, newKey }: RotationJson): string {
+function resultText({ nodes, dryRun, retired, resumed, oldKey, newKey }: RotationJson): string {
   const lines = nodeLines(nodes)
   if (dryRun) lines.push('Dry run: nothing was changed.')
   if (!retired) return lines.join('\n')
   lines.push(`The cluster key is now ${newKey}, and ${oldKey} is retired. Replace join tokens and copies of the key.`)
+  if (resumed) lines.push('This finished an earlier rotation. To revoke tokens created since it began, rotate again.')
   const others = nodes.flatMap(({ name, state }) => (state === 'rotated' ? [] : name))
   if (others.length > 0)
     lines.push(`Not rotated: ${someOf(others)}. Copy the key file there and restart, or keep the daemon stopped.`)

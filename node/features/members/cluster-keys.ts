@@ -42,7 +42,7 @@ export interface ClusterKeys {
   hashKey: HashKey
   /** The latest signed step of an unfinished `dpr config rotate-cluster-key`, as JSON. */
   rotation: string | undefined
-  /** Whether that command has retired the first key, which means that an old file was restored. */
+  /** Whether `clusterKeyFile` was restored with a key that the command has retired. The saved key replaces it. */
   isRetired: boolean
 }
 
@@ -60,10 +60,13 @@ export function readClusterKeys(
 ): ClusterKeys {
   const paths = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
   const all = paths.map((path) => readClusterKeyFile(files, path).secret)
-  const secret = all[0]!
   const rotation = readRotationFile(files, config.stateDirectory)
+  const saved = rotation.secrets.map((digits) => Buffer.from(digits, 'hex'))
+  const isRetired = rotation.retired.includes(digestOf(all[0]!))
+  if (isRetired && saved[0]) all[0] = saved[0]
+  const secret = all[0]!
   const isRotating = rotation.during.includes(digestOf(secret))
-  if (isRotating) all.push(...rotation.secrets.map((digits) => Buffer.from(digits, 'hex')))
+  if (isRotating) all.push(...saved)
   const secrets = [...new Map(all.map((one) => [digestOf(one), one])).values()].slice(0, KEYS_MAX)
   const fingerprints = secrets.map((one) => digestOf(one).slice(0, FINGERPRINT_DIGITS))
   const probeKeys = secrets.map((one) => new Uint8Array(hkdfSync('sha256', one, '', 'dpr flow hash', HASH_KEY_BYTES)))
@@ -79,11 +82,11 @@ export function readClusterKeys(
     secrets,
     hashKey: isSaved ? { bytes, origin } : { bytes: probeKeys[0]!, origin: fingerprints[0]! },
     rotation: isRotating ? rotation.step : undefined,
-    isRetired: rotation.retired.includes(digestOf(secret)),
+    isRetired,
   }
 }
 
-/** Like `readClusterKeys`, for a reload, which must not cut the node off by returning to a retired key. */
+/** Like `readClusterKeys`, but refuses a retired key, because a manual rotation may have outdated the saved key. */
 export function rereadClusterKeys(files: Files, config: Config): ClusterKeys {
   const keys = readClusterKeys(files, config)
   if (!keys.isRetired) return keys

@@ -42,6 +42,8 @@ export class HashKeyAgreement {
   readonly #subscriptions: (() => void)[]
   /** The latest key id of each peer. A restarting peer advertises none, and keeps its vote. */
   readonly #votes = new Map<string, string>()
+  /** The key id that this running node has last shared with a peer. */
+  #agreed: string | undefined
   #stage: 'starting' | 'running' | 'closed' = 'starting'
   #timer: NodeJS.Timeout | undefined
 
@@ -58,7 +60,8 @@ export class HashKeyAgreement {
       membership.onEvent((event) => {
         if (event.type === 'forgotten') this.#votes.delete(event.id)
         else if ('member' in event) this.#note(event.member)
-        this.#schedule(0)
+        // Most events are about a node that agrees, and need no recount.
+        if (!('member' in event) || !this.#agreed || event.member.record.hashKey !== this.#agreed) this.#schedule(0)
       }),
     ]
   }
@@ -67,8 +70,7 @@ export class HashKeyAgreement {
   async start(): Promise<void> {
     await this.#follow()
     this.#stage = 'running'
-    this.#options.advertise(idOf(this.#options.cluster.hashKey))
-    void this.#saver.save()
+    this.#vote()
     this.#schedule(0)
   }
 
@@ -85,7 +87,9 @@ export class HashKeyAgreement {
     if (this.#stage !== 'running' || (!isInherited && this.#isUnanimous()) || !isNeeded()) return []
     const own = idOf(cluster.hashKey)
     const peers = this.#livePeers().filter(({ hashKey, restartLeaseMs }) => hashKey !== own && restartLeaseMs === 0)
-    const { older, other } = Object.groupBy(peers, ({ hashKey }) => (hashKey === undefined ? 'older' : 'other'))
+    const { older, other } = Object.groupBy(peers, ({ hashKey, document }) =>
+      hashKey ? 'other' : document ? 'starting' : 'older',
+    )
     const names = (some: typeof peers) => someOf(some.map(({ name }) => name))
     const harm = 'so a sticky client can reach two nodes'
     const conditions: Condition[] = []
@@ -98,7 +102,16 @@ export class HashKeyAgreement {
   }
 
   #note({ self, record: { id, hashKey } }: Member): void {
-    if (!self && hashKey !== undefined) this.#votes.set(id, hashKey)
+    if (self || hashKey === undefined || hashKey === this.#votes.get(id)) return
+    this.#votes.set(id, hashKey)
+    if (this.#stage === 'running' && hashKey === idOf(this.#options.cluster.hashKey)) this.#agreed = hashKey
+  }
+
+  #vote(): void {
+    const own = idOf(this.#options.cluster.hashKey)
+    if (this.#votes.values().some((id) => id === own)) this.#agreed = own
+    this.#options.advertise(own)
+    void this.#saver.save()
   }
 
   #isUnanimous(): boolean {
@@ -133,12 +146,13 @@ export class HashKeyAgreement {
     offered.delete(own)
     const [best] = [...offered].toSorted((a, b) => score(b) - score(a) || (a < b ? -1 : 1))
     if (best === undefined || score(best) < score(own)) return undefined
-    // A single peer must not win by its choice of an id.
+    // A single peer must not win by changing its vote, or by its choice of an id.
+    if (count(best) === 1 && this.#agreed !== undefined) return undefined
     return score(best) > score(own) || this.#stage === 'starting' || (count(best) > 1 && best < own) ? best : undefined
   }
 
   async #follow(): Promise<void> {
-    const { cluster, use, advertise, log } = this.#options
+    const { cluster, use, log } = this.#options
     const wanted = this.#winner()
     if (wanted === undefined) return
     const holders = this.#livePeers().filter(({ hashKey }) => hashKey === wanted)
@@ -153,8 +167,7 @@ export class HashKeyAgreement {
     if (key === undefined || this.#stage === 'closed' || this.#winner() !== wanted) return
     cluster.hashKey = key
     use(key.bytes)
-    advertise(wanted)
-    void this.#saver.save()
+    this.#vote()
     log.info(
       { event: 'hash-key', origin: key.origin },
       `using the hash key of ${someOf(holders.map(({ name }) => name))}`,

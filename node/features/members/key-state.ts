@@ -29,7 +29,7 @@ interface KeyState {
     step: string
     /** The primary keys with which that rotation is unfinished, as hashes. */
     during: readonly string[]
-    /** The keys to accept meanwhile, in hex. */
+    /** The keys after the latest step, in hex. The first is the primary key. */
     secrets: readonly string[]
     /** Hashes of retired keys, oldest first. */
     retired: readonly string[]

@@ -22,7 +22,7 @@ export function rotationRoutes(cluster: Pick<Cluster, 'membership' | 'expiredMem
     '/v1/cluster-key/members': {
       get(): RotationMember[] {
         if (config.kubernetes !== undefined) {
-          const remedy = 'see docs/kubernetes.md'
+          const remedy = 'see docs/cluster-key.md'
           throw new NodeError('E_ROTATION_REFUSED', 'on Kubernetes, the cluster key is in a Secret', { remedy })
         }
         return [

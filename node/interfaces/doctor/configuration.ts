@@ -3,7 +3,7 @@
  * refers to.
  */
 import { withStoredDocument } from '../../features/configuration/document-file.ts'
-import { readClusterKeys } from '../../features/members/cluster-keys.ts'
+import { rereadClusterKeys } from '../../features/members/cluster-keys.ts'
 import { isReachOpen, readReach, withReach } from '../../features/members/reached-at.ts'
 import { CONFIG_FILE_DEFAULT, type ConfigFile } from '../../base/config/keys.ts'
 import { loadConfig } from '../../base/config/config.ts'
@@ -80,7 +80,7 @@ function evaluateWriteAccess(path: string, config: ConfigFile): readonly CheckRe
 
 export function evaluateClusterKey(config: ConfigFile): readonly CheckResult[] {
   try {
-    const { fingerprints } = readClusterKeys(linuxFiles, config)
+    const { fingerprints } = rereadClusterKeys(linuxFiles, config)
     const { length } = config.gossip.allow ?? []
     const whose =
       length > 0

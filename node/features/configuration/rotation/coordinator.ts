@@ -32,8 +32,10 @@ export interface RotationOptions {
 
 export interface RotationJson {
   dryRun: boolean
-  /** Whether all reachable confirmed nodes have retired the old key. */
+  /** Whether all confirmed nodes, or with `force` the reachable ones, have retired the old key. */
   retired: boolean
+  /** Whether the old key is retired in favor of a key that an earlier command has created. */
+  resumed: boolean
   /** Fingerprints. A dry run has a new key only if it finds an unfinished rotation. */
   oldKey: string
   newKey: string | null
@@ -55,6 +57,7 @@ export class RotationCoordinator {
   /** The confirmed nodes that respond, sorted by id. */
   #nodes: Participant[] = []
   #self!: Participant
+  #generated: string | undefined
   #hasBegun = false
 
   constructor(options: RotationOptions) {
@@ -63,14 +66,19 @@ export class RotationCoordinator {
 
   /** @throws NodeError E_OPERATOR_KEY, E_ROTATION_REFUSED or E_ROTATION_FAILED */
   async run(): Promise<RotationJson> {
-    const { listed, confirmed, dryRun } = this.#options
+    const { listed, confirmed, force, dryRun } = this.#options
     /** The rotation that fulfills the command. One whose key an excluded node may have is followed by another. */
     let goal: Rotation | undefined
     for (let round = 0; round < ROUNDS_MAX; round++) {
       const members = await this.#query()
       const found = this.#unfinished()
-      if (found === undefined && goal !== undefined && this.#at(goal, 'rotated').length === this.#nodes.length)
-        return { ...this.#report(goal, members), retired: true, waitingFor: [] }
+      if (found === undefined && goal !== undefined && this.#at(goal, 'rotated').length === this.#nodes.length) {
+        const report = this.#report(goal, members)
+        // A node that has failed during the last step may return with the old key.
+        const waitingFor = report.nodes.flatMap(({ name, state }) => (state === 'away' && !force ? name : []))
+        const retired = waitingFor.length === 0
+        return { ...report, retired, resumed: retired && goal.newKey !== this.#generated, waitingFor }
+      }
       const rotation = found ?? this.#generate()
       const foreign = this.#nodes.filter(({ key }) => key !== rotation.oldKey && key !== rotation.newKey)
       this.#failIfAny(foreign.map(({ name }) => `${name} uses another cluster key than this node`))
@@ -136,8 +144,9 @@ export class RotationCoordinator {
 
   #generate(): Rotation {
     const secret = randomBytes(32)
-    this.#secrets.set(digestOf(secret), secret.toString('hex'))
-    return { oldKey: this.#self.key, newKey: digestOf(secret), nodes: [] }
+    this.#generated = digestOf(secret)
+    this.#secrets.set(this.#generated, secret.toString('hex'))
+    return { oldKey: this.#self.key, newKey: this.#generated, nodes: [] }
   }
 
   #isSigned({ pending }: Participant): boolean {
@@ -205,6 +214,7 @@ export class RotationCoordinator {
     return {
       dryRun,
       retired: false,
+      resumed: false,
       oldKey: rotation.oldKey.slice(0, FINGERPRINT_DIGITS),
       newKey: rotation.newKey.slice(0, FINGERPRINT_DIGITS),
       nodes,

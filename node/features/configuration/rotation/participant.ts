@@ -11,7 +11,7 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { problemsOf } from '../../../base/errors.ts'
 import type { Files } from '../../../host/files.ts'
-import { digestOf, readClusterKeys } from '../../members/cluster-keys.ts'
+import { digestOf, readClusterKeyFile, readClusterKeys } from '../../members/cluster-keys.ts'
 import type { Cluster } from '../../members/cluster.ts'
 import { readRotationFile, writeKeyState } from '../../members/key-state.ts'
 import { verifyText } from '../operator-key.ts'
@@ -55,13 +55,8 @@ export class RotationParticipant {
   }
 
   get conditions(): Condition[] {
-    const { rotation, isRetired } = this.#options.cluster.keys
-    if (rotation !== undefined)
-      return [
-        { code: 'key-rotation-unfinished', text: 'a cluster key rotation is unfinished: the old key still works' },
-      ]
-    const text = `${this.#options.config().clusterKeyFile} has a cluster key that a rotation has retired`
-    return isRetired ? [{ code: 'cluster-key-retired', text }] : []
+    if (this.#options.cluster.keys.rotation === undefined) return []
+    return [{ code: 'key-rotation-unfinished', text: 'a cluster key rotation is unfinished: the old key still works' }]
   }
 
   async #handle(from: string, request: RotationRequest): Promise<Partial<RotationResponse>> {
@@ -101,18 +96,18 @@ export class RotationParticipant {
     const config = this.#options.config()
     const primary = digestOf(cluster.keys.secret)
     const pending = readStep(readSignedStep(cluster.keys.rotation ?? '')?.text ?? '')
+    const { retired } = readRotationFile(files, config.stateDirectory)
     const isInOrder =
       action === 'accept'
         ? pending?.newKey !== primary && digestOf(Buffer.from(secret, 'hex')) === newKey
         : pending?.oldKey === oldKey && pending.newKey === newKey
-    if (!isInOrder || primary !== (action === 'retire' ? newKey : oldKey))
+    if (!isInOrder || retired.includes(newKey) || primary !== (action === 'retire' ? newKey : oldKey))
       throw new Error(`the step "${action}" does not match the keys of this node`)
 
     const writeKey = async (digest: string): Promise<void> => {
-      if (digestOf(readClusterKeys(files, config).secret) === digest) return
+      if (digestOf(readClusterKeyFile(files, keyFile).secret) === digest) return
       await files.replace(keyFile, clusterKeyText(Buffer.from(this.#secretOf(digest), 'hex')), 0o600)
     }
-    const { retired } = readRotationFile(files, config.stateDirectory)
     const save = (during: string[], secrets: string[], ...retiring: string[]) =>
       writeKeyState(files, config.stateDirectory, 'key-rotation.json', {
         step: JSON.stringify(step),
@@ -121,12 +116,13 @@ export class RotationParticipant {
         retired: [...retired, ...retiring].slice(-RETIRED_MAX),
       })
     if (action === 'use') {
-      await save([oldKey, newKey], [this.#secretOf(oldKey), this.#secretOf(newKey)])
+      await save([oldKey, newKey], [this.#secretOf(newKey), this.#secretOf(oldKey)])
       await writeKey(newKey)
     } else {
       // Configuration management may have restored an earlier file.
       await writeKey(primary)
-      await (action === 'accept' ? save([oldKey], [secret]) : save([], [], oldKey))
+      const current = this.#secretOf(primary)
+      await (action === 'accept' ? save([oldKey], [current, secret]) : save([], [current], oldKey))
     }
     await cluster.setKeys(readClusterKeys(files, this.#options.config()))
     note(`cluster key rotation, step "${action}": the keys are now ${cluster.keys.fingerprints.join(', ')}`)
