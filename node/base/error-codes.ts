@@ -294,7 +294,7 @@ export const ERROR_GROUPS = {
     E_ROTATION_WAITING: {
       exitCode: 107,
       meaning: 'The old cluster key is not retired, because a node is away or has just joined.',
-      remedy: 'repeat the command when all nodes are up, or pass --force to lock the missing nodes out',
+      remedy: 'repeat the command when the nodes are up or forgotten (dpr peers forget), or lock them out with --force',
     },
     E_ROTATION_FAILED: {
       exitCode: 108,

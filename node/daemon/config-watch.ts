@@ -76,7 +76,9 @@ export class ConfigWatch {
       next = this.#parsed.get([this.#stamps.get(watched(path))], read)
       for (const { check } of [...reloader.active.services, ...next.services]) if (check?.ca) watched(check.ca)
       for (const { ca } of Object.values(next.checks ?? {})) if (ca) watched(ca)
-      const { fingerprints } = checkStartFiles(files, next, reloader.isShared)
+      const { fingerprints, isRetired } = checkStartFiles(files, next, reloader.isShared)
+      if (isRetired)
+        return [{ code: 'cluster-key-retired', text: `${next.clusterKeyFile} has a retired key, so reloads fail` }]
       return this.#differences(next, fingerprints.join() !== this.#cluster.keys.fingerprints.join())
     } catch (error) {
       const { message, remedy } = problemsOf(error)[0]!

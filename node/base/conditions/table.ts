@@ -483,7 +483,7 @@ export const RAISED_CONDITIONS = {
   ),
   'cluster-key-retired': warning(
     'node',
-    'The daemon has started with a cluster key that a rotation has retired',
+    'The key file has a key that a rotation has retired. The daemon ignores that key, and refuses reloads',
     'copy the current key from a peer and reload, or run `dpr config rotate-cluster-key`',
   ),
   'hash-key-differs': warning(
