@@ -43,6 +43,16 @@ start_later() {
   is_forbidden "$1" start || ! systemctl --quiet is-enabled "$1" || systemctl --no-block start "$1"
 }
 
+# Whether the next daemon may get other flags, variables or credentials than process $1.
+is_unit_changed() {
+  systemctl daemon-reload || true
+  for file in /etc/systemd/system/dpr.service $(systemctl show -p DropInPaths -p EnvironmentFiles --value dpr.service); do
+    [ -n "$(find -L "$file" -newer "/proc/$1" 2>/dev/null)" ] || continue
+    ! grep -qE 'DPR_|ExecStart|EnvironmentFile|WorkingDirectory|Credential' "$file" || return 0
+  done
+  return 1
+}
+
 # Fails if the unit has a working daemon, and the version in directory $1 would not start in its place.
 check() {
   has_systemd && systemctl --quiet is-active dpr.service || return 0
@@ -55,7 +65,8 @@ check() {
   # Any other exit code is no verdict on the configuration.
   [ "$answer" = 4 ] || return 0
   printf '%s\n' "$problems" >&2
-  return 1
+  is_unit_changed "$pid" || return 1
+  say "continuing, because $file has changed since the daemon started, and may solve this"
 }
 
 # $1: linked, if package/ belongs to a package manager

@@ -16,6 +16,8 @@ import type { DaemonContext } from './context.ts'
 
 /** Time for a tool to finish writing and to reload, before a change is reported. */
 const SETTLE_MS = 3_000
+/** A read can fail for a reason that the metadata does not show, such as EMFILE. */
+const RETRY_MS = 60_000
 const KEYS_SHOWN_MAX = 8
 /** The line, column and key at the start of a problem. An unknown key counts only if it looks like a mistyped one. */
 const LOCATION = /^(:\d+:\d+): (?!this )((?:[A-Za-z]{1,24}6?(?:\[\d+\])?(?:\.|(?= ))){1,4}(?= is | has ))?|^:\d+:\d+/u
@@ -35,7 +37,7 @@ export class ConfigWatch {
     this.#cluster = cluster
     context.reloader.onReload((error) => {
       if (error !== undefined || this.conditions.length > 0) this.#check()
-      this.#dueMs = Infinity
+      else this.#dueMs = Infinity
     })
   }
 
@@ -45,17 +47,18 @@ export class ConfigWatch {
     const isSame =
       [reloader.active, this.#cluster.keys].every((one, at) => one === this.#compared[at]) &&
       [...this.#stamps].every(([path, stamp]) => host.files.stamp(path) === stamp)
-    if (isSame) return
     const nowMs = host.clock.boottimeMs()
+    if (isSame && nowMs < this.#dueMs) return
     this.#dueMs = Math.min(this.#dueMs, nowMs + SETTLE_MS)
     if (nowMs >= this.#dueMs || this.conditions.length > 0) this.#check()
   }
 
   #check(): void {
-    this.#dueMs = Infinity
     this.#compared = [this.#context.reloader.active, this.#cluster.keys]
     this.#stamps.clear()
     this.conditions = this.#find().map((one) => ({ ...one, text: escapeInvisible(one.text) }))
+    const isInvalid = this.conditions.some(({ code }) => code === 'config-invalid')
+    this.#dueMs = isInvalid ? this.#context.host.clock.boottimeMs() + RETRY_MS : Infinity
   }
 
   #find(): Condition[] {

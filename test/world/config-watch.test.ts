@@ -1,5 +1,5 @@
 /** Broken and unapplied files are conditions. */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 import { inCluster, type Cluster } from './cluster.ts'
 import { applyOn, TRUST } from './documents.ts'
@@ -54,6 +54,21 @@ describe('the files of a daemon', { tags: 'long' }, () => {
       expect(await c.watch(2_500, () => c.warnings())).toEqual([''])
       await c.post('h1', 'reload')
       expect(await c.watch(6_000, () => c.warnings())).toEqual([''])
+    }))
+
+  it('a read error ends without a change of the file', () =>
+    inCluster({ nodes: 1 }, async (c) => {
+      const key = c.node('h1').disk.get(KEY)!
+      // The simulated stamp is the content in hexadecimal.
+      const failing = vi.spyOn(key, 'toString').mockImplementation((encoding) => {
+        if (encoding === 'hex') return Buffer.from(key).toString('hex')
+        throw new Error('EMFILE')
+      })
+      await expect(c.post('h1', 'reload')).rejects.toThrow('EMFILE')
+      expect(await c.warnings()).toContain('would not start')
+      failing.mockRestore()
+      await c.pass(61_000)
+      expect(await c.warnings()).toBe('')
     }))
 
   it('with a shared document, only edited services are reported, as not in force', () =>

@@ -54,6 +54,8 @@ it.each([
   expect(await host.runAside(`dpr config check --pid ${pid}`)).toContain('site.yaml is valid')
   expect(await host.status()).toMatchObject({ pid, version: '1.0.0' })
 
+  // The running daemon's environment no longer describes the next start.
+  host.run('cd /etc/dpr; mv site.yaml moved.yaml; sed -i s/site/moved/ env')
   await host.runAside(format === 'deb' ? upgrade : again)
   expect(await host.status()).toMatchObject({ version: '1.1.0' })
   await service.untilEchoing()
