@@ -112,7 +112,9 @@ export class SnapshotPublisher {
     const pinned = this.#options.pins?.apply(clusterState, routing) ?? routing.tables
     const tables = unsure ? this.#staleTables.get([pinned], () => pinned.map(keepingLocal)) : pinned
     const bans = this.#bans
-    const nodeSources = frontends.access && this.#nodeSourcesOf(clusterState)
+    const nodeSources =
+      frontends.access &&
+      this.#nodeSources.get([clusterState.membershipState], () => nodeSourcesOf(clusterState.members))
     const snapshot = this.#snapshot.get([cluster, frontends, nodeSources, tables, bans], () => ({
       version: this.version + 1,
       ...cluster,
@@ -148,11 +150,6 @@ export class SnapshotPublisher {
   get localLimit(): number {
     const limit = this.snapshot?.tables[0]?.localLimit ?? Infinity
     return limit > 0 && limit < Infinity ? (this.#options.requests.state?.localLimit ?? limit) : limit
-  }
-
-  #nodeSourcesOf({ members, membershipState, isAwaiting }: ClusterState): string[] {
-    const kept = isAwaiting ? this.#options.before?.nodeSources : undefined
-    return this.#nodeSources.get([membershipState, kept], () => nodeSourcesOf(members, kept))
   }
 
   #clusterOf(clusterState: ClusterState, concluded: Concluded): SnapshotCluster {

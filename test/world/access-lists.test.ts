@@ -1,5 +1,6 @@
 /** Access lists that an entry node lacks, and the warnings about services that differ. */
-import { expect, it } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { SimulatedDatapath } from '../../lab/world/datapath/datapath.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { type Cluster, inCluster } from './cluster.ts'
 import { applyOn, keyOf, TRUST } from './documents.ts'
@@ -96,5 +97,19 @@ it('the key is named for a node that returns with its old file', { tags: 'long' 
     boot()
     await c.pass(6_000)
     expect(await c.warnings(['h2'])).toContain('web: allow differs on h1')
+  }),
+)
+
+it('a restarted backend node exempts its peers before it has met them', { tags: 'long' }, () =>
+  inCluster({ datapath: 'bpf', config: { services: [{ ...WEB, allow }] } }, async (c) => {
+    await c.pass(10_000)
+    const start = c.crash('h2')
+    const publish = vi.spyOn(SimulatedDatapath.prototype, 'publish')
+    onTestFinished(() => publish.mockRestore())
+    for (const name of ['h1', 'h3']) c.crash(name)
+    start()
+    await c.pass(10_000)
+    const exempt = publish.mock.calls.map(([{ nodeSources }]) => nodeSources?.join())
+    expect(new Set(exempt)).toEqual(new Set(['10.1.0.1,10.1.0.2,10.1.0.3']))
   }),
 )
