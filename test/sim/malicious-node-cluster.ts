@@ -184,7 +184,6 @@ class MaliciousNodeCluster {
       onSetting: (listener: (setting: Setting) => void) => (onSettings.add(listener), () => void 0),
     }
     const forgetting = new Forgetting({
-      inherit: () => ({}),
       membership,
       retire: () => undefined,
       whyServing: () => undefined,

@@ -26,6 +26,30 @@ function wipe(c: Cluster, name: string, keepsId = false): void {
   config['published'] = []
 }
 
+async function fail(c: Cluster, name: string): Promise<() => void> {
+  const powerOn = c.powerOff(name)
+  await c.pass(10_000)
+  return powerOn
+}
+
+/** Starts h1 and h2. The script lets the other nodes join. */
+function withNewNodes(names: string[], script: (c: Cluster, join: () => Promise<void>) => Promise<void>) {
+  let starts: (() => void)[] = []
+  const prepare = (c: Cluster) => (starts = names.map((name) => c.node(name).hold('daemon')))
+  return inCluster({ nodes: 2 + names.length, prepare }, (c) =>
+    script(c, () => {
+      for (const name of names) wipe(c, name, true)
+      for (const start of starts) start()
+      return c.pass(10_000)
+    }),
+  )
+}
+
+async function owners(c: Cluster): Promise<string> {
+  const all = await Promise.all(c.running.map((name) => c.status(name)))
+  return all.flatMap(({ name, announces }) => (announces.includes(VIP) ? name : [])).join()
+}
+
 async function expectServed(c: Cluster, by: string[]): Promise<void> {
   expect(await c.watch(SETTLE_MS, async () => (await c.pass(450), (await c.request()) !== undefined))).toEqual([true])
   expect(await keepers(c)).toEqual(by)
@@ -77,39 +101,56 @@ describe('a VIP that no file lists', { tags: 'long' }, () => {
       await expectServed(c, [])
     }))
 
-  it('goes to one of two new nodes without moving, is passed on, and ends only on request', () => {
-    const held: (() => void)[] = []
-    const prepare = (c: Cluster) => held.push(c.node('h3').hold('daemon'), c.node('h4').hold('daemon'))
-    return inCluster({ nodes: 4, prepare }, async (c) => {
-      await stop(c, 'h1')
-      for (const name of ['h3', 'h4']) wipe(c, name, true)
-      for (const start of held) start()
-      await c.pass(10_000)
+  it('goes to one of two nodes that replace a failed one, does not move, and ends on request', () =>
+    withNewNodes(['h3', 'h4'], async (c, join) => {
+      await fail(c, 'h1')
+      await join()
       const by = (await keepers(c))[0]!
       const retire = (on: string) => c.post(on, 'retire-vip', { address: VIP })
       await expect(retire(by)).rejects.toThrow('belongs to h1')
       expect(await forget(c, 'h2', 'h1')).toMatchObject({ kept: [{ address: VIP, by }], retired: [] })
       await expectServed(c, [by])
-      expect((await c.status('h2')).addresses).toMatchObject([{ announcer: 'h2' }])
+      expect(await owners(c)).toBe('h2')
       await expect(retire('h2')).rejects.toThrow(`belongs to ${by}`)
-      await stop(c, by)
-      expect(await forget(c, 'h2', by)).toMatchObject({ kept: [{ address: VIP, by: 'h2' }] })
-      await expectServed(c, ['h2'])
-      expect(await retire('h2')).toEqual({ retired: [VIP] })
+      expect(await retire(by)).toEqual({ retired: [VIP] })
       await expectRetired(c)
       await powerCycle(c)
       await expectRetired(c)
-    })
-  })
+    }))
 
-  it('stays if it is the last one and its dead node is forgotten, also without the node that keeps it', () =>
-    inCluster({}, async (c) => {
-      c.powerOff('h1')
-      await c.pass(10_000)
-      expect(await forget(c, 'h2', 'h1')).toMatchObject({ kept: [{ address: VIP, by: 'h2' }], retired: [] })
-      await expectServed(c, ['h2'])
-      await powerCycle(c, ['h3'])
-      await expectServed(c, [])
+  it.each([
+    ['a shutdown', stop],
+    ['a power cut', fail],
+  ])('stays with its owner and fails back if a node joins during %s', (_, end) =>
+    withNewNodes(['h3'], async (c, join) => {
+      const start = await end(c, 'h1')
+      await c.withTraffic(async () => {
+        await join()
+        expect(await owners(c)).toBe('h2')
+        start()
+        await c.pass(SETTLE_MS)
+      })
+      expect(await owners(c)).toBe('h1')
+      expect(await c.events('claimed', ['h3'])).toEqual([])
+      expect(await c.warnings()).toBe('')
+    }),
+  )
+
+  it('is retired with a stopped node, although another node has joined since', () =>
+    withNewNodes(['h3'], async (c, join) => {
+      await stop(c, 'h1')
+      await join()
+      expect(await forget(c, 'h2', 'h1')).toMatchObject({ kept: [], retired: [VIP] })
+      await expectRetired(c)
+    }))
+
+  it('stays with a new host that has the name of a stopped node', () =>
+    withNewNodes(['h3'], async (c, join) => {
+      await stop(c, 'h1')
+      c.node('h3').config['name'] = 'h1'
+      await join()
+      expect(await forget(c, 'h2', 'h1')).toMatchObject({ kept: [{ address: VIP, by: 'h1' }], retired: [] })
+      await expectServed(c, ['h1'])
     }))
 
   it('stays when its node is dropped from the allow list', () =>
@@ -124,10 +165,10 @@ describe('a VIP that no file lists', { tags: 'long' }, () => {
     }))
 
   it.each([
-    ['a stopped node', 1, stop],
-    ['a dead node, if other VIPs remain', 2, (c: Cluster, name: string) => (c.powerOff(name), c.pass(10_000))],
-  ])('is retired with %s', (_, vips, end) =>
-    inCluster({ nodes: 2, vips }, async (c) => {
+    ['a stopped node', stop],
+    ['a dead node', fail],
+  ])('is retired with %s', (_, end) =>
+    inCluster({ nodes: 2 }, async (c) => {
       await end(c, 'h1')
       expect(await forget(c, 'h2', 'h1')).toMatchObject({ kept: [], retired: [VIP] })
       await expectRetired(c)

@@ -8,9 +8,8 @@ import { jsonText } from '../../output.ts'
 export default class PeersForget extends Command {
   static override summary = 'Remove a dead or stopped node from the member list of the whole cluster.'
   static override description =
-    'VIPs that no other node lists are retired ten seconds later, so remove them from DNS first. They stay in service ' +
-    "if another node has joined since, or if the node is dead and had all of the cluster's VIPs. If the node comes " +
-    'back, it rejoins the cluster.'
+    'VIPs that no other node lists or keeps are retired ten seconds later, so remove them from DNS first. If the ' +
+    'node comes back, it rejoins the cluster.'
   static override examples = ['<%= config.bin %> peers forget web-3', '<%= config.bin %> peers forget web-3 --undo']
   static override args = { name: Args.string({ description: 'node name or id', required: true }) }
   static override flags = {

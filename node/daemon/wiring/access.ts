@@ -21,7 +21,6 @@ export function wireAccess(wiring: Wiring, { control }: Core, failover: Failover
   })
   const forgetting = new Forgetting({
     membership,
-    inherit: (gone, force) => keptVips.inherit(gone, force),
     retire: (preferredOwner) => failover.retire(preferredOwner),
     whyServing: (id) => whyServing(control.now(), id),
     emit: (event) => eventLog.record(event),

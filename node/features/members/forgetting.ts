@@ -18,6 +18,7 @@ import { packValue, unpackValue } from '../../../gossip/members/bounded-msgpack.
 import { confirmedSuccessorsOf, successorsOf } from '../../../gossip/replaced.ts'
 import type { Member, Membership, Setting } from '../../../gossip/types.ts'
 import type { ForgetJson, RecallJson } from '../../base/schema/control-api.ts'
+import { keeps } from '../../state/claims.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { RecordedEvent } from '../../base/event-log.ts'
@@ -57,8 +58,6 @@ export interface ForgettingParts {
    * configured.
    */
   retire: (preferredOwner: string) => void
-  /** Takes over the VIPs that must outlive these members (../ownership/vips/kept-vips.ts). */
-  inherit: (gone: readonly Pick<Member, 'record'>[], force: boolean) => Pick<ForgetJson, 'kept' | 'retired'>
   /** Returns why a dead member's host may still serve connections, or undefined (../flows/resets/still-serving.ts). */
   whyServing: (id: string) => string | undefined
   emit: (event: RecordedEvent) => void
@@ -96,11 +95,10 @@ export class Forgetting {
    * @throws NodeError E_PEER_UNKNOWN, E_PEER_LIVES, E_PEER_RESTARTING
    */
   forget(name: string, force = false): ForgetJson {
-    const { membership, inherit } = this.#parts
+    const { membership } = this.#parts
     const isNamed = ({ record }: Pick<Member, 'record'>): boolean => record.name === name || record.id === name
     const resultOf = (some: readonly Pick<Member, 'record'>[]): ForgetJson => ({
       forgotten: some.map(({ record }) => ({ name: record.name, id: record.id })),
-      ...inherit(some, force),
     })
     const named = membership.members().filter(isNamed)
     const gone = named.filter(isGone)
@@ -118,8 +116,24 @@ export class Forgetting {
       if (why === undefined) continue
       throw new NodeError('E_PEER_RESTARTING', `${record.name} ${why}; removing it would break its connections`)
     }
-    const result = resultOf(gone)
     this.#remove(gone)
+    return resultOf(gone)
+  }
+
+  /** Adds what becomes of the VIPs to the result of `forget`. VIPs that another node's file lists are left out. */
+  withVips({ forgotten }: ForgetJson): ForgetJson {
+    const { membership } = this.#parts
+    const isForgotten = ({ record }: Pick<Member, 'record'>): boolean => forgotten.some(({ id }) => id === record.id)
+    const others = membership.members().filter((one) => !isForgotten(one))
+    const vips = [...membership.members(), ...membership.forgotten()]
+      .filter(isForgotten)
+      .flatMap(({ record: { homes, own = [] } }) => homes.filter((vip) => own.every(({ inner }) => inner !== vip)))
+    const result: Required<ForgetJson> = { forgotten, kept: [], retired: [] }
+    for (const address of new Set(vips)) {
+      const homes = others.filter(({ record }) => record.homes.includes(address))
+      if (homes.length === 0) result.retired.push(address)
+      else if (homes.every((one) => keeps(one, address))) result.kept.push({ address, by: homes[0]!.record.name })
+    }
     return result
   }
 

@@ -11,7 +11,6 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import { parseIp } from '../../../base/config/ip.ts'
 import { NodeError } from '../../../base/errors.ts'
 import { someOf } from '../../../base/format.ts'
-import type { ForgetJson } from '../../../base/schema/control-api.ts'
 import { isClaimed, keeps, present, segmentsFor } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { keptVipsMax } from '../../../state/own-record.ts'
@@ -42,6 +41,8 @@ export class KeptVips {
   #joinedMs = Infinity
   /** The VIPs that had a live preferred owner while this node joined. */
   readonly #listed = new Set<string>()
+  /** The VIPs that had any preferred owner in that time. If they lose it, the operator has retired them. */
+  readonly #seen = new Set<string>()
   #unlistedSinceMs = new Map<string, number>()
 
   constructor(parts: KeptVipsParts) {
@@ -68,9 +69,10 @@ export class KeptVips {
     const state = this.#parts.clusterState()
     const { addresses, members, nowMs } = state
     if (members.length > 1) this.#joinedMs = Math.min(this.#joinedMs, nowMs)
-    if (this.#isJoining(nowMs))
-      for (const { address, homes } of addresses)
-        if (homes.some(({ status }) => status === 'alive')) this.#listed.add(address)
+    for (const { address, homes } of this.#isJoining(nowMs) ? addresses : []) {
+      if (homes.length > 0) this.#seen.add(address)
+      if (homes.some(({ status }) => status === 'alive')) this.#listed.add(address)
+    }
     const unlisted = addresses.filter(({ homes, vipOwners }) => homes.length === 0 && vipOwners[0]?.self)
     this.#unlistedSinceMs = new Map(
       unlisted.map(({ address }) => [address, this.#unlistedSinceMs.get(address) ?? nowMs]),
@@ -81,43 +83,6 @@ export class KeptVips {
       // The old record of the preferred owner then stays in the member list.
       if (!(error instanceof GossipError || error instanceof NodeError)) throw error
     }
-  }
-
-  /**
-   * Decides on the VIPs of members that are about to be forgotten, and takes those that must stay.
-   * @throws NodeError E_USAGE if only another node can keep a VIP
-   */
-  inherit(gone: readonly Pick<Member, 'record'>[], force: boolean): Required<Pick<ForgetJson, 'kept' | 'retired'>> {
-    const state = this.#parts.clusterState()
-    const { addresses, members, config } = state
-    const isGone = ({ record }: Member): boolean => gone.some((one) => one.record.id === record.id)
-    const theirs = addresses.filter(
-      ({ address, own }) => !own && gone.some((one) => one.record.homes.includes(address)),
-    )
-    const ending = theirs.filter(({ homes }) => homes.every(isGone))
-    const isRebuilt = ({ record }: Member): boolean =>
-      members.some((one) => present(one) && one.record.name === record.name) || successorsOf(members).has(record.id)
-    const mustStay = (vip: AnnouncedAddress): boolean =>
-      config.kubernetes === undefined &&
-      isClaimed(vip) &&
-      vip.homes.some(
-        (home) =>
-          keeps(home, vip.address) || isRebuilt(home) || (home.status === 'dead' && ending.length === addresses.length),
-      )
-    const remote = ending.find((vip) => mustStay(vip) && !canOwn(vip, state) && vip.vipOwners.length > 0)
-    if (remote !== undefined && !force) {
-      throw new NodeError('E_USAGE', `this node cannot keep VIP ${remote.address}, which is on another segment`, {
-        remedy: `run the command on ${remote.vipOwners[0]!.record.name}, or add --force to retire the VIP`,
-      })
-    }
-    const taken = ending.filter((vip) => mustStay(vip) && canOwn(vip, state))
-    this.#set([...this.#kept, ...taken.map(({ address }) => address)])
-    const kept = theirs.flatMap((vip) => {
-      const { address, homes } = vip
-      const keeper = taken.includes(vip) ? state.self.member : homes.find((one) => !isGone(one) && keeps(one, address))
-      return keeper === undefined ? [] : { address, by: keeper.record.name }
-    })
-    return { kept, retired: ending.flatMap((vip) => (taken.includes(vip) ? [] : vip.address)) }
   }
 
   /** Takes a kept VIP out of service. @throws NodeError E_USAGE if that is not up to this node */
@@ -157,10 +122,13 @@ export class KeptVips {
           one.record.homes.includes(vip) &&
           (!keeps(one, vip) || one.record.id < self.member.record.id),
       )
+    // An operator who has stopped a node may be about to retire its VIPs.
+    const isLost = ({ status, deadReason, record }: Member): boolean =>
+      (status === 'dead' && deadReason !== 'daemon-only') || record.name === config.name
     const isDue = ({ address, homes }: AnnouncedAddress): boolean => {
       // A node that joins with its old id has just replaced the record that listed the VIP.
-      const isFound = homes.length > 0 || this.#parts.joinsWith === 'old id'
-      if (isFound && this.#isJoining(nowMs) && !this.#listed.has(address)) return true
+      const replaces = this.#seen.has(address) ? homes.some(isLost) : this.#parts.joinsWith === 'old id'
+      if (replaces && this.#isJoining(nowMs) && !this.#listed.has(address)) return true
       if (homes.length === 0) return nowMs - (this.#unlistedSinceMs.get(address) ?? nowMs) >= UNLISTED_MS
       return successorsOf([...homes, self.member])
         .values()
@@ -169,15 +137,13 @@ export class KeptVips {
     const added = addresses.filter(
       (vip) => isClaimed(vip) && !vip.homes.some(present) && isDue(vip) && canOwn(vip, state),
     )
-    return [...new Set([...this.#kept.filter((vip) => !isRelieved(vip)), ...added.map(({ address }) => address)])]
+    const staying = this.#kept.filter((vip) => !isRelieved(vip))
+    const all = new Set([...staying, ...added.map(({ address }) => address)])
+    return [...all].slice(0, Math.max(staying.length, keptVipsMax(config)))
   }
 
   #set(vips: string[]): void {
     if (vips.join() === this.#kept.join()) return
-    if (vips.length > Math.max(this.#kept.length, keptVipsMax(this.#parts.clusterState().config)))
-      throw new NodeError('E_USAGE', `this node cannot keep ${vips.length} VIPs`, {
-        remedy: 'use a node with fewer VIPs',
-      })
     this.#parts.advertise(vips)
     this.#parts.stored.save(vips, false)
   }

@@ -20,7 +20,6 @@ describe('forgetting a member', () => {
   const make = (why?: string) =>
     new Forgetting({
       membership,
-      inherit: () => ({}),
       whyServing: () => why,
       retire: (home) => void retired.push(home),
       emit: ({ type, member, why }) => void told.push(`${type} ${member}: ${why}`),
