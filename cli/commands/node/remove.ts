@@ -60,8 +60,9 @@ export default class NodeRemove extends Command {
       this.log(`${floatingIps.keyFile} still has the provider's credentials: delete it too.`)
     }
     const served = status?.addresses.flatMap(({ address, inner }) => (inner ? [] : address)) ?? []
-    const vips =
-      config.published.length === 0 ? 'drop it from the member list now' : `retire ${config.published.join(', ')}`
+    const kept = status?.conditions?.flatMap(({ code, subject }) => (code === 'vip-unlisted' ? subject : [])) ?? []
+    const own = [...config.published, ...kept]
+    const vips = own.length === 0 ? 'drop it from the member list now' : `retire ${own.join(', ')}`
     if (served.length > 0 && peers?.every((peer) => peer.self || peer.status !== 'alive'))
       this.log(`No peer was alive to take over ${served.join(', ')}.`)
     this.log(`To ${vips}, run on a peer: dpr peers forget ${config.name}`)

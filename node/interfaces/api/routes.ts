@@ -104,7 +104,7 @@ export interface RouteActions {
   policy: Pick<ClusterPolicy, 'show' | 'write' | 'reset'>
   /** Rotates the WireGuard key. @throws NodeError E_USAGE if encryption is off */
   rotateKey: () => Promise<RotateKeyJson>
-  forgetting: Pick<Forgetting, 'forget' | 'recall'>
+  forgetting: Pick<Forgetting, 'forget' | 'recall' | 'withVips'>
 }
 
 export function actionRoutes({
@@ -183,7 +183,7 @@ export function actionRoutes({
     '/v1/peers/forget': {
       post: (body) => {
         const { name, force } = parseBody(forgetBody, body)
-        return forgetting.forget(name, force)
+        return forgetting.withVips(forgetting.forget(name, force))
       },
     },
     '/v1/peers/recall': { post: (body) => forgetting.recall(parseBody(recallBody, body).name) },
