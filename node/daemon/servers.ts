@@ -46,6 +46,7 @@ export interface ServerSources {
   host: Host
   parts: DaemonParts
   reloader: Reloader
+  configSource: { path: string }
   cluster: Cluster
   choice: DatapathChoice
   exits: ExitRequests
@@ -238,7 +239,8 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
 }
 
 /** Creates the handlers for the peers' queries about convergence and the shared document, and their routes. */
-function convergenceOf({ host, parts, reloader, cluster, exits, isHostUpdated, undo }: ServerSources): Routes {
+function convergenceOf(sources: ServerSources): Routes {
+  const { host, parts, reloader, configSource, cluster, exits, isHostUpdated, undo } = sources
   const { membership } = cluster
   const reporter = new NodeReporter({
     ...parts,
@@ -252,12 +254,16 @@ function convergenceOf({ host, parts, reloader, cluster, exits, isHostUpdated, u
   })
   const close = membership.onAsk(TOPIC_CONVERGENCE, () => Buffer.from(JSON.stringify(reporter.report())))
   undo.add('convergence reports', close)
+  const stamp = () => host.files.stamp(configSource.path)
+  let loaded = stamp()
+  reloader.onReload((error) => (loaded = error === undefined ? stamp() : loaded))
   const config = serveConfig({
     host,
     membership,
     documents: parts.documents,
     health: parts.health,
     file: () => reloader.file,
+    isFileEdited: () => stamp() !== loaded,
     check: (services) => reloader.checkShared(services),
     clusterState: () => parts.control.latest(),
     isInstalled: () => reporter.isInstalled,

@@ -198,7 +198,7 @@ export class HealthWatch {
         this.#checks.restart(service)
         this.#listeners.restart(service)
       },
-      isTested: this.#isTested,
+      isTested: this.isTested,
       passes: (service) => isServed(this.#observedServing(), service),
       hasHealthyPeer: options.hasHealthyPeer ?? (() => false),
       report: (faults) => this.setFaults('containers', faults),
@@ -440,11 +440,11 @@ export class HealthWatch {
     this.#faults.set('listeners', this.#faults.get('listeners')?.map(renamed) ?? [])
   }
 
-  readonly #isTested = (name: string): boolean => this.#checks.isTested(name) && this.#listeners.isTested(name)
+  readonly isTested = (name: string): boolean => this.#checks.isTested(name) && this.#listeners.isTested(name)
 
   /** Whether the checks and listener scans of all changing services have results. */
   get hasTestedChanges(): boolean {
-    return this.#services.every(({ name, transition }) => transition === undefined || this.#isTested(name))
+    return this.#services.every(({ name, transition }) => transition === undefined || this.isTested(name))
   }
 
   /**
