@@ -68,4 +68,4 @@ async function tryOften(network: Libp2pNetwork, seed: string): Promise<SeedOutco
 }
 
 const ignore = (): void => undefined
-const DEAF = { opened: ignore, frame: ignore, closed: ignore, unsupported: ignore, unknownPeer: ignore }
+export const DEAF = { opened: ignore, frame: ignore, closed: ignore, unsupported: ignore, unknownPeer: ignore }

@@ -1,11 +1,14 @@
 /** The shared document with real daemons: a transfer of many pages, the catch-up at start, and a start alone. */
 import { afterAll, expect, it } from 'vitest'
 import { labDown, labUp } from '../../lab/up.ts'
+import type { ConfigJson } from '../../node/base/schema/config-api.ts'
 import type { SharedDocument } from '../../node/features/configuration/document.ts'
-import { controlPost } from '../../node/interfaces/api/control-client.ts'
+import { controlGet, controlPost } from '../../node/interfaces/api/control-client.ts'
+import { bareLab } from '../lab/labs.ts'
 import { eventually } from '../patience.ts'
 import { documentOf, marked, TRUST } from '../world/documents.ts'
-import { logLines, metric, sh, untilConverged } from './hosts.ts'
+import { logLines, metric, sh, SUPERVISED, untilConverged, writeConfig } from './hosts.ts'
+import { keepConnections } from './lossless.ts'
 
 const NAME = `doc${process.pid}`
 
@@ -38,4 +41,24 @@ it('a node that was stopped fetches the document before it serves, and keeps it'
   expect(await start()).toEqual(['started'])
   expect((await lab.status('h2')).serviceSettings).toMatchObject([{ service: 'web', denyEntries: 2 }])
   expect(await sh(lab, 'h2', 'dpr status')).toMatch(/services from +shared document, version 2/u)
+})
+
+it('a TUN restart keeps the connections of a service that only the document has', { tags: 'long' }, async () => {
+  const hosts = ['h1', 'h2']
+  const config = { ...TRUST, exits: { restartLeaseMs: 120_000 } }
+  const overrides = { h1: config, h2: config }
+  const lab = await bareLab({ segments: 1, hostsPerSegment: 2, policy: 'ring', datapath: 'tun', overrides })
+  for (const host of hosts) await lab.startDaemon(host, SUPERVISED)
+  await untilConverged(lab, hosts)
+  const { socket, config: file } = lab.paths('h1')
+  const { fileServices } = await controlGet<ConfigJson>(socket, '/v1/config')
+  await controlPost(socket, '/v1/config', { document: documentOf(fileServices).signed })
+  await untilConverged(lab, hosts)
+  writeConfig(lab, 'h1', file, { services: [{ protocol: 'udp', port: 9 }] })
+  const kept = await keepConnections(lab, hosts, 4)
+  await lab.restartDaemon('h1', SUPERVISED)
+  await untilConverged(lab, hosts)
+  expect(logLines(lab, 'h1').find(({ event }) => event === 'packets')?.['flows']).toBeGreaterThan(4)
+  // This fails if a connection is lost.
+  await kept.sentAgain()
 })

@@ -215,6 +215,32 @@ describe('floating-VIP mode', () => {
   })
 })
 
+it('checks the host against the current services, although the token is older', { tags: 'long' }, async () => {
+  const lab = await providerLab({ segments: 2 })
+  await startFirst(lab, ['--services', 'tcp/80,tcp/81'])
+  const token = await tokenOf(lab, 'h1')
+  const apply = async (...ports: number[]): Promise<void> => {
+    const file = join(filesOf(lab, 'h1').directory, 'services.yaml')
+    writeFileSync(file, JSON.stringify(ports.map((port) => ({ protocol: 'tcp', port }))))
+    expect(await dprOn(lab, 'h1', ['config', 'apply', file, ...PATIENT])).toMatchObject({ code: 0 })
+  }
+  const blocked = async (): Promise<unknown> => {
+    const { code, stdout } = await dprOn(lab, 'h2', ['join', ...PATIENT], [`DPR_TOKEN=${token}`])
+    expect([code, readdirSync(filesOf(lab, 'h2').directory)], stdout).toEqual([47, []])
+    expect(existsSync(join(lab.paths('h2').state, 'document.json'))).toBe(false)
+    return stdout.match(/(?<=drops all new connections to )tcp\/\d+/gu)
+  }
+  await sh(lab, 'h2', `nft 'table inet own { chain in { type filter hook input priority 0; tcp dport 81-82 drop; }; }'`)
+  expect(await blocked()).toEqual(['tcp/81'])
+  await apply(80, 82)
+  expect(await blocked()).toEqual(['tcp/82'])
+  await apply(80)
+  const output = await joined(lab, 'h2', token)
+  expect(output).toContain('version 2 of the shared document')
+  expect(output).toMatch(H2_READY)
+  expect(output).not.toMatch(/tcp\/8[12]/u)
+})
+
 it('node-IP mode behind 1:1 NAT, with a token of the first node and then of the second', async () => {
   const lab = await providerLab({ segments: 3 })
   const publicOf = (index: number): string => `198.51.100.${index + 1}`

@@ -136,6 +136,18 @@ describe('a start', { tags: 'long' }, () => {
     }),
   )
 
+  it('of a reinstalled node without seeds waits until a peer has found it', () =>
+    inCluster(TWO, async (c) => {
+      await applyOn(c, 'h1', marked(1))
+      const powerOn = c.powerOff('h2')
+      const { disk, config } = c.node('h2')
+      for (const path of disk.keys()) if (path.startsWith('/var/lib/dpr/')) disk.delete(path)
+      config['gossip'] = { mdns: false, seeds: [] }
+      await c.pass(20_000)
+      powerOn()
+      expect(await observeStart(c, 'h2')).toMatchObject({ mark: 1 })
+    }))
+
   it('waits 5 s for a newer document that is withheld', () =>
     withScriptedPeer(TWO, async (c, peer) => {
       new Attacker(peer).run(ATTACKS['withholds the body']!, documentOf(marked(1)))

@@ -5,7 +5,7 @@ import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
 
 export function wireDocuments(wiring: Wiring, { control }: Core) {
-  const { host, config, reloader, cluster, membership, documents, hasSeed, exits, log } = wiring
+  const { host, config, reloader, cluster, membership, documents, hasSeed, isNewId, exits, log } = wiring
   const now = host.clock.boottimeMs
   const sync = new DocumentSync(membership, documents, now)
   const follow = (): void => {
@@ -24,7 +24,7 @@ export function wireDocuments(wiring: Wiring, { control }: Core) {
     /** Call it once all RPC handlers exist, because peers take a missing handler for an older version. */
     async awaitDocument(): Promise<void> {
       if (!config.operatorKeys?.length || config.kubernetes !== undefined) return
-      if (!(await catchUp({ cluster, sync, hasSeed, now, signal: exits.asked })))
+      if (!(await catchUp({ cluster, sync, hasSeed, isNewId, now, signal: exits.asked })))
         log.warn({ event: 'document' }, "timed out waiting for the peers' shared document; starting without it")
     },
   }

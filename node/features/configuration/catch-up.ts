@@ -8,8 +8,8 @@ import type { Cluster } from '../members/cluster.ts'
 import type { DocumentSync } from './document-sync.ts'
 
 const WAIT_MS_MAX = 5_000
-/** Time to reach a former member of which only the address was saved. */
-const CONTACT_MS = 2_000
+/** Time to meet a member that is not listed: through a saved address, through mDNS, or when the member redials. */
+const CONTACT_MS = 2_600
 /** Time for a serving peer's member list to arrive. Members that are not live by then are not waited for. */
 const MEMBER_LIST_MS = 500
 /** Members to ask, of the live ones and of the others. */
@@ -21,12 +21,14 @@ interface CatchUpOptions {
   sync: DocumentSync
   /** Whether a seed has accepted this node's cluster key. */
   hasSeed: boolean
+  /** Whether this is the node's first start, at which it cannot know whether it is alone. */
+  isNewId: boolean
   now: () => number
   signal: AbortSignal
 }
 
 /** @returns false if the time ran out */
-export async function catchUp({ cluster, sync, hasSeed, now, signal }: CatchUpOptions): Promise<boolean> {
+export async function catchUp({ cluster, sync, hasSeed, isNewId, now, signal }: CatchUpOptions): Promise<boolean> {
   const { membership, knownBefore } = cluster
   const startMs = now()
   const asked = new Set<string>()
@@ -49,7 +51,9 @@ export async function catchUp({ cluster, sync, hasSeed, now, signal }: CatchUpOp
     }
     const listed = new Set(peers.map(({ record }) => record.id))
     const mayMissMembers =
-      knownBefore.length === 0 ? hasSeed : others.length > ASKED_MAX || knownBefore.some((id) => !listed.has(id))
+      knownBefore.length === 0
+        ? hasSeed || isNewId
+        : others.length > ASKED_MAX || knownBefore.some((id) => !listed.has(id))
     const isSearching = (hasSeed && live.length === 0) || (mayMissMembers && !isListed && now() - startMs < CONTACT_MS)
     if (!isSearching && awaited.every((id) => settled.has(id)) && !sync.isBehind && !sync.hasOffer) return true
     await sleep(POLL_MS)

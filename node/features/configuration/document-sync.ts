@@ -64,6 +64,8 @@ export class DocumentSync {
   /** The last header that each member has sent. */
   readonly #headers = new Map<string, VerifiedHeader>()
   readonly #fetching = new Set<string>()
+  /** Shared by all hosts that are not members yet, as in `dpr join`. */
+  readonly #guestPages: TokenBucket
   readonly #ends: (() => void)[]
   #lastFetchMs = -Infinity
   #timer: NodeJS.Timeout | undefined
@@ -73,6 +75,7 @@ export class DocumentSync {
     this.#membership = membership
     this.#documents = documents
     this.#now = now
+    this.#guestPages = new TokenBucket(PAGES_PER_SECOND_MAX, PAGES_BURST, now())
     this.#ends = [
       membership.onAsk(TOPIC_DOCUMENT_HEADER, () =>
         Buffer.from(JSON.stringify(documents.current?.signed.header) ?? ''),
@@ -209,7 +212,7 @@ export class DocumentSync {
     this.#lastFetchMs = this.#now()
     this.follow()
     // The text of an RPC error may come from the peer.
-    const failure = await this.#fetch(peer).catch((error: unknown) => `the request failed (${errnoOf(error)})`)
+    const failure = await this.#download(peer).catch((error: unknown) => `the request failed (${errnoOf(error)})`)
     peer.retryAtMs = this.#now() + Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** (failure ? peer.failures : 0))
     Object.assign(peer, { failure, failures: failure ? peer.failures + 1 : 0 })
     this.#fetching.delete(peer.id)
@@ -217,7 +220,7 @@ export class DocumentSync {
   }
 
   /** @returns the reason if the peer has not delivered what it advertises */
-  async #fetch({ id, advertised }: Peer): Promise<string | undefined> {
+  async #download({ id, advertised }: Peer): Promise<string | undefined> {
     const documents = this.#documents
     const header = await this.askHeader(id)
     if (header === undefined) return 'the header has no valid signature'
@@ -237,7 +240,7 @@ export class DocumentSync {
   #page(from: string, hash: string, page: number): Uint8Array {
     const { current } = this.#documents
     if (current?.hash !== hash) throw new Error('this node has another document')
-    if (this.#peers.get(from)?.pages.take(this.#now()) !== true) throw new Error('too many pages, or an unknown member')
+    if (!(this.#peers.get(from)?.pages ?? this.#guestPages).take(this.#now())) throw new Error('too many pages')
     return Buffer.copyBytesFrom(Buffer.from(current.signed.body), page * PAGE_BYTES, PAGE_BYTES)
   }
 }
