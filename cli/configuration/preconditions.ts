@@ -65,6 +65,8 @@ export function resetObstacles(nodes: ValidateJson['nodes']): NodeProblem[] {
     const { name } = node
     if (node.state === 'away')
       return { name, message: `${node.why}, so its file cannot be compared`, remedy: 'start the node, or use --force' }
+    if (node.state === 'responded' && node.response.isFileEdited === true)
+      return { name, message: 'the file has changed since the last reload', remedy: 'reload that node, or use --force' }
     if (node.state !== 'responded' || node.response.fileDifferences.length === 0) return []
     return {
       name,

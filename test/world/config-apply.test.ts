@@ -4,6 +4,7 @@ import { changeServices, type Change, type ChangeOptions, type ChangeResult } fr
 import type { Daemon } from '../../cli/configuration/progress.ts'
 import { parseServicesFile } from '../../node/base/config/services-file.ts'
 import { errorLines } from '../../node/base/errors.ts'
+import { someOf } from '../../node/base/format.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { inCluster, type Cluster } from './cluster.ts'
 import { applyOn, keyOf, marked, markOn, OPERATOR, storedOn, TRUST, untilMark } from './documents.ts'
@@ -157,6 +158,27 @@ describe('dpr config apply', { tags: 'long' }, () => {
       const services = [...marked(1), { name: 'new', protocol: 'tcp', port: 81, nodes: ['h2', 'h9'] }]
       const warnings = ['no node matches h9 in nodes or backups', 'no healthy server yet for new; see dpr services']
       expect(await run(c, services)).toMatchObject({ warnings })
+    }))
+
+  test('counts the missing servers that have not been probed yet', () =>
+    inCluster({ ...TWO, nodes: 1 }, async (c) => {
+      const services = Array.from({ length: 300 }, (_, i) => ({ protocol: 'tcp', port: 1_000 + i }))
+      const warning = `no healthy server yet for ${someOf(services.map(({ port }) => `tcp/${port}`))}; see dpr services`
+      expect(await run(c, [...marked(1), ...services])).toMatchObject({ warnings: [warning] })
+    }))
+
+  test('a dry run without a key names a node that trusts none', () =>
+    inCluster(TWO, async (c) => {
+      await c.reload('h2', { operatorKeys: undefined })
+      expect(await run(c, 1, { dryRun: true, key: async () => undefined })).toMatch(/h2: trusts no operator key/u)
+    }))
+
+  test('a reset is refused while a file on disk is not the loaded one', () =>
+    inCluster(TWO, async (c) => {
+      await run(c, 1)
+      for (const name of c.names) await c.reload(name, { services: marked(1) })
+      c.node('h2').config['services'] = marked(2)
+      expect(await run(c, RESET)).toMatch(/E_APPLY_REFUSED: h2: .*since the last reload/u)
     }))
 
   test('validates 1,024 services in pages', () =>

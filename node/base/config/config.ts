@@ -32,6 +32,9 @@ const ALIAS_DEPTH_MAX = 16
 const ALIAS_USES_MAX = 4_096
 /** More than one alias for each key of each service. Resolving them takes quadratic time. */
 const ALIASES_MAX = 20_000
+const KEEP_SERVICES =
+  'list at least one, even after dpr config apply, because the node falls back to them without a shared document; ' +
+  'dpr config show prints the current ones'
 
 export type Environment = Readonly<Record<string, string | undefined>>
 /** Values of flags by long name; undefined = not given. */
@@ -123,6 +126,10 @@ function examine({ text, origin }: RepairedText, at: At, env: Environment, flags
   const { plain, sections, unresolved } = readSections(value)
   const whole = (valueAt(value, ['kubernetes']) === undefined ? configSchema : kubernetesConfigSchema).safeParse(plain)
   const findings = [...(whole.error?.issues ?? []), ...unresolved, ...checkRules(sections)]
+  // It is tempting to delete the services of the file once they are not in force.
+  const noServices = whole.error?.issues.find(({ path }) => path.join() === 'services')
+  if (noServices && sections.operatorKeys && valueAt(value, ['services', 0]) === undefined)
+    Object.assign(noServices, { message: KEEP_SERVICES })
   const problems = [...unread, ...describeFindings(findings, value, place)]
   const config =
     problems.length === 0 && whole.data !== undefined

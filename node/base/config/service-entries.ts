@@ -50,14 +50,28 @@ export interface Entry {
   isPartial?: boolean
 }
 
-export function readEntries(services: readonly unknown[]): { entries: Entry[]; findings: Finding[] } {
+interface Reading {
+  entries: readonly Entry[]
+  findings: readonly Finding[]
+}
+
+/** The services of a document are never modified, and are resolved again at every reload. */
+const readings = new WeakMap<readonly unknown[], Reading>()
+
+export function readEntries(services: readonly unknown[]): Reading {
+  if (!readings.has(services)) Array.from(readEntriesInSteps(services))
+  return readings.get(services)!
+}
+
+/** Does the work of a later `readEntries`, and yields after each entry. */
+export function* readEntriesInSteps(services: readonly unknown[]): Generator<void, void> {
   const findings: Finding[] = []
   if (services.length === 0 || services.length > SERVICES_MAX) {
     const because = `with ${services.length} services`
     findings.push({ path: ['services'], because, remedy: `list 1 to ${SERVICES_MAX} services` })
   }
   const addresses = new Map<string, string>()
-  const entries = services.slice(0, SERVICES_MAX).flatMap((written, index): Entry[] => {
+  const read = (written: unknown, index: number): Entry[] => {
     const { rest, use, problems } = splitReference(written, index)
     const { lists, others, errors } = splitAddresses(rest, addresses)
     const value = upToFirstErrors(schema, others)
@@ -68,8 +82,13 @@ export function readEntries(services: readonly unknown[]): { entries: Entry[]; f
     if (data !== undefined && errors.length === 0) return [{ index, service: { ...data, ...lists }, use }]
     const service = isMapping(value) ? validPart(value, lists, new Set(errors.map(({ path }) => path[0]))) : undefined
     return service === undefined ? [] : [{ index, service, isPartial: true }]
-  })
-  return { entries, findings }
+  }
+  const entries: Entry[] = []
+  for (const [index, written] of services.slice(0, SERVICES_MAX).entries()) {
+    entries.push(...read(written, index))
+    yield
+  }
+  readings.set(services, { entries, findings })
 }
 
 type AddressLists = Pick<ServiceEntry, (typeof ADDRESS_LISTS)[number][0]>
@@ -116,6 +135,8 @@ function upToFirstErrors(type: unknown, value: unknown): unknown {
   if (itemType === undefined) return mapChildren(type, value, upToFirstErrors)
   const items: unknown[] = []
   for (const item of value as unknown[]) {
+    // No list may be longer, not even one for which the schema has no limit.
+    if (items.length > LIST_MAX) return [...items, null]
     items.push(withStandardSpelling(itemType, item))
     if (!z.safeParse(itemType, items.at(-1)).success) break
   }

@@ -37,8 +37,9 @@ export function resolveServices(
   }
   const host = file as Sections
   const checks = checksOf(host)
-  const { entries: read, findings } = readEntries(services)
-  const entries = read.map((entry) => {
+  const read = readEntries(services)
+  const findings = [...read.findings]
+  const entries = read.entries.map((entry) => {
     const { service, problems } = withNamedCheck(entry, checks, host)
     findings.push(...problems)
     return { ...entry, service }

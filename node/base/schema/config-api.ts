@@ -43,6 +43,8 @@ export interface Validation {
   problems: readonly Problem[]
   /** Equal on nodes whose files have the same services. */
   fileHash: string
+  /** Whether the file has been written since the daemon loaded it. */
+  isFileEdited?: boolean | undefined
   /** The first services and keys in which the node's file differs from the validated services. */
   fileDifferences: string[]
 }

@@ -81,6 +81,7 @@ const reportSchema = z.object({
 const validationSchema = z.object({
   problems: z.array(z.object({ message: text, remedy: text })).max(ITEMS_MAX),
   fileHash: text,
+  isFileEdited: z.boolean().optional(),
   fileDifferences: z.array(text).max(ITEMS_MAX),
 })
 

@@ -45,9 +45,10 @@ export interface ConfigSources {
   host: Pick<Host, 'files' | 'clock'>
   membership: Pick<Membership, 'ask' | 'onAsk' | 'members'>
   documents: Documents
-  health: { readonly unsettled: readonly string[] }
+  health: { readonly unsettled: readonly string[]; isTested: (service: string) => boolean }
   /** The configuration file as it was last loaded. */
   file: () => ConfigFile
+  isFileEdited: () => boolean
   check: ValidatorSources['check']
   clusterState: () => ClusterState
   /** Whether the datapath and the host's filters match the cluster state. */
@@ -66,6 +67,8 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
     files: host.files,
     nowMs: host.clock.boottimeMs,
     stateDirectory,
+    hasKeys: () => Boolean(file().operatorKeys?.length),
+    isFileEdited: sources.isFileEdited,
     fileServices,
     servicesInForce,
     check,
@@ -137,7 +140,7 @@ function passingServices({ clusterState, health }: ConfigSources): string[] {
   const unsettled = new Set(health.unsettled)
   return services.states.flatMap(({ service, group, ipv6Group }) => {
     const isHealthy = [group, ipv6Group].some((one) => one?.backends.get(self.index)?.health === 'healthy')
-    return isHealthy && !unsettled.has(service.name) ? service.name : []
+    return isHealthy && !unsettled.has(service.name) && health.isTested(service.name) ? service.name : []
   })
 }
 

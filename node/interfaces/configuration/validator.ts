@@ -6,6 +6,7 @@ import { createHash } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { CpuAccount } from '../../../gossip/topic.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
+import { readEntriesInSteps } from '../../base/config/service-entries.ts'
 import { diffServices } from '../../base/config/services-diff.ts'
 import { problemsOf, type Problem } from '../../base/errors.ts'
 import type { Validation } from '../../base/schema/config-api.ts'
@@ -16,6 +17,9 @@ import { ITEMS_MAX, printable, type Page } from './messages.ts'
 /** Each member has one unfinished upload, and the oldest is dropped. */
 const UPLOADS_MAX = 8
 const SERVICES_LIMITS: JsonLimits = { bytes: SERVICES_BYTES_MAX, values: 131_072 }
+const BUSY = 'too many validations at a time'
+const NO_KEY = { message: 'trusts no operator key', remedy: 'set operatorKeys on that node (docs/operator-key.md)' }
+const SLICE_MS = 100
 const PAUSE_MS_MAX = 1_000
 const HEADER_BYTES = 4_096
 /** The CPU time charged for a trial write. It limits a member to 2.5 writes or 500 kB per second. */
@@ -25,6 +29,8 @@ export interface ValidatorSources {
   files: Pick<Files, 'replace' | 'remove'>
   nowMs: () => number
   stateDirectory: string
+  hasKeys: () => boolean
+  isFileEdited: () => boolean
   fileServices: () => unknown[]
   servicesInForce: () => unknown[]
   /** The services of the file and those in force, both with their named checks resolved. */
@@ -35,6 +41,7 @@ export interface ValidatorSources {
 export class Validator {
   readonly #of: ValidatorSources
   readonly #uploads = new Map<string, Buffer>()
+  readonly #running = new Set<string>()
   #pauseEndMs = 0
   #written: Promise<Problem[]> = Promise.resolve([])
 
@@ -44,25 +51,45 @@ export class Validator {
 
   /** @returns the result after the last page */
   async receive(from: string, page: Page, cpu: CpuAccount): Promise<Validation | undefined> {
-    const { nowMs } = this.#of
-    // The budget allows a burst that would stall gossip, so each validation is followed by a pause of equal length.
-    while (nowMs() < this.#pauseEndMs) await sleep(Math.ceil(this.#pauseEndMs - nowMs()))
+    const { nowMs, hasKeys } = this.#of
+    if (!hasKeys()) return { problems: [NO_KEY], fileHash: '', fileDifferences: [] }
+    if (this.#running.has(from) || this.#running.size >= UPLOADS_MAX) throw new Error(BUSY)
     const json = this.#assemble(from, page)
     if (json === undefined) return undefined
-    const startMs = nowMs()
-    const validation = cpu.work(() => this.#validate(json, page, cpu))
-    this.#pauseEndMs = nowMs() + Math.min(PAUSE_MS_MAX, nowMs() - startMs)
-    return validation
+    const steps = this.#steps(json, page, cpu)
+    this.#running.add(from)
+    try {
+      for (;;) {
+        // The budget allows a burst that would stall gossip, so each slice is followed by a pause of equal length.
+        while (nowMs() < this.#pauseEndMs) await sleep(Math.ceil(this.#pauseEndMs - nowMs()))
+        const startMs = nowMs()
+        const { done, value } = cpu.work(() => {
+          let step = steps.next()
+          while (step.done !== true && nowMs() - startMs < SLICE_MS) step = steps.next()
+          return step
+        })
+        this.#pauseEndMs = nowMs() + Math.min(PAUSE_MS_MAX, nowMs() - startMs)
+        if (done === true) return await value
+      }
+    } finally {
+      this.#running.delete(from)
+    }
   }
 
-  async #validate(json: Buffer, page: Page, cpu: CpuAccount): Promise<Validation> {
+  *#steps(json: Buffer, page: Page, cpu: CpuAccount): Generator<void, Promise<Validation>> {
     const services = parseJson(json, SERVICES_LIMITS)
     if (!Array.isArray(services))
       throw new Error(`the services exceed ${SERVICES_LIMITS.values} values, or are malformed`)
-    const { check, fileServices, servicesInForce, resolved } = this.#of
+    yield* readEntriesInSteps(services)
+    const problems = this.#of.check(page.toFiles ? null : services)
+    yield
+    return this.#conclude(services, problems, page, cpu)
+  }
+
+  async #conclude(services: unknown[], problems: readonly Problem[], page: Page, cpu: CpuAccount): Promise<Validation> {
+    const { fileServices, servicesInForce, resolved, isFileEdited } = this.#of
     const own = fileServices()
     const fileHash = createHash('sha256').update(JSON.stringify(own)).digest('hex')
-    let problems = check(page.toFiles ? null : services)
     // A request is never compared with resolved checks, or a member could test guesses of their secrets.
     const [file, shared] = page.toFiles ? resolved() : [own, services]
     const fileDifferences = problems.length > 0 ? [] : differences(file, shared)
@@ -77,6 +104,7 @@ export class Validator {
         .slice(0, ITEMS_MAX)
         .map(({ message, remedy }) => ({ message: printable(message), remedy: printable(remedy) })),
       fileHash,
+      isFileEdited: isFileEdited(),
       fileDifferences: fileDifferences.slice(0, ITEMS_MAX).map(printable),
     }
   }
@@ -84,7 +112,7 @@ export class Validator {
   #assemble(from: string, { total, offset, bytes }: Page): Buffer | undefined {
     const before = offset === 0 ? Buffer.alloc(0) : this.#uploads.get(from)
     this.#uploads.delete(from)
-    if (before?.length !== offset) throw new Error('too many validations at a time')
+    if (before?.length !== offset) throw new Error(BUSY)
     const json = Buffer.concat([before, bytes])
     if (json.length === total) return json
     if (this.#uploads.size >= UPLOADS_MAX) this.#uploads.delete(this.#uploads.keys().next().value!)

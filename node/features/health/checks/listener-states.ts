@@ -108,6 +108,7 @@ interface Port {
 export class ListenerStates {
   /** By `portKey`, with one entry per address family. */
   #ports = new Map<string, Port[]>()
+  #portsByService = new Map<string, Port[]>()
   /** How each port's server was found, by `portKey`. */
   readonly #seenBy = new Map<string, 'socket' | 'probe'>()
   #last: Pick<ListenerScan, 'services' | 'addressesOf' | 'isChecked'> | undefined
@@ -165,7 +166,7 @@ export class ListenerStates {
   }
 
   #portsOf(name: string): Port[] {
-    return [...this.#ports.values()].flat().filter(({ service }) => serviceName(service) === name)
+    return this.#portsByService.get(name) ?? []
   }
 
   /** Whether the server of a port has ever had a socket on that port. */
@@ -186,6 +187,7 @@ export class ListenerStates {
       )
       this.#ports.set(key, families)
     }
+    this.#portsByService = Map.groupBy([...this.#ports.values()].flat(), ({ service }) => serviceName(service))
     for (const key of this.#seenBy.keys()) if (!this.#ports.has(key)) this.#seenBy.delete(key)
   }
 

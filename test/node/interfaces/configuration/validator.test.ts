@@ -18,6 +18,8 @@ function validator(problems = 0, nowMs = () => 0): Validator {
     files: { replace: async () => undefined, remove: () => undefined },
     nowMs,
     stateDirectory: '/state',
+    hasKeys: () => true,
+    isFileEdited: () => false,
     fileServices: () => [],
     servicesInForce: () => [],
     resolved: () => [withCheck('secret'), withCheck('other secret')],
@@ -50,6 +52,17 @@ test('a validation pauses the next one for as long as it has taken', async () =>
   nowMs = 10
   await both
   expect(nowMs).toBe(15)
+})
+
+test('a long validation runs in slices, and a member gets only one at a time', async () => {
+  let [nowMs, slices] = [0, 0]
+  const node = validator(0, () => (nowMs += 50))
+  const counted = { ...NO_CPU_ACCOUNT, work: <T>(act: () => T) => (slices++, act()) }
+  const page = pagesOf(JSON.stringify(Array.from({ length: 8 }, (_, i) => ({ protocol: 'tcp', port: 1 + i }))))[0]!
+  const first = node.receive('h1', page, counted)
+  await expect(node.receive('h1', page, counted)).rejects.toThrow('too many validations')
+  expect(await first).toMatchObject({ problems: [] })
+  expect(slices).toBeGreaterThanOrEqual(4)
 })
 
 test('a response fits into one message, and names keys without their values', async () => {
