@@ -10,13 +10,15 @@ import { existsSync } from 'node:fs'
 import { networkInterfaces } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
-import { items, loadValidSections, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
+import { configFileOf, items, loadValidSections, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import { makeDirectory } from '../../node/host/files/directory.ts'
 import { problemsOf } from '../../node/base/errors.ts'
 import { isIn, parseIp, parseIpBlock } from '../../node/base/config/ip.ts'
 import { hostAddress, isPlaceholder } from '../../node/base/config/placeholder.ts'
 import { writeFileAtomic } from '../../node/host/files/atomic-file.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
+import { isInstanceAlive } from '../../node/host/process/single-instance.ts'
+import { deleteClusterFiles } from '../cluster-files.ts'
 import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
 import { floatingIpHostKeys, floatingIpNotes, ownNetwork, wantedFloatingIps } from '../floating-ip-setup.ts'
 import {
@@ -101,6 +103,14 @@ export default class Init extends Command {
     refuseUnsupportedInterface(config)
     // The operator key comes first: once the cluster key exists, a repeated run no longer founds a cluster.
     const { operatorKeys, note } = chooseOperatorKeys(configFile, given.operatorKeys, !existsSync(keyFile))
+    const stateDirectory = process.env['DPR_STATE_DIRECTORY'] || config.stateDirectory
+    const signer = readDocument(linuxFiles, stateDirectory)?.signer
+    // Files in another directory may be meant for another host.
+    const isNewCluster = !existsSync(keyFile) && configFile === resolve(configFileOf(process.env))
+    if (isNewCluster && signer !== undefined && !operatorKeys?.includes(signer) && !(await isInstanceAlive())) {
+      deleteClusterFiles(stateDirectory)
+      this.log(`deleted the services, members, policy and bans of an earlier cluster from ${stateDirectory}`)
+    }
     const isNew = ensureKey(dir, keyFile)
     const text = renderConfig({ ...config, operatorKeys }, hasPlaceholder, flags.host)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
@@ -109,7 +119,7 @@ export default class Init extends Command {
     this.log(`${configFile} written: review it, run dpr doctor, then ${start}`)
     this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (note !== undefined) this.log(note)
-    if (readDocument(linuxFiles, config.stateDirectory)?.services) {
+    if (readDocument(linuxFiles, stateDirectory)?.services) {
       this.log(
         'the services in this file are not in force, because this node has a shared document: see dpr config show',
       )

@@ -1,7 +1,7 @@
 /**
  * `dpr join`: adds this host to a cluster, with the token that `dpr token` printed there.
  *
- *     token ─▶ lock ─▶ seeds accept the key ─▶ key, configuration ─▶ doctor ─▶ start ─▶ wait until the node serves
+ *     token ─▶ lock ─▶ seeds accept the key ─▶ key, configuration ─▶ shared document ─▶ doctor ─▶ start ─▶ wait
  *
  * Each file is written atomically and never replaced, and a step that is done is skipped. So the command can be
  * repeated after a failure or a kill at any point.
@@ -62,6 +62,7 @@ const HOST_FLAGS = new Set([
 const LEAVE = 'nothing was changed; to leave that cluster, run dpr node remove, then dpr join again'
 
 const vpnSetup = () => import('../../node/host/links/vpn-setup.ts')
+const seedDocument = () => import('../../node/features/configuration/seed-document.ts')
 const joining = () => import('../../node/features/members/joining.ts')
 
 export default class Join extends Command {
@@ -110,9 +111,10 @@ export default class Join extends Command {
         ? this.#keep(configFile, wanted, answers, secret)
         : await this.#write(configFile, wanted, answers, secret, timeoutMs)
       const isRunning = await isInstanceAlive()
-      if (!flags['no-start'] && !isRunning) await this.#examine(configFile, written)
+      if (!isRunning) await (await seedDocument()).storeSeedDocument(config)
+      if (!flags['no-start'] && !isRunning) await this.#examine(configFile, { config, written })
       if (written.length > 0) this.log(`${written.join(' and ')} written, with the settings of ${token.from}`)
-      await this.#listAdditions(config, additionsFor(config, token), configFile)
+      await this.#listAdditions(config, additionsFor(withStoredDocument(linuxFiles, config), token), configFile)
       for (const note of [...floatingIpNotes(config), ...vipRangeNotes(config, networkInterfaces())]) this.log(note)
       if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
       // A daemon in the background would be killed with this container, and leave its steering filters behind.
@@ -213,12 +215,15 @@ export default class Join extends Command {
   }
 
   /** Runs the doctor's checks. After a problem, removes the files of this run, so that other flags can be tried. */
-  async #examine(configFile: string, written: readonly string[]): Promise<void> {
+  async #examine(configFile: string, { config, written }: Files): Promise<void> {
     const { examineHost } = await import('../../node/interfaces/doctor/doctor.ts')
     const findings = await examineHost(configFile, process.env)
     const notable = findings.filter(({ status }) => status !== 'ok')
     this.log(notable.length === 0 ? 'dpr doctor: all checks passed' : renderFindings(notable, paint))
-    if (notable.some(({ status }) => status === 'problem')) for (const path of written) rmSync(path)
+    if (notable.some(({ status }) => status === 'problem')) {
+      for (const path of written) rmSync(path)
+      if (written.includes(config.clusterKeyFile)) deleteClusterFiles(config.stateDirectory)
+    }
     const edit = written.length === 0 ? '' : '; nothing was written (--no-start writes the files for editing)'
     failIfUnfit(findings, `apply the fixes above, and run dpr join again${edit}`)
   }

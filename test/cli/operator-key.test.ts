@@ -6,8 +6,11 @@ import { joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.t
 import { decodeToken } from '../../cli/join/token.ts'
 import { ensureOperatorKey, readOperatorKey } from '../../cli/operator-key.ts'
 import { loadConfig, parseConfig } from '../../node/base/config/config.ts'
+import { readDocument, saveDocument } from '../../node/features/configuration/document-file.ts'
 import { publicKeyOf, signText, verifyText } from '../../node/features/configuration/operator-key.ts'
+import { linuxFiles } from '../../node/host/linux/files.ts'
 import { scratchDirectory } from '../scratch.ts'
+import { documentOf, marked, TRUST } from '../world/documents.ts'
 import { runDpr, runScript } from './run-dpr.ts'
 
 function host() {
@@ -41,6 +44,16 @@ describe('dpr init', () => {
     expect([first, second, third].filter(({ key }) => existsSync(key))).toEqual([])
   })
 
+  test("a new cluster in the host's own directory does not inherit a document", { tags: 'long' }, async () => {
+    const { dir, file } = host()
+    await saveDocument(linuxFiles, dir, { document: documentOf(marked(1)), highest: {} })
+    const initIn = (where: string) =>
+      runScript(`DPR_CONFIG=${file} DPR_STATE_DIRECTORY=${dir} $DPR init --dir ${where} --node-address 10.1.0.1`)
+    expect((await initIn(host().dir)).stdout).toContain('not in force')
+    expect((await initIn(dir)).stdout).toContain('of an earlier cluster')
+    expect(readDocument(linuxFiles, dir)).toBeUndefined()
+  })
+
   test('trusts the key of an interrupted run', async () => {
     const { init, file } = host()
     const trusted = await init()
@@ -57,6 +70,14 @@ test('a token gives a joining node the public key, and not the private one', asy
   const joined = joinedConfig(token, '/etc/dpr/cluster.key', { name: 'h2', 'node-address': '10.1.0.2' }, {})
   expect(parseConfig(renderJoinedConfig(joined), 'h2').operatorKeys).toEqual(trusted)
   expect(JSON.stringify(token)).not.toContain(readFileSync(key, 'utf8').split('\n')[1])
+})
+
+test.each(['', 'services:', 'services: []'])('explains why a file with operatorKeys needs services: %j', (line) => {
+  const text = `name: a\nnodeAddress: 10.1.0.1\noperatorKeys: [${TRUST.operatorKeys[0]}]\n${line}`
+  const remedy = expect.stringContaining('even after dpr config apply')
+  expect(() => parseConfig(text, 'c.yaml')).toThrow(
+    expect.objectContaining({ problems: expect.arrayContaining([expect.objectContaining({ remedy })]) }),
+  )
 })
 
 describe('dpr config keygen', () => {
