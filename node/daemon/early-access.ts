@@ -5,7 +5,7 @@ import type { ValidSections } from '../base/config/config.ts'
 import type { ConfigFile } from '../base/config/keys.ts'
 import { hostAddress } from '../base/config/placeholder.ts'
 import { blockContains } from '../base/config/rule.ts'
-import { sentenceOf } from '../base/errors.ts'
+import { NodeError, sentenceOf } from '../base/errors.ts'
 import { accessPlanOf, readAccessPlan, saveAccessPlan } from '../features/access/access-file.ts'
 import { readDocument, withStoredDocument } from '../features/configuration/document-file.ts'
 import type { AccessPlan } from '../host/boot/access-plan.ts'
@@ -17,33 +17,43 @@ import { serviceTableOf } from '../state/services/table.ts'
 /**
  * Does nothing beside another daemon, and on Kubernetes, whose services are not in the file. Never rejects.
  * @param config the whole configuration, or the usable part of a broken file
+ * @param hasLock whether this process holds the single-instance lock
  * @returns whether lists were installed
  */
 export async function installAccessLists(
   config: { valid: ConfigFile } | { broken: ValidSections },
   warn: (message: string) => void,
+  hasLock = false,
 ): Promise<boolean> {
   const { stateDirectory, runtimeDirectory, kubernetes } = 'valid' in config ? config.valid : config.broken
   try {
-    if (kubernetes !== undefined || (await isInstanceAlive())) return false
+    if (kubernetes !== undefined || (!hasLock && (await isInstanceAlive()))) return false
     const saved = readAccessPlan(files, stateDirectory)
     let plan = saved
     if ('valid' in config) plan = planOf(withStoredDocument(files, config.valid), saved)
     else if (!saved && !readDocument(files, stateDirectory)?.services) plan = planOf(config.broken, saved)
-    const table = accessTable(runtimeDirectory)
-    const isSame = JSON.stringify(plan) === JSON.stringify(saved)
-    // Packets wait while the TUN datapath restarts.
-    if (isSame && plan !== undefined && (await areListsHeld(runtimeDirectory))) return true
-    // The kernel may lack nft_fib_inet, which only the early rule needs.
-    if (plan !== undefined) await table.install(plan, true).catch(() => table.install(plan, false))
-    else if ('valid' in config && hasAccessScript(runtimeDirectory)) await table.remove()
+    // With a broken file, any table stays, because it may be newer than the saved plan.
+    if (plan && (await areListsHeld(runtimeDirectory, 'valid' in config ? plan : undefined))) return true
+    if (plan) await install(runtimeDirectory, plan)
+    else if ('valid' in config && hasAccessScript(runtimeDirectory)) await accessTable(runtimeDirectory).remove()
     // The daemon reports an unwritable state directory.
-    if ('valid' in config && !isSame) await saveAccessPlan(files, stateDirectory, plan).catch(() => undefined)
+    if ('valid' in config && JSON.stringify(plan) !== JSON.stringify(saved))
+      await saveAccessPlan(files, stateDirectory, plan).catch(() => undefined)
     return plan !== undefined
   } catch (error) {
     warn(`cannot install the access lists: ${sentenceOf(error)}`)
     return false
   }
+}
+
+async function install(runtimeDirectory: string, plan: AccessPlan): Promise<void> {
+  const table = accessTable(runtimeDirectory)
+  // The kernel may lack nft_fib_inet, which only the early rule needs. The daemon reports an unsaved script.
+  await table
+    .install(plan, true)
+    .catch((error) => (error instanceof NodeError ? undefined : table.install(plan, false)))
+  const { setListsLifted } = await import('../../datapath/kernel/state/lifted-lists.ts')
+  setListsLifted(false)
 }
 
 function planOf(config: Partial<ConfigFile>, saved: AccessPlan | undefined): AccessPlan | undefined {

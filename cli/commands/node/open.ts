@@ -29,11 +29,14 @@ export default class NodeOpen extends Command {
     const log = { info: () => undefined, warn: (_fields: object, message: string) => this.log(message) }
     try {
       const directory = dirname(flags.socket)
-      const wasLeft = await openStoppedHost(directory, log)
+      await openStoppedHost(directory, log)
       if (await isInstanceAlive()) return
       if (flags['keep-access-lists'] || isUnitStopping()) {
         if (await areListsHeld(directory)) this.log(LISTS_HOLD)
-      } else if (await accessTable(directory).remove()) this.log(wasLeft ? PARTLY_LIFTED : LISTS_LIFTED)
+      } else if (await accessTable(directory).remove()) {
+        const { setListsLifted } = await import('../../../datapath/kernel/state/lifted-lists.ts')
+        this.log(setListsLifted(true) ? LISTS_LIFTED : PARTLY_LIFTED)
+      }
     } catch (error) {
       if (errnoOf(error) !== 'E_HOST_BUSY') throw error
       this.log('nothing to do: a daemon is running or starting')

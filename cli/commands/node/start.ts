@@ -1,6 +1,8 @@
 /** `dpr node start`: runs the daemon in the foreground. */
 import { Command, Flags } from '@oclif/core'
 import type { ConfigFile } from '../../../node/base/config/keys.ts'
+import type { EarlyStart } from '../../../node/daemon/early-start.ts'
+import type { EarlyHost } from '../../../node/host/host.ts'
 import { overrideFlags, overrideValues } from '../../override-flags.ts'
 
 export default class NodeStart extends Command {
@@ -37,24 +39,22 @@ export default class NodeStart extends Command {
     const { raisePriority } = await import('../../../node/host/process/priority.ts')
     raisePriority()
     const { configFileOf, loadConfig, loadValidSections } = await import('../../../node/base/config/config.ts')
-    const { installAccessLists } = await import('../../../node/daemon/early-access.ts')
     const [file, overrides] = [flags.config ?? configFileOf(process.env), overrideValues('start', flags)]
     const read = () => loadConfig({ file, env: process.env, flags: overrides })
-    const warn = (text: string): void => this.logToStderr(`dpr: ${text}`)
-    let config: ConfigFile
+    let config: ConfigFile | undefined, host: EarlyHost, early: EarlyStart | undefined
     try {
       config = read()
-    } catch (error) {
-      this.#hasLists = await installAccessLists({ broken: loadValidSections(file, process.env, overrides) }, warn)
-      throw error
+      // Start forwarding packets before the rest of the daemon is loaded. The previous daemon's lists still hold.
+      const { startEarly } = await import('../../../node/daemon/early-start.ts')
+      const { earlyLinuxHost } = await import('../../../node/host/linux/early-host.ts')
+      host = earlyLinuxHost()
+      early = await startEarly(host, config)
+    } finally {
+      const { installAccessLists } = await import('../../../node/daemon/early-access.ts')
+      const found = config ? { valid: config } : { broken: loadValidSections(file, process.env, overrides) }
+      this.#hasLists = await installAccessLists(found, (text) => this.logToStderr(`dpr: ${text}`), early !== undefined)
     }
-    this.#hasLists = await installAccessLists({ valid: config }, warn)
     const { isSupervised } = await import('../../../node/host/process/exits.ts')
-    // Start forwarding packets before the rest of the daemon is loaded.
-    const { startEarly } = await import('../../../node/daemon/early-start.ts')
-    const { earlyLinuxHost } = await import('../../../node/host/linux/early-host.ts')
-    const host = earlyLinuxHost()
-    const early = await startEarly(host, config)
     const { addMissingBootUnit } = await import('../../../node/host/boot/unit-upgrade.ts')
     addMissingBootUnit(config, file, process.env['DPR_CALLED_AS'] ?? '', this.#hasLists).catch((error: Error) =>
       this.warn(`cannot install dpr-boot.service: ${error.message}`),

@@ -12,7 +12,7 @@ import type { ClusterState } from '../../state/cluster-state.ts'
 import { isAnnouncedElsewhere } from '../../state/successors.ts'
 import { accessPlanOf, readAccessPlan, saveAccessPlan } from './access-file.ts'
 
-/** Interval between checks that the table still exists, and the delay after a failed update. */
+/** Interval between checks that the table is unchanged, and the delay after a failed update. */
 const [CHECK_MS, RETRY_MS] = [1_000, 10_000]
 
 export interface AccessFollowerOptions {
@@ -38,8 +38,7 @@ export class AccessFollower {
   constructor(options: AccessFollowerOptions) {
     this.#options = options
     this.#savedMembers = readAccessPlan(options.files, options.stateDirectory)?.members
-    const write = () =>
-      saveAccessPlan(options.files, options.stateDirectory, this.#installed ?? this.#plan ?? undefined)
+    const write = () => saveAccessPlan(options.files, options.stateDirectory, this.#plan ?? undefined)
     this.#saver = new Saver({ ...options, write, about: 'access-file', harm: 'the access lists are not saved' })
   }
 
@@ -58,6 +57,7 @@ export class AccessFollower {
       if (isDeepStrictEqual(plan, this.#plan)) return
       this.#plan = plan
       this.#dueMs = nowMs
+      void this.#saver.save()
     })
     if (nowMs < this.#dueMs) return
     this.#dueMs = Infinity
@@ -76,15 +76,12 @@ export class AccessFollower {
     const { table, log, warnings } = this.#options
     const plan = this.#plan
     try {
-      const state = await table.state()
+      const state = await table.state(plan ?? undefined)
       // `dpr node boot --undo` precedes a downgrade, and the older version could not remove the table.
       if (state === 'removed' && this.#installed) return
       if (!plan) await table.remove()
-      else if (plan !== this.#installed || state === 'flushed') await table.install(plan, false)
-      const isNew = plan !== this.#installed
+      else if (plan !== this.#installed || state === 'lost') await table.install(plan, false)
       this.#installed = plan
-      // The file follows the table, because a start does not replace a table whose plan is saved.
-      if (isNew) void this.#saver.save()
       if (plan) this.#dueMs = nowMs + CHECK_MS
       warnings.clear('host-update-failed', { key: 'access' })
     } catch (error) {

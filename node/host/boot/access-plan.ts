@@ -38,11 +38,11 @@ export interface AccessTable {
   /**
    * Replaces the table in one transaction.
    * @param isEarly whether no daemon has confirmed the interface names yet
-   * @throws HostError
+   * @throws HostError, or NodeError if the table is installed but its script is not saved
    */
   install(plan: AccessPlan, isEarly: boolean): Promise<void>
   /** @returns whether the table existed @throws HostError */
   remove(): Promise<boolean>
-  /** `flushed` means that another program has deleted the table. Runs no external command. */
-  state(): Promise<'installed' | 'flushed' | 'removed'>
+  /** `lost` means that another program has deleted the table, or that it has another plan. Runs no external command. */
+  state(plan?: AccessPlan): Promise<'installed' | 'lost' | 'removed'>
 }

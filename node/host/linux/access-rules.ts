@@ -1,11 +1,13 @@
 /**
  * Generates the nftables table that applies the access lists to packets which no datapath has seen. Pure.
  *
- *   arriving ─▶ in: by address ─▶ in_at_N, in_any: by port ─▶ in_list_N: by client ─▶ in_excluded: drop
+ *   arriving ─▶ in_all: by address ─▶ in_at_N, in_any: by port ─▶ in_list_N: by client ─▶ in_excluded: drop
  *
- * The `out` chains match UDP in the other direction, and note the host's own requests so that their responses pass.
- * A conntrack match would turn on connection tracking for the whole host.
+ * The `out_` chains match UDP in the other direction, and note the host's own requests so that their responses pass.
+ * A conntrack match would turn on connection tracking for the whole host. In nft 0.9.8, a keyword such as `in` cannot
+ * name a chain.
  */
+import { hash } from 'node:crypto'
 import { JUDGED_MARK } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { formatPortRange } from '../../base/config/ports.ts'
@@ -35,6 +37,14 @@ function withSet(before: string, elements: readonly string[], after = ''): strin
   return elements.length === 0 ? [] : [`${before} { ${elements.join(', ')} } ${after}`]
 }
 
+const planChains = new WeakMap<AccessPlan, string>()
+
+/** Names the empty chain that identifies a table's plan. A saved ruleset may restore an outdated table at any time. */
+export function planChain(plan: AccessPlan): string {
+  if (!planChains.has(plan)) planChains.set(plan, `plan_${hash('sha256', JSON.stringify(plan)).slice(0, 16)}`)
+  return planChains.get(plan)!
+}
+
 /** @param isEarly also match the interface that has the destination address, which may be unknown or renamed */
 export function accessScript(plan: AccessPlan, isEarly: boolean): string {
   const udp = plan.services.filter(({ protocol }) => protocol === 'udp')
@@ -46,7 +56,7 @@ export function accessScript(plan: AccessPlan, isEarly: boolean): string {
       noted.map(({ ip }) => `update @requests_${ip} { ${ip} daddr . udp dport . udp sport }`),
     ),
     ...matchingChains({ ...plan, services: udp }, OUT),
-    chain('leaving', [`type filter hook postrouting priority ${LEAVING};`, 'meta l4proto udp goto out']),
+    chain('leaving', [`type filter hook postrouting priority ${LEAVING};`, 'meta l4proto udp goto out_all']),
   ]
   return [
     `${DELETE_ACCESS_TABLE}table inet ${ACCESS_TABLE} {`,
@@ -68,10 +78,11 @@ export function accessScript(plan: AccessPlan, isEarly: boolean): string {
       `type filter hook prerouting priority ${ARRIVING};`,
       `meta mark & ${JUDGED_MARK} != 0 accept`,
       'tcp flags & (syn | ack) != syn accept',
-      ...withSet('iifname', quoted, 'goto in'),
-      ...(isEarly ? ['iif != lo fib daddr . iif type local goto in'] : []),
+      ...withSet('iifname', quoted, 'goto in_all'),
+      ...(isEarly ? ['iif != lo fib daddr . iif type local goto in_all'] : []),
     ]),
     ...(noted.length > 0 ? leaving() : []),
+    ...(isEarly ? [] : [chain(planChain(plan), [])]),
     '}\n',
   ].join('\n')
 }
@@ -85,7 +96,7 @@ function listSets(list: AccessPlan['lists'][number], index: number): string[] {
   )
 }
 
-/** Returns the chains that lead from `NAME` to `NAME_excluded`. */
+/** Returns the chains that lead from `NAME_all` to `NAME_excluded`. */
 function matchingChains({ services, lists, vips, nodeIps, anchors }: AccessPlan, { name, server, client }: typeof IN) {
   const byClient = (index: number): string[] =>
     FAMILIES.flatMap(({ ip, proto, has }) => {
@@ -109,7 +120,10 @@ function matchingChains({ services, lists, vips, nodeIps, anchors }: AccessPlan,
     ...listed.map((vip, index) =>
       chain(`${name}_at_${index}`, [...byPort(services.filter((one) => one.vips?.includes(vip))), `goto ${name}_any`]),
     ),
-    chain(name, [
+    chain(`${name}_all`, [
+      // Linux 5.10 would read a port from the payload of a non-first fragment.
+      'ip frag-off & 0x1fff != 0 accept',
+      'frag frag-off != 0 accept',
       ...anchors.map(({ vip, anchor, isNodeIp }) => {
         const clients = withSet(`ip ${client}addr !=`, isNodeIp ? PRIVATE : []).join('')
         return `ip ${server}addr ${anchor} ${clients}${verdictAt(vip)}`

@@ -2,12 +2,12 @@
  * Installs and removes the table of access-rules.ts. The table outlives the daemon's cleanup, so it is not in the
  * journal. Its script stays in the runtime directory, from which docs/dpr-nftables.conf restores it after a flush.
  */
-import { existsSync, rmSync } from 'node:fs'
+import { existsSync, rmSync, truncateSync } from 'node:fs'
 import { join } from 'node:path'
-import type { AccessTable } from '../boot/access-plan.ts'
+import type { AccessPlan, AccessTable } from '../boot/access-plan.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
-import { ACCESS_TABLE, accessScript, DELETE_ACCESS_TABLE } from './access-rules.ts'
+import { ACCESS_TABLE, accessScript, DELETE_ACCESS_TABLE, planChain } from './access-rules.ts'
 
 export const LISTS_HOLD = 'the access lists stay in force without a daemon; dpr node stop lifts them'
 export const LISTS_LIFTED = 'the access lists are lifted: all clients can reach the servers on this host'
@@ -20,16 +20,17 @@ async function run(script: string): Promise<void> {
 }
 
 /** False without CAP_NET_ADMIN. */
-async function hasTable(): Promise<boolean> {
-  return (await import('../../../system/linux/nft-generation.ts')).hasNftChain('inet', ACCESS_TABLE, 'arriving')
+async function hasTable(plan?: AccessPlan): Promise<boolean> {
+  const chain = plan ? planChain(plan) : 'arriving'
+  return (await import('../../../system/linux/nft-generation.ts')).hasNftChain('inet', ACCESS_TABLE, chain)
 }
 
 export function hasAccessScript(runtimeDirectory: string): boolean {
   return existsSync(scriptIn(runtimeDirectory))
 }
 
-export async function areListsHeld(runtimeDirectory: string): Promise<boolean> {
-  return hasAccessScript(runtimeDirectory) && (await hasTable())
+export async function areListsHeld(runtimeDirectory: string, plan?: AccessPlan): Promise<boolean> {
+  return hasAccessScript(runtimeDirectory) && (await hasTable(plan))
 }
 
 export function accessTable(runtimeDirectory: string): AccessTable {
@@ -41,6 +42,10 @@ export function accessTable(runtimeDirectory: string): AccessTable {
       try {
         makeDirectory(runtimeDirectory, 0o755)
         writeFileAtomic(path, script, { mode: 0o600 })
+      } catch (error) {
+        // An outdated script would shut out newly admitted clients.
+        if (existsSync(path)) truncateSync(path)
+        throw error
       } finally {
         await run(script)
       }
@@ -51,6 +56,6 @@ export function accessTable(runtimeDirectory: string): AccessTable {
       await run(DELETE_ACCESS_TABLE)
       return true
     },
-    state: async () => ((await hasTable()) ? 'installed' : existsSync(path) ? 'flushed' : 'removed'),
+    state: async (plan) => ((await hasTable(plan)) ? 'installed' : existsSync(path) ? 'lost' : 'removed'),
   }
 }

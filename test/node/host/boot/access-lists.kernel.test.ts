@@ -6,6 +6,8 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { enterOwnNetworkNamespace } from '../../../../lab/harness/own-namespace.ts'
+import { loadConfig } from '../../../../node/base/config/config.ts'
+import { installAccessLists } from '../../../../node/daemon/early-access.ts'
 import { acquireSingleInstance } from '../../../../node/host/process/single-instance.ts'
 import { runDpr, startDpr } from '../../../cli/run-dpr.ts'
 import { eventually } from '../../../patience.ts'
@@ -77,6 +79,16 @@ async function expectVerdicts(rows: [boolean, ...Parameters<typeof passes>][]): 
   expect(await dpr('node boot')).toContain('the access lists are in force')
   for (const [expected, ...packet] of rows) expect(await passes(...packet), packet.join(' ')).toBe(expected)
 }
+
+it('drops only excluded clients, behind 1:1 NAT and before a DNAT rule', async () => {
+  configure(WEB, 'publishNodeAddress: true\npublishedRanges: []\nreachedAt: 203.0.113.1\nencryption: all')
+  sh(`nft 'table ip nat { chain c { type nat hook prerouting priority dstnat; tcp dport 80 dnat ${OTHER}:8080; }; }'`)
+  const valid = loadConfig({ file: join(directory, 'config.yaml'), env: {}, flags: {} })
+  expect(await installAccessLists({ valid }, expect.unreachable)).toBe(true)
+  expect([await passes(OFFICE, NODE), await passes(PUBLIC, NODE)]).toEqual([true, false])
+  // In nft 0.9.8, a single word such as `in` may be a keyword.
+  expect(sh('nft list table inet dpr_access').match(/(?<=chain )[a-z]+(?= )/gu)).toEqual(['arriving'])
+})
 
 it('filters only the service ports of the node IPs', { tags: 'long' }, async () => {
   configure(
@@ -177,6 +189,21 @@ describe('without a daemon', { tags: 'long' }, () => {
       configure(services)
       await dpr('node boot')
       expect(hasTable()).toBe(services === WEB)
+    }
+  })
+
+  it('a full runtime directory keeps no outdated list for nftables.service', async () => {
+    const run = join(directory, 'run')
+    sh(`mkdir ${run}; mount -t tmpfs -o size=4k,mode=755 none ${run}`)
+    try {
+      configure(WEB)
+      await dpr('node boot')
+      configure(WEB.replace(OFFICE, UNLISTED))
+      expect.soft(await dpr('node boot')).toContain('the access lists are in force')
+      sh(`nft -f ${run}/access.nft`)
+      expect(await passes(UNLISTED, NODE)).toBe(true)
+    } finally {
+      sh(`umount ${run}`)
     }
   })
 
