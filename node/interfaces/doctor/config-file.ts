@@ -7,8 +7,9 @@ import { readCaFile } from '../../base/config/ca-file.ts'
 import { configFileOf, loadConfig, type Environment } from '../../base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
+import { resolveServices } from '../../base/config/shared-services.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
-import { withStoredDocument } from '../../features/configuration/document-file.ts'
+import { readDocument } from '../../features/configuration/document-file.ts'
 import { readClusterKeyFile, rereadClusterKeys } from '../../features/members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../../host/files/owners.ts'
 import { checkCredentials } from '../../host/dns/open.ts'
@@ -44,7 +45,9 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   }
   const keys = config.gossip.otherClusterKeyFiles
   const withOneKey = { ...config, gossip: { ...config.gossip, otherClusterKeyFiles: [] } }
-  const services = [config, withStoredDocument(linuxFiles, config)].flatMap((one) =>
+  const stored = config.kubernetes === undefined && readDocument(linuxFiles, config.stateDirectory)?.services
+  const shared = stored ? resolveServices(stored, config) : { services: [], problems: [] }
+  const services = [config, { ...config, services: shared.services }].flatMap((one) =>
     localServices(one, serviceTableOf(one)),
   )
   const authorities = [...new Set(services.flatMap(({ check }) => check?.ca ?? []))]
@@ -58,6 +61,10 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   const problems = others.flatMap((each) => each.problems)
   const foreign = checkKeyOwnership(config, ownersOf(config))
   notes.push(
+    // The file may be meant for another host, and a daemon starts with it.
+    ...shared.problems.map(
+      ({ message }) => `the file does not fit this host's shared document, so a reload may fail: ${message}`,
+    ),
     ...invisibleCharacterNotes(config, ''),
     ...others.flatMap((each) => each.notes),
     ...[...new Set(services.flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
