@@ -44,7 +44,7 @@ export function requireTrust(nodes: ConfigNodesJson['nodes'], signer: string): v
     if (node.state !== 'responded' || node.response.operatorKeys.includes(signer)) return []
     // A peer must not get a key of its choice into a line that the operator may paste on every node.
     const keys = [...node.response.operatorKeys.filter((key) => known.includes(key)), signer]
-    const remedy = `use a trusted key, or set "operatorKeys: [${keys.join(', ')}]" in the node's config.yaml and run dpr node reload`
+    const remedy = `use a trusted key, or set "operatorKeys: [${keys.join(', ')}]" in the node's config.yaml, without any lost or stolen key, and run dpr node reload`
     return { name: node.name, message: 'the signature of this operator key is not trusted', remedy }
   })
   refuse(problems, 'E_OPERATOR_KEY')

@@ -87,7 +87,11 @@ export function diffLines({ added, removed, changed, isReordered }: ServicesDiff
   ]
   const line = (key: string, text: string): string => `    ${inlineYaml(key)}: ${text}`
   return [
-    ...some(removed, '-', ({ name }) => [`- ${name}`]),
+    ...some(removed, '-', ({ name, service }) => [
+      `- ${name}`,
+      // A renamed service must not lose these unnoticed.
+      ...['allow', 'deny', 'check'].flatMap((key) => (key in service ? line(key, valueText(service[key])) : [])),
+    ]),
     ...some(added, '+', ({ name, service }) => [
       `+ ${name}`,
       ...Object.entries(service).flatMap(([key, value]) => (key === 'name' ? [] : line(key, valueText(value)))),
