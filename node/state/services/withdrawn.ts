@@ -1,16 +1,18 @@
 /** Keeps the ports and VIPs that a reload has removed from a service in the table while they have connections. Pure. */
 import { OFFERS_MAX } from '../../../gossip/offers.ts'
-import { formatPortRange, withoutPorts, type PortRange } from '../../base/config/ports.ts'
+import { formatPortRange, overlaps, withoutPorts, type PortRange } from '../../base/config/ports.ts'
 import type { Service } from './service.ts'
 import { ServiceTable } from './table.ts'
 
 /** Returns the parts of a service that no service in the table covers, as one service for each distinct set of ports. */
 export function uncovered(service: Service, table: Pick<ServiceTable, 'listing'>): Service[] {
-  const without = (ports: readonly PortRange[], vip?: string) =>
-    withoutPorts(
-      ports,
-      table.listing(service.protocol, vip).flatMap((other) => other.ports),
-    )
+  const without = (ports: readonly PortRange[], vip?: string) => {
+    // This runs for each pair of services, so it must not allocate for those that do not overlap.
+    const covered: PortRange[] = []
+    for (const other of table.listing(service.protocol, vip))
+      for (const range of other.ports) if (ports.some((own) => overlaps(own, range))) covered.push(range)
+    return withoutPorts(ports, covered)
+  }
   const ports = without(service.ports)
   if (ports.length === 0) return []
   if (service.vips === undefined) return [{ ...service, port: ports[0]!.first, ports }]
