@@ -75,7 +75,7 @@ export interface RoundsParts {
   follower: Pick<HostFollower, 'follow' | 'isUpdated'>
   access: Pick<AccessFollower, 'follow'> | undefined
   interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
-  reloader: Pick<Reloader, 'finishWithdrawals' | 'advance'>
+  reloader: Pick<Reloader, 'finishWithdrawals' | 'advance' | 'isShared'>
   resources: Pick<ResourceWatch, 'tick'>
   warnings: Warnings
   eventLog: EventLog
