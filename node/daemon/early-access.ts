@@ -9,7 +9,7 @@ import { NodeError, sentenceOf } from '../base/errors.ts'
 import { accessPlanOf, readAccessPlan, saveAccessPlan } from '../features/access/access-file.ts'
 import { readDocument, withStoredDocument } from '../features/configuration/document-file.ts'
 import type { AccessPlan } from '../host/boot/access-plan.ts'
-import { accessTable, areListsHeld, hasAccessScript } from '../host/linux/access-table.ts'
+import { accessTable, areListsHeld, hasAccessScript, setBpfListsLifted } from '../host/linux/access-table.ts'
 import { linuxFiles as files } from '../host/linux/files.ts'
 import { isInstanceAlive } from '../host/process/single-instance.ts'
 import { serviceTableOf } from '../state/services/table.ts'
@@ -52,8 +52,7 @@ async function install(runtimeDirectory: string, plan: AccessPlan): Promise<void
   await table
     .install(plan, true)
     .catch((error) => (error instanceof NodeError ? undefined : table.install(plan, false)))
-  const { setListsLifted } = await import('../../datapath/kernel/state/lifted-lists.ts')
-  setListsLifted(false)
+  await setBpfListsLifted(false)
 }
 
 function planOf(config: Partial<ConfigFile>, saved: AccessPlan | undefined): AccessPlan | undefined {

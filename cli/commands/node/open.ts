@@ -5,7 +5,13 @@
 import { dirname } from 'node:path'
 import { Command } from '@oclif/core'
 import { errnoOf } from '../../../node/base/errors.ts'
-import { accessTable, areListsHeld, LISTS_HOLD, LISTS_LIFTED } from '../../../node/host/linux/access-table.ts'
+import {
+  accessTable,
+  areListsHeld,
+  LISTS_HOLD,
+  LISTS_LIFTED,
+  setBpfListsLifted,
+} from '../../../node/host/linux/access-table.ts'
 import { isInstanceAlive } from '../../../node/host/process/single-instance.ts'
 import { isUnitStopping, keepListsFlag } from '../../access-lists.ts'
 import { socketFlags } from '../../socket-flags.ts'
@@ -34,8 +40,7 @@ export default class NodeOpen extends Command {
       if (flags['keep-access-lists'] || isUnitStopping()) {
         if (await areListsHeld(directory)) this.log(LISTS_HOLD)
       } else if (await accessTable(directory).remove()) {
-        const { setListsLifted } = await import('../../../datapath/kernel/state/lifted-lists.ts')
-        this.log(setListsLifted(true) ? LISTS_LIFTED : PARTLY_LIFTED)
+        this.log((await setBpfListsLifted(true)) ? LISTS_LIFTED : PARTLY_LIFTED)
       }
     } catch (error) {
       if (errnoOf(error) !== 'E_HOST_BUSY') throw error

@@ -25,6 +25,12 @@ async function hasTable(plan?: AccessPlan): Promise<boolean> {
   return (await import('../../../system/linux/nft-generation.ts')).hasNftChain('inet', ACCESS_TABLE, chain)
 }
 
+/** Switches the lists of an eBPF datapath whose daemon has died. @returns false if that is impossible */
+export async function setBpfListsLifted(isLifted: boolean): Promise<boolean> {
+  const { setListsLifted } = await import('../../../datapath/kernel/state/lifted-lists.ts')
+  return setListsLifted(isLifted)
+}
+
 export function hasAccessScript(runtimeDirectory: string): boolean {
   return existsSync(scriptIn(runtimeDirectory))
 }
