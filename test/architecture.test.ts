@@ -86,6 +86,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'kernel/programs': ['doctor', 'host', 'linux'],
   'kernel/socket-lookup': ['published-ports'],
   'kernel/state/kernel-channel': ['linux'],
+  'kernel/state/lifted-lists': ['linux'],
   'kernel/udp-tunnels': ['control', 'host', 'linux'],
   'linux/tc': ['doctor'],
   'packet/affinity-hash': ['wiring'],
