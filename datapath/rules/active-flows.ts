@@ -10,7 +10,7 @@
  *                anycast VIP, this node learns of the move from the new entry node's flow lookup.
  *
  * `ActiveFlows` counts flows per backend node from flow table state changes, so there is no per-packet cost. The table
- * is scanned, incrementally, only after a VIP has moved.
+ * is scanned, incrementally, only after a VIP has moved or a service port was removed.
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { ENDED_WORDS, TUPLE_WORDS } from '../flows/transfer.ts'
@@ -36,6 +36,7 @@ import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import type { ConnectionCounts } from '../requests/connection-counts.ts'
 import type { Routing } from './routing.ts'
+import type { ServiceIndex } from './service-index.ts'
 import type { SipKey } from '../../system/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
 import { MEMBERS_MAX, type SharedCounters } from '../counters.ts'
@@ -58,7 +59,7 @@ const REVIEW_SELDOM_MS = 10_000
 const MOVING_MS = 30_000
 /** Entries scanned per step. One step blocks packet processing for about 0.25 ms. */
 const REVIEW_SLICE = 16_384
-/** Maximum entries marked `STRAYED` per step. Each needs its own eBPF map update, 1 ms in total. */
+/** Maximum entries marked `STRAYED` or removed per step. Each needs its own eBPF map update, 1 ms in total. */
 const STRAYS_OF_SLICE = 512
 
 /**
@@ -124,6 +125,7 @@ export class ActiveFlows implements FlowListener {
   #movedMs = -Infinity
   /** Scan position (−1 between scans), and the number of used entries visited so far. */
   #cursor = -1
+  #services: ServiceIndex | undefined
   #visited = 0
   #reviewMs = -Infinity
   readonly #bypass: LocalBypass | undefined
@@ -247,8 +249,23 @@ export class ActiveFlows implements FlowListener {
     this.#arePassing = false
   }
 
+  /**
+   * True for a closed, redirected flow of a removed service. The datapath would miss the SYN of a connection that
+   * reuses the client port, and redirect that connection in mid-stream if the service is added again.
+   */
+  #isObsolete(entry: number): boolean {
+    const { state, destination, ports, published } = this.flows
+    if (state[entry]! < FIN || state[entry]! >= UDP_YOUNG || destination[entry] === LOCAL) return false
+    return this.#routing.services.find(PROTOCOL_TCP, ports[entry]! & 0xffff, published[entry]!) === undefined
+  }
+
   /** Runs one step of the scan that recounts flows whose entry node may have changed. */
   review(nowMs: number): void {
+    const { services } = this.#routing
+    if (this.#cursor < 0 && services !== this.#services) {
+      if (this.#services?.hasPortsBeyond(services)) this.#beginReview()
+      this.#services = services
+    }
     if (this.#cursor < 0) {
       const isSeldom = !this.#doPassingCount && nowMs - this.#movedMs >= MOVING_MS
       if (!this.#arePassing || nowMs - this.#reviewMs < (isSeldom ? REVIEW_SELDOM_MS : REVIEW_EVERY_MS)) return
@@ -261,6 +278,11 @@ export class ActiveFlows implements FlowListener {
       if (strays === STRAYS_OF_SLICE) return
       const entry = this.#cursor
       if (state[entry] === FREE) continue
+      if (this.#isObsolete(entry)) {
+        this.flows.remove(entry)
+        strays++
+        continue
+      }
       this.#visited++
       const to = destination[entry]!
       if (IS_ACTIVE[state[entry]!] === 0 || to === LOCAL || this.#routing.generation[to] !== generation[entry]) continue

@@ -52,6 +52,14 @@ export class ServiceIndex {
     )
   }
 
+  /** Whether one of these services has a port that the other index lacks. */
+  hasPortsBeyond(other: ServiceIndex): boolean {
+    return this.sorted.some(({ protocol, port, lastPort = port, address = ANY_ADDRESS }) => {
+      const found = other.find(protocol, port, address)
+      return found === undefined || (found.lastPort ?? found.port) < lastPort
+    })
+  }
+
   rangeOf(address: number): ServiceRange | undefined {
     return this.#ranges.get(address)
   }
