@@ -5,13 +5,12 @@
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import { needsEnforcement } from '../base/config/gates.ts'
 import { hashesOf, serviceOn } from './services/advertised.ts'
-import { isGossiped, type Service } from './services/service.ts'
+import { entryOf, isGossiped, type Service } from './services/service.ts'
 import type { ServiceTable } from './services/table.ts'
 
-/** A service that is changing or withdrawn moves no VIP, because the peers are about to follow. */
 export function enforcedServices({ all }: Pick<ServiceTable, 'all'>): readonly Service[] {
   return all.filter(
-    (service) => isGossiped(service) && needsEnforcement(service) && !service.transition && !service.isWithdrawn,
+    (service) => isGossiped(service) && needsEnforcement(entryOf(service)) && !service.transition?.isLocal,
   )
 }
 
@@ -56,6 +55,8 @@ export class Enforcement {
   }
 }
 
-function applies({ roles = [] }: MemberRecord, service: Service): boolean {
+function applies({ roles = [], document }: MemberRecord, service: Service): boolean {
+  // A peer that follows the shared document is only a moment ahead or behind.
+  if ((service.transition || service.isWithdrawn) && (document?.version ?? 0) > 0) return true
   return roles.some(([id]) => id === hashesOf(service).id)
 }
