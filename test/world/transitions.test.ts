@@ -4,6 +4,7 @@ import { udpFrame } from '../../lab/world/network/frames.ts'
 import { addressesOf, PRIMARY_PATH, type ServiceName } from '../../lab/world/spec.ts'
 import { ATTEMPT_MS, ClientMachine, nameIn } from '../../lab/world/traffic/client-machine.ts'
 import { REQUEST } from '../../lab/world/traffic/server.ts'
+import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
 import { applyOn, documentOf, storedOn, TRUST } from './documents.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
@@ -17,6 +18,8 @@ const on = (...numbers: number[]) => ({ nodes: numbers.map((number) => `h${numbe
 const TARGET = { targetPort: 5_432 }
 const ROLE_CHECK = { ...TARGET, check: { type: 'http', path: PRIMARY_PATH } }
 const PRIMARY = { ...ROLE_CHECK, mode: 'single-primary' }
+/** Has no target port, so that the daemon finds the sessions. */
+const primaryOn = (number: number) => web({ ...PRIMARY, targetPort: undefined, ...on(number) })
 const PASSIVE = { ...TARGET, mode: 'active-passive' }
 const VIPS = ['10.1.0.101', '10.1.0.102']
 
@@ -60,9 +63,8 @@ const CHANGES: Change[] = [
 ]
 
 /** Opens a flow to every address every 20 ms. A retransmission counts as a loss. */
-function startLoad(c: Cluster, uses: readonly ServiceName[] = ['web'], reusesPorts = true) {
+function startLoad(c: Cluster, uses: readonly ServiceName[] = ['web']) {
   const clients = new ClientMachine(c.site.world)
-  if (!reusesPorts) clients.release = () => undefined
   const requests: { service: ServiceName; address: string; atMs: number; backend?: string | undefined }[] = []
   const send = (service: ServiceName, address: string): void => {
     const request = requests[requests.push({ service, address, atMs: c.nowMs }) - 1]!
@@ -133,16 +135,30 @@ function siteWith(services: object[], setup: Setup = {}): Setup {
   }
 }
 
-describe.each(['floating-vip', 'node-ip'] as const)('%s', { tags: 'long' }, (mode) => {
-  const changes = CHANGES.filter(({ needsVips }) => !needsVips || mode === 'floating-vip')
+test('a move loses no request', () =>
+  inCluster(siteWith([web(on(1))], { nodes: 2, vips: 1 }), async (c) => {
+    const load = startLoad(c)
+    await applyInOrder(c, c.names, [web(on(2))])
+    expect(await load.servers()).toBe('h2')
+    await load.expectNoLoss()
+  }))
+
+describe.each([
+  ['floating-vip', 'bpf'],
+  ['node-ip', 'bpf'],
+  ['floating-vip', 'tun'],
+] as const)('%s with %s', { tags: 'long' }, (mode, datapath) => {
+  const changes = CHANGES.filter(
+    ({ needsVips, to }) =>
+      (!needsVips || mode === 'floating-vip') && (datapath === 'bpf' || !to.some((one) => 'targetPort' in one)),
+  )
   test.each(changes)('$title, and back', ({ from, to, servers, isExclusive, uses = ['web'], isAdded, withoutServer }) =>
-    inCluster(siteWith(from, { mode }), async (c) => {
+    inCluster(siteWith(from, { mode, datapath }), async (c) => {
       if (withoutServer !== undefined) c.node(withoutServer).kill('server')
       await c.pass(5_000)
       const moves = await c.events('announcer')
       const used = [...uses]
-      // A port that is added again meets its old flow entries; see the limits in docs/design/transitions.md.
-      const load = startLoad(c, used, !isAdded)
+      const load = startLoad(c, used)
       for (const order of [c.names, c.names.toReversed()]) {
         used[0] = uses[0]!
         await applyInOrder(c, order, to)
@@ -159,7 +175,7 @@ describe.each(['floating-vip', 'node-ip'] as const)('%s', { tags: 'long' }, (mod
   )
 
   test.each([100, 300, 600])('a newer document after %i ms', (delayMs) =>
-    inCluster(siteWith([web(on(1))], { mode }), async (c) => {
+    inCluster(siteWith([web(on(1))], { mode, datapath }), async (c) => {
       const load = startLoad(c)
       await applyOn(c, 'h1', [web(on(2))])
       await c.pass(delayMs)
@@ -198,6 +214,66 @@ describe('in mid-transition', { tags: 'long' }, () => {
       await untilInForce(c, 6_000, hash)
       expect(await c.request()).toBe('h2')
     }))
+
+  test.each(['h1', 'h2', 'h3'])(
+    'a removed primary loses its sessions before the next one serves, if %s is late',
+    (late) =>
+      inCluster(siteWith([primaryOn(3)]), async (c) => {
+        c.node('h2').isPrimary = true
+        await c.pass(5_000)
+        const clients = new ClientMachine(c.site.world)
+        const sessions: TcpSession[] = []
+        const writers: string[] = []
+        const tick = (): void => {
+          for (const address of VIPS)
+            sessions.push(new TcpSession(clients, { service: 'web', address, client: 0 }, 'idle', () => undefined))
+          // A handshake that straddles the switch is reset 100 ms later.
+          const open = sessions
+            .flatMap(({ connection }) => connection ?? [])
+            .filter(({ end, backend, receivedMs }) => !end && (backend === 'h2' || c.nowMs - receivedMs > 120))
+          if (open.length > 0) writers.push([...new Set(open.map(({ backend }) => backend))].join(' '))
+          clients.stack.after(20, tick)
+        }
+        clients.stack.after(0, tick)
+        await applyInOrder(c, [late, ...c.names.filter((name) => name !== late)], [primaryOn(2)])
+        await c.pass(500)
+        expect([...new Set(writers)]).toEqual(['h3', 'h2'])
+      }),
+  )
+
+  test.each([
+    ['a change of the document', (c: Cluster) => applyOn(c, 'h2', [web({ ...PRIMARY, ...on(2, 3) })])],
+    [
+      'a removal from the files',
+      (c: Cluster) => Promise.all(['h2', 'h3'].map((name) => c.reload(name, { services: [ftp()] }))),
+    ],
+  ])('%s gives no VIP to a node that lacks the gate', (_title, change) => {
+    const enforcing = { ...TRUST, services: [web(PRIMARY)] }
+    const overrides = { h1: { services: [web()] }, h2: enforcing, h3: enforcing }
+    return inCluster(siteWith([], { config: {}, overrides, vips: 1 }), async (c) => {
+      await c.pass(10_000)
+      const to = { service: 'web', address: VIPS[0]!, client: 0 } as const
+      const session = new TcpSession(new ClientMachine(c.site.world), to, 'idle', () => undefined)
+      await c.pass(500)
+      const { moves } = c.site.world.history
+      const before = moves.length
+      await change(c)
+      await c.pass(10_000)
+      expect(moves.slice(before - 1).map((move) => move.to)).toEqual([expect.stringMatching(/^h[23]$/u)])
+      expect([session.connection!.backend, session.connection!.end]).toEqual(['h3', undefined])
+    })
+  })
+
+  test('a move loses no request while the other 1,023 services are replaced', () => {
+    const others = (first: number) =>
+      Array.from({ length: 1_023 }, (_, i) => ({ protocol: 'tcp', port: first + 2 * i, nodes: ['role=none'] }))
+    return inCluster(siteWith([web(on(1)), ...others(10_000)], { nodes: 2 }), async (c) => {
+      const load = startLoad(c)
+      await applyInOrder(c, c.names, [web(on(2)), ...others(20_000)])
+      expect(await load.servers()).toBe('h2')
+      await load.expectNoLoss()
+    })
+  })
 
   test('a dead peer delays nothing', () =>
     inCluster(siteWith([web()], { nodes: 5 }), async (c) => {

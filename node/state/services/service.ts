@@ -35,6 +35,8 @@ interface ServiceTransition {
   readonly aliases: readonly string[]
   /** Whether the ports are new. Their flows stay local and untranslated, as without DPR. */
   readonly isLocal: boolean
+  /** Whether both definitions are single-primary. The primary then keeps its role until it has switched itself. */
+  readonly isExclusive: boolean
   /** Whether the old or the new definition has a gate. */
   readonly hasGate: boolean
   /** Whether the two definitions may select different nodes. */

@@ -31,7 +31,9 @@ export function stagedServices({ from, earlier, hasSwitched }: Stage, to: Servic
     const isLocal = !hasSwitched && from.placeOf(service.name) < 0
     if (!isLocal && others.every((one) => isAlike(one, service))) return entry
     const all = [service, ...others]
-    const backend = [isLocal ? undefined : successorOf(service, next), ...all].find((one) => one && runsOn(one, self))
+    const isExclusive = !isLocal && all.every(({ mode }) => mode === 'single-primary')
+    const served = isExclusive && hasSwitched ? [service] : [isLocal ? undefined : successorOf(service, next), ...all]
+    const backend = served.find((one) => one && runsOn(one, self))
     const { check, containers, targetPort, ports } = backend ?? service
     const failClosed = failsClosed(service) && (opposite.length === 0 || opposite.some(failsClosed))
     // A server that needs a gate gets no flows while the gate is off.
@@ -56,6 +58,7 @@ export function stagedServices({ from, earlier, hasSwitched }: Stage, to: Servic
         aliases,
         names: [...new Set([...aliases, service.name, ...names])],
         isLocal,
+        isExclusive,
         hasGate: all.some(hasGate),
         isReselected: others.some((one) => !isDeepStrictEqual(selectionKeysOf(one), selectionKeysOf(service))),
       },
@@ -70,11 +73,20 @@ function successorOf(service: Service, next: readonly Service[]): Service | unde
   return next.length === 1 ? next[0] : next.find((one) => one.name === service.name && one.targetPort === undefined)
 }
 
-/** Access lists apply at once. So do the other keys on which nodes need not agree, if nothing else changes. */
+/**
+ * The keys on which nodes need not agree apply at once if nothing else changes. Otherwise only a restriction does,
+ * because the new clients must not reach the old server.
+ */
 function entryKeysOf(next: Service, service: Service): Partial<Service> {
   const { allow, deny, policy, affinity } = next
   if (isDeepStrictEqual(next, service)) return {}
-  return { allow, deny, ...(isAlike(next, service) && { policy, affinity }) }
+  if (isAlike(next, service)) return { allow, deny, policy, affinity }
+  const allowsNoMore = service.allow === undefined || (allow !== undefined && isSubset(allow, service.allow))
+  return allowsNoMore && isSubset(service.deny, deny) ? { allow, deny } : {}
+}
+
+function isSubset(some: readonly string[] = [], all: readonly string[] = []): boolean {
+  return new Set([...some, ...all]).size === new Set(all).size
 }
 
 function isAlike(a: Service, b: Service): boolean {

@@ -26,3 +26,17 @@ it.each([
     expect([service!.failClosed, service!.transition!.targetPort]).toEqual(gate)
   }
 })
+
+const [A, B] = ['192.0.2.1', '192.0.2.2']
+
+it.each([
+  [{}, { allow: [A] }, 'new'],
+  [{ allow: [A, B], deny: [A] }, { allow: [B], deny: [A, B] }, 'new'],
+  [{ allow: [A] }, {}, 'old'],
+  [{ allow: [A] }, { allow: [B] }, 'old'],
+  [{ deny: [A] }, {}, 'old'],
+])('in a move from %j to %j, the old server is behind the %s lists', (before, after, which) => {
+  const [from, to] = [tableOf([{ ...PROXY, ...before }]), tableOf([{ ...PROXY, ...after, nodes: ['h2'] }])]
+  const { allow, deny } = stagedServices({ from, earlier: [], hasSwitched: false }, to, { name: 'h1' })[0]!
+  expect({ allow, deny }).toEqual(which === 'old' ? before : after)
+})

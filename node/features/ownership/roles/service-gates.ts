@@ -21,6 +21,8 @@ import type { Verdict } from './verdict-file.ts'
 
 /** The least time for which a verdict holds in the kernel, so that a stall of the daemon refuses no client. */
 const LEASE_MS_MIN = 2_000
+/** A handshake that began before the gate closed can complete after a reset. */
+const RESETS_AT_MS = [0, 50, 500, 2_000, 8_000]
 const FAMILIES = [false, true] as const
 const MARKED_DOWN = 'is marked down'
 
@@ -43,6 +45,7 @@ export class ServiceGates {
   readonly #sessions: StandbySessions
   /** By service name. */
   readonly #roles = new Map<string, { claim: RoleClaim; standby: StandbyWatch }>()
+  readonly #resetsDueMs = new Map<string, number[]>()
 
   constructor(parts: ServiceGatesParts) {
     this.#parts = parts
@@ -76,9 +79,7 @@ export class ServiceGates {
     const verdicts = own.map((one) => this.#decide(one, lastOf(one.service), state))
     for (const { service } of states) {
       this.#enforce(service, state)
-      // Without a check, this node would not notice when its server is demoted.
-      if (before.has(service.name) && !runsOn(service, config) && shutsDownSessions(service))
-        void this.#parts.endSessions(service, addressesOf(service, state), MARKED_DOWN)
+      if (!runsOn(service, config) && shutsDownSessions(service)) this.#endRemoved(service, state, nowMs)
     }
     own.forEach(({ service }, at) => this.#endFailed(service, before.get(service.name), verdicts[at]!, state))
     this.#sessions.tick(state, own, nowMs)
@@ -121,6 +122,18 @@ export class ServiceGates {
     claim.update({ cluster, state, contact: this.#contact, isHealthy, wasStandby: standby.isStandby, nowMs })
     standby.update(service, verdicts, nowMs)
     return { service: service.name, ipv4, ipv6, term: claim.term, isStandby: standby.isStandby }
+  }
+
+  /** Ends the sessions of a node that was taken out of `nodes`. Without a check, it would not notice a demotion. */
+  #endRemoved(service: Service, cluster: ClusterState, nowMs: number): void {
+    const { name, transition } = service
+    const hasRun = [name, ...(transition?.aliases ?? [])].some((one) => this.#parts.gates.verdicts.has(one))
+    const dueMs = hasRun ? RESETS_AT_MS.map((ms) => nowMs + ms) : this.#resetsDueMs.get(name)
+    if (dueMs === undefined || nowMs < dueMs[0]!) return
+    const later = dueMs.filter((ms) => ms > nowMs)
+    if (later.length === 0) this.#resetsDueMs.delete(name)
+    else this.#resetsDueMs.set(name, later)
+    void this.#parts.endSessions(service, addressesOf(service, cluster), MARKED_DOWN)
   }
 
   #endFailed(service: Service, before: Verdict | undefined, { ipv4, ipv6 }: Verdict, cluster: ClusterState): void {
