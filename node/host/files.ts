@@ -18,6 +18,7 @@ export interface Files {
   readonly stamp: (path: string) => string
   /** Whether a directory entry exists, even a dangling symlink. */
   readonly exists: (path: string) => boolean
+  readonly isExecutable: (path: string) => boolean
   /** @throws NodeError E_FILE_EXISTS if `exclusive` is set and the file exists */
   readonly write: (path: string, data: string | Uint8Array, options: AtomicWriteOptions) => void
   /** Writes without blocking the thread. */

@@ -30,6 +30,7 @@ export function simulatedFiles(node: SimulatedNode): Files {
     stamp: (path) =>
       path === '/etc/dpr/config.yaml' ? JSON.stringify(node.config) : String(disk.get(path)?.toString('hex')),
     exists: (path) => disk.has(path),
+    isExecutable: (path) => disk.has(path),
     write(path, data, { exclusive }) {
       if (exclusive === true && disk.has(path)) throw new NodeError('E_FILE_EXISTS', `${path} already exists`)
       store(path, data)

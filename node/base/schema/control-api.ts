@@ -129,7 +129,7 @@ export interface ReloadJson {
   overridden?: string[]
   /** Removed VIPs that no other node lists. Absent if there are none. */
   retired?: string[]
-  /** Edited keys that the shared document replaces: `services`. Absent if there are none. */
+  /** Keys of the file that differ from the shared document: `services`. Absent if there are none. */
   notInForce?: string[]
 }
 

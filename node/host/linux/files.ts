@@ -1,5 +1,5 @@
 /** The files of a Linux host. The CLI uses them too, so this module loads no native code. */
-import { rmSync, statSync } from 'node:fs'
+import { accessSync, constants, rmSync, statSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
 import { removeHalfWritten } from '../../../system/files/atomic-file.ts'
 import { readStored, quarantineFile } from '../../../system/files/stored-file.ts'
@@ -25,6 +25,14 @@ export const linuxFiles: Files = {
     }
   },
   exists: (path) => namesIn(dirname(path)).includes(basename(path)),
+  isExecutable(path) {
+    try {
+      accessSync(path, constants.X_OK)
+      return statSync(path).isFile()
+    } catch {
+      return false
+    }
+  },
   write: writeFileAtomic,
   replace: replaceFileAtomic,
   replaceable: replaceableFile,

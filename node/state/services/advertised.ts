@@ -242,7 +242,9 @@ export function serviceOn(record: ServingRecord, service: Service, backends?: Ba
   if (offer === undefined) return byPortNumbers(record, entry)
   const partly = record.unservedOffers?.find((one) => one.id === offer.id)
   // A member in transition serves both definitions, and advertises its health for either.
-  const runs = service.transition && record.transitionStep !== undefined ? runsOn(entry, record) : offer.runs
+  const transition = record.transitionStep === undefined ? undefined : service.transition
+  const mayBePrimary = transition?.isExclusive === true && (offer.health === 'healthy' || offer.ipv6 === 'healthy')
+  const runs = transition ? mayBePrimary || runsOn(entry, record) : offer.runs
   const { health, ipv6, refusedAt } = runs ? stateOf(partly ?? offer) : NO_BACKEND
   const state = {
     runs,
