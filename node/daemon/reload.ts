@@ -281,12 +281,17 @@ export class Reloader {
     this.#listeners.push(listener)
   }
 
-  /** Returns what a reload would change, without changing anything. @throws if the file is invalid */
+  /**
+   * Returns what a reload would change, without changing anything. Unlike a reload, it reports `notInForce` only for
+   * services that were edited since a document replaced them in this daemon.
+   * @throws if the file is invalid
+   */
   preview(next = this.#read()): ReloadJson {
-    return this.#reread(next).result
+    return this.#reread(next, this.#shared?.replaced).result
   }
 
-  #reread(next: ConfigFile) {
+  /** @param unreported services that the file may have besides those in force */
+  #reread(next: ConfigFile, unreported: ConfigFile['services'] = []) {
     const { keptVips } = this.config
     const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }) }
     const shared = this.#shared
@@ -303,14 +308,14 @@ export class Reloader {
     // The document can refer to the check of a service in the file.
     if (changed.length === 0 && !isDeepStrictEqual(active.services, this.#config.services)) changed.push('checks')
     const shareable = (some: ConfigFile['services']) => shareableServices({ ...file, services: some })
-    const isEdited = [shared.replaced, services].every(
+    const isIgnored = [[], unreported, services].every(
       (some) => !isDeepStrictEqual(shareable(some), shareable(file.services)),
     )
     return {
       config: active,
       keys,
       problems,
-      result: { changed, needRestart, ...(isEdited && { notInForce: ['services'] }) },
+      result: { changed, needRestart, ...(isIgnored && { notInForce: ['services'] }) },
     }
   }
 

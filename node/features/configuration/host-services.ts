@@ -41,8 +41,8 @@ export function resolveOnHost(shared: readonly unknown[] | null, file: ConfigFil
         `failClosed, single-primary and targetPort cannot be enforced, because ${host.obstacle}`,
         'run dpr doctor on that node, or take it out of nodes',
       )
-    if (shared !== null && check?.command !== undefined && !host.files.exists(check.command))
-      report(`the check program ${check.command} does not exist`, 'install it on that node, and reload')
+    if (shared !== null && check?.command !== undefined && !host.files.isExecutable(check.command))
+      report(`the check program ${check.command} is missing or not executable`, 'install it on that node, and reload')
     try {
       if (check?.ca !== undefined) host.files.readCa(check.ca)
       return service

@@ -16,6 +16,8 @@ import { supervisorOf } from '../../../node/host/process/supervisor.ts'
 import { Warnings } from '../../../node/base/warnings.ts'
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import type { ConfigFile } from '../../../node/base/config/keys.ts'
+import { RECORD_BYTES_MAX } from '../../../gossip/members/member-record.ts'
+import { recordProblems } from '../../../node/features/configuration/host-services.ts'
 import { scratchDirectory } from '../../scratch.ts'
 import { memberOf } from '../members.ts'
 import { clusterStateOf } from '../cluster-states.ts'
@@ -405,9 +407,11 @@ describe('with a shared document', () => {
     return { ...made, one, reload, first: () => one.services.current.table.all[0]! }
   }
 
-  it('a reload reports services that are not in force only if they were edited', () => {
+  it('every reload reports services that are not in force, even if they were edited before the start', () => {
     const { one, reload, first, told, notified } = sharing([shop])
-    expect(reload({ capacity: 2 })).toEqual({ changed: ['capacity'], needRestart: [] })
+    expect(reload({ capacity: 2 })).toEqual({ changed: ['capacity'], needRestart: [], notInForce: ['services'] })
+    expect(reload({ capacity: 2 }).notInForce).toEqual(['services'])
+    expect(one.preview().notInForce).toBeUndefined()
     expect(reload({ services: [shop] }).notInForce).toBeUndefined()
     const services = [{ ...shop, deny: ['192.0.2.1'] }]
     expect(reload({ services })).toEqual({ changed: [], needRestart: [], notInForce: ['services'] })
@@ -425,6 +429,18 @@ describe('with a shared document', () => {
     expect(first().check?.type).toBe('http')
   })
 
+  it('services that do not fit in the member record are refused', () => {
+    const { record } = memberOf('h1')
+    const crowded = { ...record, name: 'x'.repeat(RECORD_BYTES_MAX - 5_000) }
+    const services = Array.from({ length: 1_024 }, (_, i) => ({
+      protocol: 'tcp' as const,
+      port: i + 1,
+      targetPort: 80,
+    }))
+    expect([recordProblems(record, services), recordProblems(crowded, services.slice(0, 1))]).toEqual([[], []])
+    expect(recordProblems(crowded, services)[0]!.message).toContain(`the limit is ${RECORD_BYTES_MAX}`)
+  })
+
   it('an existing problem blocks no reload, and a reload fixes it', () => {
     const { one, reload, first } = sharing(named, { checks: { own: { type: 'https', ca: '/nonexistent/ca.pem' } } })
     reload({ capacity: 2 })
@@ -435,6 +451,8 @@ describe('with a shared document', () => {
 
   it.each([
     ['/nonexistent/check', named, { checks: { own: { type: 'program', command: '/nonexistent/check' } } }],
+    ['not executable', named, { checks: { own: { type: 'program', command: import.meta.filename } } }],
+    ['not executable', named, { checks: { own: { type: 'program', command: import.meta.dirname } } }],
     ['/nonexistent/ca.pem', named, { checks: { own: { type: 'https', ca: '/nonexistent/ca.pem' } } }],
     ['no eBPF', [{ ...shop, targetPort: 8_443 }], {}],
     ['addressing: nat', [{ ...shop, port: 444 }], { addressing: 'nat', publishedRanges: ['10.1.0.101/32'] }],
