@@ -2,6 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
+import { stringify } from 'yaml'
 import { parseServicesFile } from '../../node/base/config/services-file.ts'
 import { saveDocument } from '../../node/features/configuration/document-file.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
@@ -16,7 +17,7 @@ function stoppedNode() {
   const env = { DPR_CONFIG: join(dir, 'config.yaml') }
   const addresses = { nodeAddress: '10.1.0.1', publishedRanges: ['10.1.0.96/28'], published: ['10.1.0.101'] }
   const directories = { stateDirectory: dir, runtimeDirectory: join(dir, 'run') }
-  writeFileSync(env.DPR_CONFIG, JSON.stringify({ name: 'h1', services: web(80), ...addresses, ...directories }))
+  writeFileSync(env.DPR_CONFIG, stringify({ name: 'h1', services: web(80), ...addresses, ...directories }))
   return { dir, env }
 }
 
@@ -28,6 +29,8 @@ test('show prints the file or the stored document as apply reads it', { tags: 'l
   expect((await show()).stdout).toMatch(/^# version 1 /u)
   for (const { stdout } of [await show(), await show('--json')])
     expect(parseServicesFile(stdout, 'output')).toEqual(web(81))
+  writeFileSync(env.DPR_CONFIG, '\nservices: [', { flag: 'a' })
+  expect(parseServicesFile((await show()).stdout, 'output')).toEqual(web(81))
   writeFileSync(join(dir, 'document.json'), '{')
   expect(await show()).toMatchObject({ stdout: '', stderr: [expect.stringContaining('unusable')] })
 })

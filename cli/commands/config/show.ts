@@ -1,6 +1,6 @@
 /** `dpr config show`: prints the services in force, in the form that `dpr config apply` reads. */
 import { Command, Flags } from '@oclif/core'
-import { loadConfig } from '../../../node/base/config/config.ts'
+import { configFileOf, loadConfig, loadValidSections } from '../../../node/base/config/config.ts'
 import { renderServices } from '../../../node/base/config/services-yaml.ts'
 import { shareableServices } from '../../../node/base/config/shared-services.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
@@ -24,11 +24,12 @@ export default class ConfigShow extends Command {
     const { flags } = await this.parse(ConfigShow)
     const { config, current } = await readConfig(daemonOf(flags)).catch((error: unknown) => {
       if (errnoOf(error) !== 'E_SOCKET_UNREACHABLE') throw error
-      const file = loadConfig({ file: flags.config, env: process.env, flags: {} })
+      // A broken file may be the reason why no daemon runs.
+      const file = loadValidSections(flags.config ?? configFileOf(process.env), process.env)
       if (file.kubernetes !== undefined) throw error
       const { stored, problem } = loadDocument(linuxFiles, file.stateDirectory)
       if (problem !== undefined) {
-        const remedy = 'run the command as root, or on a node whose daemon runs'
+        const remedy = `run the command ${process.getuid!() === 0 ? '' : 'as root, or '}on a node whose daemon runs`
         throw new NodeError(
           'E_SOCKET_UNREACHABLE',
           `no daemon responds, and the stored document is unusable (${problem})`,
@@ -36,9 +37,12 @@ export default class ConfigShow extends Command {
         )
       }
       this.logToStderr('warning: no daemon responds on this node, so the cluster may have newer services')
-      return { config: { fileServices: shareableServices(file) }, current: stored?.document }
+      return { config: undefined, current: stored?.document }
     })
-    const services = current?.services ?? config.fileServices
+    const services =
+      current?.services ??
+      config?.fileServices ??
+      shareableServices(loadConfig({ file: flags.config, env: process.env, flags: {} }))
     this.log(flags.json ? jsonText({ services }) : `# ${provenance(current)}\n${renderServices(services).trimEnd()}`)
   }
 }
