@@ -81,6 +81,7 @@ export async function runChange(
 }
 
 function resultLines(result: ChangeResult): string[] {
+  const isFirst = result.changed && !result.dryRun && result.version === 1
   const away = Map.groupBy(
     result.nodes.filter(({ state }) => state === 'away'),
     ({ why }) => why,
@@ -88,6 +89,7 @@ function resultLines(result: ChangeResult): string[] {
   return [
     ...result.warnings.map((warning) => `warning: ${warning}`),
     headline(result),
+    ...(isFirst ? ['The services in config.yaml are no longer in force; dpr config reset returns to them.'] : []),
     ...[...away].map(
       ([why, nodes]) =>
         `away: ${someOf(

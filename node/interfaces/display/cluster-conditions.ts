@@ -183,7 +183,7 @@ const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) =
           'node-dead',
           'the host is down or unreachable',
           `check that the host is running and that peers can reach ${address}; ` +
-            `if it was removed permanently, run \`dpr peers forget ${name}\``,
+            `if it was removed permanently, run \`dpr peers forget ${name}\`, which retires any VIP that only it lists`,
         ],
   refusing: ({ states }) => ['node-unhealthy', `all services refuse connections: ${detailsOf(states, 'refusing')}`],
   'partly refusing': ({ states }) => [

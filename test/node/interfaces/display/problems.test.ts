@@ -60,7 +60,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
     [
       'bad h2, for 3.0 s: the daemon is not running, but existing connections continue; run systemctl start dpr on that node, or restart its DPR container',
-      'bad h3, for 1 min: the host is down or unreachable; check that the host is running and that peers can reach 10.1.0.1; if it was removed permanently, run dpr peers forget h3',
+      'bad h3, for 1 min: the host is down or unreachable; check that the host is running and that peers can reach 10.1.0.1; if it was removed permanently, run dpr peers forget h3, which retires any VIP that only it lists',
     ],
   ],
   [
