@@ -20,7 +20,7 @@ it.for([
     h1: { ...config, services: [service] },
     h2: { ...config, services: [{ ...service, allow: [CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6] }] },
   }
-  onTestFinished(async () => void (await labDown(name)))
+  onTestFinished(() => labDown(name))
   const shape = { network: 'provider', segments: 1, hostsPerSegment: 2, family: 'both', gossipPreset: 'wan' } as const
   const lab = await labUp({ name, ...shape, ...options, overrides })
   await sh(lab, 'client', `ip address add ${EXCLUDED[0]}/24 dev eth0; ip address add ${EXCLUDED[1]}/64 dev eth0 nodad`)
