@@ -79,7 +79,7 @@ describe('an error produces one stderr line and an exit code', () => {
       'node --name h1',
       2,
       [
-        'dpr: E_USAGE: dpr node needs a command; use dpr node start or dpr node drain or dpr node undrain or dpr node deploy or dpr node weight or dpr node stop or dpr node remove or dpr node reload or dpr node rotate-key or dpr node open or dpr node boot',
+        'dpr: E_USAGE: dpr node needs a command; use dpr node start or dpr node drain or dpr node undrain or dpr node deploy or dpr node weight or dpr node stop or dpr node remove or dpr node retire-vip or dpr node reload or dpr node rotate-key or dpr node open or dpr node boot',
       ],
     ],
     [

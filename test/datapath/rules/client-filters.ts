@@ -155,7 +155,9 @@ export function clientFilterRules(Kind: typeof Harness): void {
     it('a long chain of extension headers does not get past them', () => {
       const chain = Array.from({ length: 9 }, (_, i) => [i < 8 ? 60 : 6, 0, 1, 4, 0, 0, 0, 0]).flat()
       const packet = ipPacket({ protocol: 60 }, Uint8Array.from([...chain, ...tcpPacket().subarray(40)]))
-      for (const one of [packet, ipipPacket({}, packet)]) expect(filtered({ allow: [] }).send(one)).toBe('drop denied')
+      const h = filtered({ allow: [] })
+      for (const fromMember of [false, true]) expect(h.send(packet, { fromMember })).toBe('drop denied')
+      expect(h.send(ipipPacket({}, packet))).toBe('drop ipip-inner-protocol')
     })
 
   it('a trace names the list that drops a client', () => {
