@@ -11,6 +11,8 @@ import type { Prober } from '../../health/evidence/prober.ts'
 const REPLY_MS = 150
 /** Consecutive timeouts after which the link counts as cut off. At 20 % frame loss, one test in 30,000 ends that way. */
 const MISSES_MIN = 10
+/** Leaves a returning carrier about a second to be noticed. */
+const MISSES_BEFORE_CARRIER = 4
 /** A handshake from just before a fault is reported up to this much later. */
 const REPORT_DELAY_MS = 300
 /** For how long a client that was served outweighs the silence of the witness. */
@@ -124,12 +126,14 @@ export class Uplink {
     return outcome === 'silent' && this.#witness === undefined && !isPeerConnected() ? 'connected' : outcome
   }
 
-  #missed({ servedMs, exchangeMs }: UplinkFacts): void {
+  #missed({ hasCarrier, servedMs, exchangeMs }: UplinkFacts): void {
     const silence = (this.#silence ??= { sinceMs: this.#testedMs, misses: 0, hasPeers: false })
     const { hasPeers } = silence
     // A host that has lost its peers too is isolated, which VIP failover handles by itself. This counts only for the next
     // request, because gossip may have recovered while this one was pending.
     silence.hasPeers = exchangeMs() > silence.sinceMs + REPORT_DELAY_MS
+    // When a cable is plugged in again, gossip can recover before the cluster state shows the carrier.
+    if (!hasCarrier && silence.hasPeers && !hasPeers) silence.misses = Math.min(silence.misses, MISSES_BEFORE_CARRIER)
     if (++silence.misses < MISSES_MIN) return
     this.isConfirmed = false
     const lastMs = servedMs()
