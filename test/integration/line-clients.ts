@@ -10,6 +10,7 @@ export class LineClients {
   readonly #children = new Map<string, ChildProcess>()
   readonly #pending: ((result: string) => void)[] = []
   #ids = 0
+  #isClosed = false
 
   constructor(lab: Lab) {
     this.#lab = lab
@@ -39,8 +40,13 @@ export class LineClients {
     return this.#call(machine, 'exchange', target, text)
   }
 
+  /** Calls that are still in progress never resolve. */
   close(): void {
-    for (const child of this.#children.values()) child.kill()
+    this.#isClosed = true
+    for (const child of this.#children.values()) {
+      child.stdin!.destroy()
+      child.kill()
+    }
   }
 
   #call<Name extends keyof Calls>(machine: string, name: Name, ...args: Parameters<Calls[Name]>): Promise<string> {
@@ -57,6 +63,7 @@ export class LineClients {
       this.#children.set(machine, child)
     }
     return new Promise((resolve) => {
+      if (this.#isClosed) return
       this.#children.get(machine)!.stdin!.write(`${JSON.stringify([this.#pending.push(resolve) - 1, name, ...args])}\n`)
     })
   }
