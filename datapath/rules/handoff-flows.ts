@@ -148,11 +148,14 @@ function takeOne(
   return true
 }
 
-/** True if one peer has reported a flow as half-open and another as established, and this node has seen no packet. */
+/**
+ * True if one peer has reported a flow as half-open and another as established or closed, and this node has seen no
+ * packet. The client may have reused its port through the previous VIP owner.
+ */
 function isHandshakeDisputed(table: flow.FlowTable, entry: number, handed: number, sinceMs: number): boolean {
   if (table.destination[entry] === flow.LOCAL || table.initialSequence[entry] !== 0 || table.nextSequence[entry] !== 0)
     return false
-  if (handed === flow.HALF_OPEN) return table.state[entry] === flow.ESTABLISHED
+  if (handed === flow.HALF_OPEN) return table.state[entry] === flow.ESTABLISHED || table.state[entry]! >= flow.FIN
   const isOfThisSync = table.createdAtMs(entry) + flow.CREATED_UNIT_MS > sinceMs
   return handed === flow.ESTABLISHED && table.state[entry] === flow.HALF_OPEN && isOfThisSync
 }

@@ -106,6 +106,12 @@ describe('a handed-off flow', () => {
       { state: 'half-open' },
       'local',
     ],
+    [
+      'that is half-open, on a port whose earlier connection a peer has reported as closed',
+      (h) => void hand(h, { destination: B, state: 'fin' }),
+      { state: 'half-open' },
+      'local',
+    ],
     ['that a second backend node also claims: neither gets it', (h) => void hand(h, { destination: B }), {}, 'local'],
     [
       'that a second backend node also claims, after a flow lookup',
