@@ -130,6 +130,8 @@ load:
   source: ${load.source}${load.fullAt === undefined ? '' : `\n  fullAt: ${load.fullAt}`}
   # With requests: also spread idle connections, such as pools and subscribers, because they are future load.
   ${load.countConnections === undefined ? '# countConnections: true' : `countConnections: ${load.countConnections}`}
+  # With requests: send load changes to the peers at once, so that bursts of connections are split evenly.
+  ${load.push === undefined ? '# push: true' : `push: ${load.push}`}
   # Admission control: refuse excess new connections while every node takes longer than this to respond.
   # refuseAboveMs: 1000
 

@@ -208,7 +208,7 @@ export function hostConfig(spec: LabSpec, host: LabHostPlan): string {
     load:
       spec.loadSource === 'flows'
         ? { source: 'flows', fullAt: spec.fullAt }
-        : { source: spec.loadSource, countConnections: true },
+        : { source: spec.loadSource, countConnections: true, push: true },
     datapath: { engine: spec.datapath },
     addressing: spec.addressing,
     // Daemons of older versions know neither of these keys.

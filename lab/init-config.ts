@@ -14,7 +14,7 @@ export const INIT_SECTIONS: Sections = {
   services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', learn: true, timeoutMs: 2_000 } }],
   policy: { name: 'above-average', tolerance: 0.05 },
   capacity: 1,
-  load: { source: 'requests', countConnections: true },
+  load: { source: 'requests', countConnections: true, push: true },
   keepStickyClients: true,
   probeAddresses: true,
   localClients: true,

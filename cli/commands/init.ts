@@ -80,7 +80,7 @@ export default class Init extends Command {
     const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress, network) : undefined
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked || vpn ? given.encryption : encryptionFor(given, remote)
-    const load = { ...given.load, source: 'requests', countConnections: true } as const
+    const load = { ...given.load, source: 'requests', countConnections: true, push: true } as const
     const privateAddress = guessPrivateAddress()
     const newKeys = {
       load,

@@ -339,6 +339,13 @@ export const configSchema = a.section({
           'spread over the nodes even while the cluster is idle',
         reload: true,
       }),
+      push: key(a.flag.optional(), {
+        otherwise: '`false`; `dpr init` writes `true`',
+        is:
+          'with source `requests`, the eBPF datapath sends its request and connection counts to its peers when they ' +
+          'change. A burst through several entry nodes is then split evenly',
+        reload: true,
+      }),
       refuseAboveMs: key(a.integer(1, 4_000).optional(), {
         otherwise: 'off',
         is:

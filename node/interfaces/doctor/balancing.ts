@@ -20,7 +20,7 @@ export interface MeterSupport {
 type LoadConfig = Pick<ConfigFile, 'load' | 'addressing' | 'policy'>
 
 export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): CheckResult[] {
-  const { source, fullAt, countConnections } = config.load
+  const { source, fullAt, countConnections, push } = config.load
   const obstacle = obstacleToRequests(config, support)
   if (source === 'requests' && obstacle !== undefined) {
     const found = `requests cannot be measured ${obstacle.reason}; flows are counted instead, without policy.minLoad`
@@ -34,6 +34,10 @@ export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): C
           'keeps sessions on one node',
       ),
     ]
+  }
+  if (source === 'requests' && countConnections && push === undefined && config.policy.name === 'above-average') {
+    const found = 'requests: a burst of connections through several entry nodes can be split unevenly'
+    return [suggestion(found, 'consider load.push: true on every node')]
   }
   if (source !== 'flows' || obstacle !== undefined || config.policy.name !== 'above-average') return [ok(source)]
   const rename = fullAt === undefined ? '' : ', and rename load.fullAt to load.fullAtFlows'

@@ -28,6 +28,7 @@ afterAll(() => rmSync(packages, { recursive: true, force: true }))
 /** Edits that a configuration from `dpr init` needs: the manual's words, and the sed command that follows them. */
 const FOR_0_2_0 = {
   '`load.countConnections`': '/countConnections:/d',
+  '`load.push`': '/^  push:/d',
   '`keepStickyClients`': '/^keepStickyClients:/d',
   '`probeAddresses`': '/^probeAddresses:/d',
   '`localClients`': '/^localClients:/d',

@@ -151,6 +151,7 @@ test('only the expected keys are reloadable', () => {
     'load.fullAt',
     'load.fullAtFlows',
     'load.countConnections',
+    'load.push',
     'load.refuseAboveMs',
     'load.url',
     'load.path',
