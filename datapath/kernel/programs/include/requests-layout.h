@@ -129,6 +129,58 @@ struct service_times {
 	__u32 bins[TIME_BINS + OVERTAKEN_BINS];
 };
 
+/* Load push (load-push.h). Peers are numbered from 1, so this is also the largest cluster that uses it. */
+#define PUSH_NODES 16
+#define PUSH_KEYS 4
+/* Pushed counts are valid for 1 s. */
+#define PUSH_VALID 976562
+/* Larger counts are sent as this value. */
+#define PUSH_COUNT_MAX 0xfffff
+
+/* A peer's latest pushed counts of one service. */
+struct fresh_counts {
+	__u32 expires; /* 0 if there are none */
+	__s32 live;
+	__u32 open;
+	__s32 live_mark; /* `live` and `open` of the peer's terms when the push arrived */
+	__u32 open_mark;
+	__u32 pushes;
+	__u64 sent; /* the peer's clock, in ns */
+};
+
+struct push_peer {
+	__u64 nonce; /* 0 if the entry is free */
+	__u64 clock; /* the peer's clock in its latest push, in ns; 0 if unknown */
+	__u64 offset; /* that clock minus this node's on arrival */
+	__u32 member;
+	__u32 needs_clock; /* the peer does not know this node's clock */
+};
+
+struct push_set {
+	__u32 key; /* identifies the service on all nodes; 0 if it is neither sent nor received */
+	__u32 is_sending;
+	__u32 open_base; /* added to `open` of this node's terms, it gives the number of open connections */
+	__u32 live_slack; /* changes up to these sizes are not pushed at once */
+	__u32 open_slack;
+	__u32 live; /* the counts in the latest push */
+	__u32 open;
+	__u32 refilled; /* when the rate limit allows a full burst again, in ticks */
+};
+
+struct load_push {
+	__u32 lock; /* the sending CPU (`push_lock_of`), plus the score set while its clone is under way; 0 if free */
+	__u32 key_count;
+	__u64 nonce;
+	__u64 keys[PUSH_KEYS][2]; /* the first one signs */
+	__u64 sent;
+	__u64 received;
+	__u64 rejected;
+	struct push_set sets[SCORE_SETS];
+	struct push_peer peers[PUSH_NODES];
+	__u8 peer_of[METER_MEMBERS]; /* peer numbers by node index, or 0 */
+	struct fresh_counts counts[SCORE_SETS * PUSH_NODES];
+};
+
 struct meter {
 	__u32 is_on;
 	__u32 is_placing;
@@ -150,6 +202,7 @@ struct meter {
 	__u16 numbers[SERVICE_SLOTS]; /* service numbers by slot; 0 if the slot is not metered */
 	struct service_times services[METER_SERVICES];
 	__s32 connections[SERVICE_SLOTS]; /* open local connections by slot; written by the packet threads */
+	struct load_push push;
 };
 
 _Static_assert(sizeof(struct meter) <= 4 << 20, "Linux 5.10 limits a map value to 4 MiB");
