@@ -80,6 +80,7 @@ export function advertise(
       health,
       ipv6,
       ...(serving.hung?.includes(service.name) && { isHung: true }),
+      ...(service.isWithdrawn && { isWithdrawn: true }),
       ...(share !== undefined && { share: toThousandths(share) }),
     }
   })

@@ -168,16 +168,23 @@ function disagreements(services: readonly Service[], peer: MemberRecord, keysOf:
   return { named, general: [...ignoredSettings(ignored), ...unnamed] }
 }
 
-/** Compares which services the nodes have. A peer without offers knows only port numbers. */
+/**
+ * Compares which services the nodes have. A peer without offers knows only port numbers. Withdrawn services do not
+ * count, because each node keeps them until its own connections have ended.
+ */
 function listWarnings(
   services: readonly Service[],
   self: MemberRecord,
   peers: readonly MemberRecord[],
   keysOf: Comparison['keysOf'],
 ): string[] {
-  const own = new Map(services.toSorted((a, b) => a.port - b.port).map((one) => [hashesOf(one).id, one.name]))
+  const { kept = [], withdrawn = [] } = Object.groupBy(services, (one) => (one.isWithdrawn ? 'withdrawn' : 'kept'))
+  const withdrawnIds = new Set(withdrawn.map((one) => hashesOf(one).id))
+  const own = new Map(kept.toSorted((a, b) => a.port - b.port).map((one) => [hashesOf(one).id, one.name]))
   const namesOn = (peer: MemberRecord): string[] | undefined => {
-    const ids = offerIds(peer.offers!)
+    const ids = offerIds(peer.offers!).filter(
+      (id) => own.has(id) || !(withdrawnIds.has(id) || findOffer(peer.offers!, id)?.isWithdrawn),
+    )
     const extra = ids.filter((id) => !own.has(id))
     if (extra.length === 0 && ids.length === own.size) return undefined
     const ports = new Map(portsOf(peer).map((name) => [offerIdOf(name), name]))

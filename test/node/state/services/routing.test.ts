@@ -181,6 +181,12 @@ describe('warnings', () => {
     ])
   })
 
+  it.each(['h1', 'h2'])('ignore a removed port that only %s still has connections to', (name) => {
+    const removed = tcp('name: web, ports: [80, 81]').map((one) => ({ ...one, isWithdrawn: true as const }))
+    const on = (node: string) => withWithdrawn(new ServiceTable(tcp(web)), node === name ? removed : []).all
+    expect(serviceConditions(on('h1'), [memberWith('h1', on('h1')), memberWith('h2', on('h2'))])).toEqual([])
+  })
+
   it.each<[own: string[], peer: string[] | 'older', warning: string | undefined]>([
     [[`${web}, nodes: [h1, h2]`], [`${web}, nodes: [h2, h1], check: { type: tcp }`], undefined],
     [[web], 'older', undefined],
