@@ -110,6 +110,53 @@ export const SERVICE_TIMES = {
   bins: 52,
   bytes: 1460,
 } as const
+export const PUSH_NODES = 16
+export const PUSH_KEYS = 4
+export const PUSH_VALID = 976562
+export const PUSH_COUNT_MAX = 1048575
+export const FRESH_COUNTS = {
+  expires: 0,
+  live: 4,
+  open: 8,
+  liveMark: 12,
+  openMark: 16,
+  pushes: 20,
+  sent: 24,
+  bytes: 32,
+} as const
+export const PUSH_PEER = {
+  nonce: 0,
+  clock: 8,
+  offset: 16,
+  member: 24,
+  needsClock: 28,
+  bytes: 32,
+} as const
+export const PUSH_SET = {
+  key: 0,
+  isSending: 4,
+  openBase: 8,
+  liveSlack: 12,
+  openSlack: 16,
+  live: 20,
+  open: 24,
+  refilled: 28,
+  bytes: 32,
+} as const
+export const LOAD_PUSH = {
+  lock: 0,
+  keyCount: 4,
+  nonce: 8,
+  keys: 16,
+  sent: 80,
+  received: 88,
+  rejected: 96,
+  sets: 104,
+  peers: 360,
+  peerOf: 872,
+  counts: 1896,
+  bytes: 5992,
+} as const
 export const METER = {
   isOn: 0,
   isPlacing: 4,
@@ -130,5 +177,6 @@ export const METER = {
   numbers: 1050880,
   services: 1054976,
   connections: 4045056,
-  bytes: 4053248,
+  push: 4053248,
+  bytes: 4059240,
 } as const
