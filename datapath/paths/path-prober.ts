@@ -7,6 +7,8 @@
  * - The `mac` and `nat` paths are probed every second. The `ipip` path is probed every second if it is the only path or
  *   if `mac` is suspect (not up, or its last probe timed out), and every ten seconds otherwise.
  * - In a cluster of more than six nodes, this node probes less often while it redirects no flows.
+ * - An idle node probes working paths every five seconds at most. It is idle while it forwards nothing, can serve
+ *   every service itself, and the cluster does not change. When that ends, it probes immediately.
  * - A peer that is suspect or dead in gossip is probed immediately and then every second, because a reply postpones
  *   connection resets. After a minute without replies, it is probed every ten seconds.
  * - A probe is normally answered on one path that is up. If the probed path is suspect, the reply is sent on all paths
@@ -69,6 +71,10 @@ const PROBES_PER_SECOND = 256
 /** Probe rate while no flows are redirected. The first flows sent over a failed path trigger a probe. */
 const UNUSED_PROBES_PER_SECOND = 5
 const UNUSED_INTERVAL_MAX_MS = 10_000
+/** Changes of the cluster come in series, and often close paths for a moment. */
+const IDLE_AFTER_MS = { use: 5_000, change: 20_000 }
+/** Below WireGuard's keepalive timeout of 10 s, which would otherwise add packets of its own. */
+const IDLE_INTERVAL_MS = 5_000
 /** Time without replies after which a dead peer is probed rarely. It exceeds the longest wait for a reset (30 s). */
 const DEAD_QUIET_MS = 60_000
 /**
@@ -83,7 +89,7 @@ const ANSWERS_PER_SECOND = 8
  */
 const UNACKED_SYNS = 3
 const UNACKED_MS = 300
-/** Interval for checking whether an MTU probe is due. */
+/** Interval for checking whether an MTU probe is due. An idle node checks with each path probe. */
 const MTU_CHECK_MS = 500
 const TUNNELLED_BYTES = PROBE_BYTES + OUTER_HEADER_BYTES
 /** MTU value that means no limit. */
@@ -148,6 +154,8 @@ export interface PathProberOptions {
 export class PathProber {
   /** See `PathProberOptions`. */
   readonly tunnelMtu: Int32Array
+  /** Whether only peers can serve some service. The paths then decide this node's fitness, even without flows. */
+  needsPeers = false
 
   #keys: readonly SipKey[]
   readonly #options: PathProberOptions
@@ -159,6 +167,9 @@ export class PathProber {
   #dueMs = Infinity
   /** Whether this node currently redirects any flows. */
   #isUsed = false
+  #idleFromMs = -Infinity
+  /** Sum of the forwarding counters. Unlike the flow counts, it includes half-open, stateless and very short flows. */
+  #forwarded = 0
   /** Whether backend nodes send replies back through the tunnel to this node (node-IP mode), as opposed to DSR. */
   #relaysReplies = false
 
@@ -191,6 +202,7 @@ export class PathProber {
       this.#follow(peer, member, linkMtu, nowMs)
       this.#byAddress.set(peer.address, peer)
     }
+    this.#noteActivity('change', nowMs)
     this.#dueMs = nowMs
   }
 
@@ -269,7 +281,7 @@ export class PathProber {
    * second.
    */
   followFlows(nowMs: number): void {
-    const { silent } = this.#options
+    const { silent, values } = this.#options
     const wasUsed = this.#isUsed
     this.#isUsed = false
     for (const peer of this.#peers.values()) {
@@ -282,12 +294,20 @@ export class PathProber {
       for (const health of peer.ways) health?.hurry(nowMs)
       this.#dueMs = nowMs
     }
-    if (this.#isUsed && !wasUsed) this.#hastenAll(nowMs)
+    if (this.#isUsed && !wasUsed) this.#hastenAll(nowMs + INTERVAL_MS * this.#options.random())
+    const forwarded = values[COUNTER.packetsMac]! + values[COUNTER.packetsIpip]! + values[COUNTER.flowsRedirected]!
+    if (this.#isUsed || this.needsPeers || forwarded !== this.#forwarded) this.#noteActivity('use', nowMs)
+    this.#forwarded = forwarded
   }
 
-  /** Reschedules all paths except standby paths to be probed within a second. */
-  #hastenAll(nowMs: number): void {
-    const soonMs = nowMs + INTERVAL_MS * this.#options.random()
+  #noteActivity(kind: keyof typeof IDLE_AFTER_MS, nowMs: number): void {
+    // In a large cluster, an idle node has not slowed down, and a change must not make all nodes probe at once.
+    if (nowMs >= this.#idleFromMs && this.#unusedIntervalMs < IDLE_INTERVAL_MS) this.#hastenAll(nowMs)
+    this.#idleFromMs = Math.max(this.#idleFromMs, nowMs + IDLE_AFTER_MS[kind])
+  }
+
+  /** Reschedules all paths except standby paths to be probed by `soonMs`. */
+  #hastenAll(soonMs: number): void {
     for (const { ways } of this.#peers.values()) {
       for (const pathType of PATH_TYPES) if (!this.#isSpare(ways, pathType)) ways[pathType]?.hasten(soonMs)
     }
@@ -401,9 +421,14 @@ export class PathProber {
     return pathType === BY_IPIP && ways[BY_MAC]?.isSuspect === false && ways[BY_IPIP]?.isSuspect === false
   }
 
-  #intervalMs({ status, activeMs }: Peer, nowMs: number): number {
+  #intervalMs({ status, activeMs, ways }: Peer, nowMs: number): number {
     if (status === 'dead' && nowMs - activeMs >= DEAD_QUIET_MS) return UNUSED_INTERVAL_MAX_MS
     if (this.#isUsed || status !== undefined) return INTERVAL_MS
+    const isIdle = nowMs >= this.#idleFromMs && !ways.some((health) => health?.isSuspect)
+    return Math.max(this.#unusedIntervalMs, isIdle ? IDLE_INTERVAL_MS : 0)
+  }
+
+  get #unusedIntervalMs(): number {
     const allMs = (1_000 * this.#peers.size) / UNUSED_PROBES_PER_SECOND
     return Math.min(UNUSED_INTERVAL_MAX_MS, Math.max(INTERVAL_MS, allMs))
   }
@@ -424,7 +449,7 @@ export class PathProber {
       departures.push(this.#probe(peer, pathType, FLAG_BY_PATH[pathType] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
     }
     this.#noteMtu(peer)
-    this.#dueMs = Math.min(this.#dueMs, nowMs + MTU_CHECK_MS)
+    if (nowMs < this.#idleFromMs || peer.mtu.isSearching) this.#dueMs = Math.min(this.#dueMs, nowMs + MTU_CHECK_MS)
   }
 
   #probe(

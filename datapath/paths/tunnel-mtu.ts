@@ -50,6 +50,11 @@ export class TunnelMtu {
     this.#finish(-Infinity)
   }
 
+  /** Whether a probe is unanswered, or a larger MTU will be tried. */
+  get isSearching(): boolean {
+    return this.#askedMs > -Infinity || this.#raiseMs < Infinity
+  }
+
   /** Returns the wire sizes to probe now. Call it only while the tunnel is up. */
   due(nowMs: number, inUse: boolean): readonly number[] {
     if (this.#askedMs > -Infinity) {

@@ -164,6 +164,8 @@ export class Lead {
 
   /** Applies the active snapshot. */
   update(snapshot: Snapshot, nowMs: number): void {
+    this.#prober.needsPeers = snapshot.tables.some(({ sendsLocalClients }) => sendsLocalClients)
+    if (!this.#core.routing.hasClusterChanged) return
     this.#prober.update(snapshot, nowMs)
     this.#links.follow(this.#core.routing.announced, nowMs)
     this.#wgIngressDrops?.follow(snapshot.wireguard?.ifindex ?? 0)

@@ -335,7 +335,7 @@ export class PacketWorker {
           if (core.routing.version !== snapshot.version) break
           if (core.routing.ownAddress !== ownAddress) this.#followAddresses()
           this.#io.sockets.wireguard.follow(snapshot.wireguard?.ifindex ?? 0)
-          if (core.routing.hasClusterChanged) lead?.update(snapshot, nowMs)
+          lead?.update(snapshot, nowMs)
           kernel?.publish(snapshot, nowMs)
           break
         }

@@ -1,6 +1,7 @@
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { put16, put32, u32 } from '../../../system/ip/bytes.ts'
+import { COUNTER } from '../../../datapath/counters.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PROBE_REPLY, PROBE_BYTES, PROBE_SIZE } from '../../../datapath/packet/path-probe.ts'
@@ -191,9 +192,10 @@ describe('probe overhead', () => {
     ['all on one segment', 5, {}, 600],
     ['all routed', 5, { mac: false }, 700],
   ])(
-    'an idle five-node cluster, %s: bytes per second per node, including Ethernet headers',
+    'a five-node cluster at the full rate, %s: bytes per second per node, including Ethernet headers',
     (_name, hosts, probe, max) => {
       const n = net(hosts, { probe })
+      for (const { prober } of n.hosts) prober.needsPeers = true
       n.run(10_000)
       const before = n.sent.length
       n.run(600_000)
@@ -206,6 +208,7 @@ describe('probe overhead', () => {
 
   it('a node probes all peers in one batch, and nodes do not synchronize', () => {
     const n = net(5)
+    for (const { prober } of n.hosts) prober.needsPeers = true
     n.run(60_000)
     const asked = new Map([A, B].map((host) => [host, new Set<number>()]))
     n.run(60_000)
@@ -214,6 +217,48 @@ describe('probe overhead', () => {
     expect(a.size).toBeGreaterThan(50)
     expect(a.size).toBeLessThan(75)
     expect([...a].filter((atMs) => b.has(atMs)).length).toBeLessThan(a.size / 4)
+  })
+})
+
+describe('an idle node', () => {
+  function idle(phaseMs = 0): Net {
+    const n = net(3, { probe: { mac: false } })
+    n.run(25_000 + phaseMs)
+    return n
+  }
+
+  it('probes each peer 12 times a minute, and has a deadline only for the probes and their timeout', () => {
+    const n = idle()
+    const [before, deadlines] = [n.sent.length, new Set<number>()]
+    n.run(60_000, () => deadlines.add(n.hosts[A]!.prober.nextMs))
+    expect(n.sent.slice(before).filter((f) => f.from === A && f.to === B && !isAnswer(f))).toHaveLength(12)
+    expect(deadlines.size).toBeLessThanOrEqual(25)
+  })
+
+  it('finds a failed path within 7 s, and its recovery as fast as a busy node', () => {
+    const n = idle()
+    n.run(60_000)
+    n.loses = () => true
+    until(n, () => n.hosts[A]!.sees(B) === 'unknown down', 7_000)
+    n.run(6_000)
+    n.loses = () => false
+    until(n, () => n.hosts[A]!.sees(B) === 'unknown up', 1_700)
+  })
+
+  it.each<[string, (host: Host, nowMs: number) => unknown]>([
+    ['a flow to any peer', ({ counters }) => counters.flowsByMember[2]!++],
+    ['a half-open flow', ({ counters }) => counters.values[COUNTER.flowsRedirected]!++],
+    ['one tunneled packet', ({ counters }) => counters.values[COUNTER.packetsIpip]!++],
+    ['one forwarded frame', ({ counters }) => counters.values[COUNTER.packetsMac]!++],
+    ['the failure of its own server', ({ prober }) => (prober.needsPeers = true)],
+    ['a change of the cluster', (host, nowMs) => host.change(2, { eligible: false }, nowMs)],
+  ])('probes immediately after %s', (_name, act) => {
+    for (const phaseMs of [0, 1_700, 3_400]) {
+      const n = idle(phaseMs)
+      n.loses = cut(A, B, BY_IPIP)
+      act(n.hosts[A]!, n.nowMs)
+      until(n, () => n.hosts[A]!.sees(B) === 'unknown down', 1_550)
+    }
   })
 })
 
