@@ -50,9 +50,14 @@ export class PeerReports {
     await poll.done
     for (const [id, { atMs }] of poll.replies) {
       const isLive = clusterState().known.some((node) => node.id === id && isLiveNode(node))
-      if (!isLive || nowMs() - atMs > HOLD_MS + intervalMs) poll.replies.delete(id)
+      if (!(isLive || this.#mayRestart(id)) || nowMs() - atMs > HOLD_MS + intervalMs) poll.replies.delete(id)
     }
     return [...poll.replies.values()].flatMap(({ reports }) => reports)
+  }
+
+  /** Whether only a peer's daemon is down. Its server still responds, so its report stays until it expires. */
+  #mayRestart(id: string): boolean {
+    return this.#parts.clusterState().known.some((node) => node.id === id && node.member.deadReason === 'daemon-only')
   }
 
   #send(): Promise<unknown> {
@@ -86,7 +91,7 @@ export class PeerReports {
       replies.get(id)?.reports.every(({ isServing, rows }) => isServing && rows.every((row) => !row.isChanged)),
     )
     const ids = [...healthy, ...failing].filter((node, place) => place < SAMPLE || node === witness).map(({ id }) => id)
-    for (const id of replies.keys()) if (!ids.includes(id)) replies.delete(id)
+    for (const id of replies.keys()) if (!ids.includes(id) && !this.#mayRestart(id)) replies.delete(id)
     return ids
   }
 
