@@ -70,7 +70,6 @@ interface Check {
   readonly address: string
   readonly spec: CheckSpec
   readonly generation: number
-  readonly jitter: Jitter
   state: CheckState
   /** Summary of the latest check result. */
   answer: string | undefined
@@ -269,7 +268,6 @@ export class HealthChecks {
       address,
       spec,
       generation: this.#generation,
-      jitter: new Jitter(hash32(`${this.#seed} ${name} ${address}`)),
       state,
       answer: undefined,
       latest: undefined,
@@ -281,7 +279,8 @@ export class HealthChecks {
   #start(check: Check, nowMs: number): void {
     const running = new AbortController()
     check.running = running
-    check.dueMs = nowMs + check.jitter.waitMs(check.spec.intervalMs)
+    const isBatched = this.#checks.size <= BATCHED_MAX && check.spec.type !== 'program'
+    check.dueMs = nowMs + waitMs(check.spec.intervalMs, `${this.#seed} ${isBatched ? '' : check.service}`, nowMs)
     void this.#finish(check, running.signal)
   }
 
@@ -448,37 +447,22 @@ export function afterResult(
 
 /** Maximum jitter in either direction, as a fraction of the interval. */
 const SPREAD = 0.1
+/** A check waits for the next tick, so it becomes due this much earlier. */
+export const TICK_ALLOWANCE_MS = 50
+/** Up to this many network checks run in the same tick. With more, only the checks of one service do. */
+const BATCHED_MAX = 16
 
 /**
- * Adds jitter to the check interval, with a separate seed per check. Otherwise all checks started by the same restart
- * would stay synchronized across services and nodes.
+ * Returns the time until a check's next run. The jitter keeps nodes from checking in lockstep. It depends only on the
+ * batch and the time, so the checks of a batch stay together once they have met in a tick. They then share a wake-up,
+ * and web checks that reach one server share a request.
  */
-class Jitter {
-  #state: number
-
-  /** @param seed different for each check and node */
-  constructor(seed: number) {
-    // Avoid a seed of zero, because the xorshift generator would then return only zeros.
-    this.#state = seed >>> 0 || 1
-  }
-
-  /** Returns the next delay, between (1 − `SPREAD`) and (1 + `SPREAD`) times the interval. */
-  waitMs(intervalMs: number): number {
-    return intervalMs * (1 - SPREAD + 2 * SPREAD * this.#next())
-  }
-
-  /** Returns a random number in [0, 1). Xorshift with shifts 13, 17, 5 (G. Marsaglia, "Xorshift RNGs", 2003). */
-  #next(): number {
-    let x = this.#state
-    x ^= x << 13
-    x ^= x >>> 17
-    x ^= x << 5
-    this.#state = x >>> 0
-    return this.#state / 2 ** 32
-  }
+function waitMs(intervalMs: number, batch: string, nowMs: number): number {
+  const random = Math.imul(hash32(`${Math.round(nowMs)} ${batch}`), 0x9e3779b1) / 2 ** 31
+  return intervalMs * (1 + SPREAD * random) - Math.min(TICK_ALLOWANCE_MS, (SPREAD * intervalMs) / 2)
 }
 
-/** FNV-1a hash, so that similar check names get very different seeds. */
+/** FNV-1a hash, so that similar texts get very different values. */
 function hash32(text: string): number {
   let hash = 0x811c9dc5
   for (let i = 0; i < text.length; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193)

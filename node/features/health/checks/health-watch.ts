@@ -237,7 +237,11 @@ export class HealthWatch {
       services: checkedServices(this.#host.files, config, services),
       run: options.responses?.judging(run, () => this.#checks.states()) ?? run,
       seed: id,
-      onChange: (change) => this.#reportChange(change),
+      onChange: (change) => {
+        this.#reportChange(change)
+        // Results that arrive together make one update. Before the first tick, `first` advertises them.
+        if (this.#advertisedAccepts !== undefined) setImmediate(() => this.#stopped.signal.aborted || this.#advertise())
+      },
       initial: (name, isIpv6) => {
         const changing = this.#table.all[this.#table.placeOf(name)]
         const known = this.#serving[isIpv6 ? 'ipv6Health' : 'health']

@@ -6,6 +6,7 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { ListenerSource } from '../../../host/sockets.ts'
 import type { Fault } from './faults.ts'
+import { TICK_ALLOWANCE_MS } from './health-checks.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { NatRules } from './nat-rules.ts'
 import { nodeIpServers, type NodeIpSubject } from './node-ip-servers.ts'
@@ -57,7 +58,7 @@ export class ListenerWatch {
 
   /** Starts a scan. Call it only if `isDue` is true. */
   scan(what: Omit<ListenerScan, 'listeners'>, nowMs: number): void {
-    this.#dueMs = nowMs + SCAN_MS
+    this.#dueMs = nowMs + SCAN_MS - TICK_ALLOWANCE_MS
     this.#restarted = this.#toRestart.splice(0)
     for (const name of this.#restarted) for (const part of [this.#states, this.published]) part.restart(name)
     const releaseChecks = this.#releaseChecks
