@@ -112,15 +112,13 @@ export const SERVICE_TIMES = {
 } as const
 export const PUSH_NODES = 16
 export const PUSH_KEYS = 4
-export const PUSH_VALID = 976562
 export const PUSH_COUNT_MAX = 1048575
 export const FRESH_COUNTS = {
-  expires: 0,
+  arrived: 0,
   live: 4,
   open: 8,
-  liveMark: 12,
-  openMark: 16,
-  pushes: 20,
+  openMark: 12,
+  opened: 16,
   sent: 24,
   bytes: 32,
 } as const
@@ -137,11 +135,14 @@ export const PUSH_SET = {
   isSending: 4,
   openBase: 8,
   liveSlack: 12,
-  openSlack: 16,
-  live: 20,
-  open: 24,
-  refilled: 28,
-  bytes: 32,
+  openRest: 16,
+  openSlack: 20,
+  service: 24,
+  opened: 28,
+  live: 32,
+  open: 36,
+  refilled: 40,
+  bytes: 44,
 } as const
 export const LOAD_PUSH = {
   lock: 0,
@@ -152,10 +153,10 @@ export const LOAD_PUSH = {
   received: 88,
   rejected: 96,
   sets: 104,
-  peers: 360,
-  peerOf: 872,
-  counts: 1896,
-  bytes: 5992,
+  peers: 456,
+  peerOf: 968,
+  counts: 1992,
+  bytes: 6088,
 } as const
 export const METER = {
   isOn: 0,
@@ -178,5 +179,5 @@ export const METER = {
   services: 1054976,
   connections: 4045056,
   push: 4053248,
-  bytes: 4059240,
+  bytes: 4059336,
 } as const
