@@ -22,6 +22,7 @@
  *
  * Only outer headers and the fields needed for parsing are validated. The backend node's stack validates the rest.
  */
+#include "include/load-push.h"
 #include "include/local-clients.h"
 #include "include/requests.h"
 #include "include/routed-clients.h"
@@ -199,6 +200,8 @@ int dpr_tc(struct __sk_buff *skb)
 
 	/* 1. Parse. */
 	verdict = parse(skb, config, per_cpu, packet);
+	if (verdict == UNDECIDED && consume_push(skb, packet))
+		return TC_ACT_SHOT;
 	if (verdict == UNDECIDED && !packet->is_tunnelled && is_outbound_response(packet))
 		return to_stack(skb);
 
@@ -299,9 +302,13 @@ int dpr_egress(struct __sk_buff *skb)
 		}
 		find_target_service(d, packet);
 
-		/* 3. Meter the response. */
+		/* 3. Meter the response, and push the new counts to the peers. */
 		next_stage(packet);
+		if (consume_clone(skb, packet))
+			return TC_ACT_STOLEN;
 		meter_response(skb, packet);
+		next_stage(packet);
+		push_changes(skb, packet);
 
 		/* 4. Undo the delivery's NAT. */
 		next_stage(packet);
@@ -328,6 +335,14 @@ int dpr_loopback(struct __sk_buff *skb)
 	if (skips_loopback_hook(skb) || !(d = delivery_state()) || !(packet = this_packet()))
 		return TC_ACT_UNSPEC;
 	return serve_local_client(skb, d, packet);
+}
+
+/* Never attached: the daemon runs it (../push-trigger.ts). */
+SEC("tc")
+int dpr_push(struct __sk_buff *skb)
+{
+	push_on_request(skb);
+	return TC_ACT_SHOT;
 }
 
 SEC("xdp.frags")

@@ -132,19 +132,16 @@ struct service_times {
 /* Load push (load-push.h). Peers are numbered from 1, so this is also the largest cluster that uses it. */
 #define PUSH_NODES 16
 #define PUSH_KEYS 4
-/* Pushed counts are valid for 1 s. */
-#define PUSH_VALID 976562
 /* Larger counts are sent as this value. */
 #define PUSH_COUNT_MAX 0xfffff
 
 /* A peer's latest pushed counts of one service. */
 struct fresh_counts {
-	__u32 expires; /* 0 if there are none */
+	__u32 arrived; /* the time, which identifies the push; 0 if there is none */
 	__s32 live;
 	__u32 open;
-	__s32 live_mark; /* `live` and `open` of the peer's terms when the push arrived */
-	__u32 open_mark;
-	__u32 pushes;
+	__u32 open_mark; /* `open` of the peer's terms on arrival, minus the SYNs that were still under way */
+	__u32 opened; /* the peer's `opened` counter of the service */
 	__u64 sent; /* the peer's clock, in ns */
 };
 
@@ -160,8 +157,11 @@ struct push_set {
 	__u32 key; /* identifies the service on all nodes; 0 if it is neither sent nor received */
 	__u32 is_sending;
 	__u32 open_base; /* added to `open` of this node's terms, it gives the number of open connections */
-	__u32 live_slack; /* changes up to these sizes are not pushed at once */
+	__u32 live_slack; /* a change up to this size is not pushed at once; PUSH_COUNT_MAX ignores all */
+	__u32 open_rest; /* nor is a change between this count and `open_slack` more */
 	__u32 open_slack;
+	__u32 service; /* the service's number, once a packet has triggered a push */
+	__u32 opened;
 	__u32 live; /* the counts in the latest push */
 	__u32 open;
 	__u32 refilled; /* when the rate limit allows a full burst again, in ticks */
