@@ -268,6 +268,8 @@ export interface MemberRecord {
   document?: DocumentRecord
   /** Id of the member's hash key, 24 hex digits. Absent during its startup, and in older versions. */
   hashKey?: string
+  /** Present if the member sends and accepts load pushes: 16 hex digits that are random for each daemon. */
+  pushNonce?: string
   draining: boolean
   /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number

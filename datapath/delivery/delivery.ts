@@ -17,6 +17,7 @@ import { defaultInterface } from '../../system/linux/routes.ts'
 import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
 import { ipNumber, isIpv6Text, parseIpv6 } from '../../system/ip/ip-text.ts'
 import { METER } from '../requests/layout.generated.ts'
+import { PushTable } from '../requests/push-table.ts'
 import { RequestMeter } from '../requests/request-meter.ts'
 import { secondsOf } from './clock.ts'
 import { attachedMaps, attachFilter, attachFilters, isAttached } from './filters.ts'
@@ -227,6 +228,11 @@ export class Delivery {
   suspendIfDetached({ interfaces }: HostPlan): void {
     const known = new Set(this.#plan?.interfaces.map(({ ifindex }) => ifindex))
     if (interfaces.some((link) => known.has(link.ifindex) && !isAttached(link))) this.suspend()
+  }
+
+  /** Creates the table of the load push, which is valid until `close`. Call it once. */
+  pushTable(send: PushTable['send']): PushTable {
+    return new PushTable(this.#meterMemory.words, randomBytes(8).toString('hex'), send)
   }
 
   /** Disables transparent delivery: packets enter the network stack unchanged from the datapath. */

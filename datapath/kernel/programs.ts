@@ -36,7 +36,7 @@ const OBJECT = 'dpr.bpf.o'
 
 /** Program names, one per hook. */
 export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
-const ALWAYS = ['dpr_tc', 'dpr_egress', 'dpr_loopback'] as const
+const ALWAYS = ['dpr_tc', 'dpr_egress', 'dpr_loopback', 'dpr_push'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss', 'cells'] as const
 type MapName = (typeof MAPS)[number]
 /** All loaded maps. Each daemon creates its own `handshakes` (the counters) and `local_routes`, and can inherit the others. */

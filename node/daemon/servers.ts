@@ -332,6 +332,7 @@ function makeMetrics(sources: Sources): Metrics {
       sockets.counters(),
       startedMs,
     ),
+    pushes: control.requests.pushes,
     handoff: { ...handoff.figures(), clientsAsked: parts.ender.sent.unverified },
     process: host.resources.figures(),
     health: health.figures(),

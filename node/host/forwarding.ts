@@ -9,6 +9,7 @@ import type { FloatingFilter } from '../../datapath/kernel/floating-filter.ts'
 import type { ClassifierStatus } from '../../datapath/kernel/loader/classifier.ts'
 import type { Programs } from '../../datapath/kernel/programs.ts'
 import type { UdpTunnelsOptions, UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
+import type { PushTable } from '../../datapath/requests/push-table.ts'
 import type { WorkerDatapath, WorkerDatapathOptions } from '../../datapath/tun/worker-datapath.ts'
 import type { Config } from '../base/config/keys.ts'
 import type { Logger } from '../base/log.ts'
@@ -61,6 +62,8 @@ export interface DatapathChoice {
   readonly delivery: LocalDelivery | undefined
   /** The address translation and the delivery variants of those programs. A host may offer `delivery` without them. */
   readonly transparent?: Delivery | undefined
+  /** Needs the eBPF datapath and `delivery`. */
+  readonly push?: PushTable | undefined
   /** Whether packets are classified in the kernel, ahead of the packet thread. */
   status(): ClassifierStatus
   /** Creates the datapath without opening it. */

@@ -47,6 +47,8 @@ export interface OwnState {
   /** Public key of this node's WireGuard device, if it has one. */
   wireguardKey?: string | undefined
   hashKey?: string
+  /** With the eBPF datapath and the request meter. */
+  pushNonce?: string | undefined
   dns?: AdvertisedDns
   floatingIps?: FloatingIpsRecord | undefined
   /** Health check results by `serviceName`. A service without an entry is advertised as healthy. */
@@ -160,6 +162,10 @@ export function ownRecord(
     // A node that is leaving or restarting hands DNS updates over to another node.
     ...(stage === 'serving' && dns !== undefined && dns.names.length > 0 && { names: dns.names }),
     ...(config.publishNodeAddress === true || dns !== undefined ? { witnessed: dns?.witnessed ?? [] } : {}),
+    ...(own.pushNonce !== undefined &&
+      own.stage === 'serving' &&
+      config.load.push === true &&
+      config.load.source === 'requests' && { pushNonce: own.pushNonce }),
     ...(own.hashKey !== undefined && { hashKey: own.hashKey }),
     ...privateAddressOf(config),
     ...(floatingIps !== undefined && { floatingIps }),

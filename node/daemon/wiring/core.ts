@@ -55,7 +55,12 @@ export function wireCore(wiring: Wiring) {
     membership,
     datapath,
     load,
-    meter: { meter: delivery?.meter, seesReplies: () => delivery?.hasEgress, monotonicMs },
+    meter: {
+      meter: delivery?.meter,
+      seesReplies: () => delivery?.hasEgress,
+      monotonicMs,
+      push: choice.push && { table: choice.push, keys: () => wiring.cluster.keys.probeKeys },
+    },
     slots: delivery?.slots,
     pins,
     leases,
@@ -71,6 +76,7 @@ export function wireCore(wiring: Wiring) {
     sockets: socketReader,
     emit: (event, level) => eventLog.record(event, level),
   })
+  control.record.setPushNonce(choice.push?.nonce)
   pins.onChange(() => control.requestRound())
   const localClients = host.sockets.localClients()
   undo.add('local clients', () => localClients.close())

@@ -186,6 +186,11 @@ export class RecordPublisher {
     this.#publishChange({ hashKey })
   }
 
+  /** Call it before `serve`, which advertises the nonce. */
+  setPushNonce(pushNonce: string | undefined): void {
+    this.#own = { ...this.#own, pushNonce }
+  }
+
   setTerms(terms: ReadonlyMap<string, number>): void {
     this.#publishChange({ terms })
     this.#options.changed()
@@ -271,9 +276,8 @@ export class RecordPublisher {
       this.#options.membership.setRecord(record)
     } catch (error) {
       // If the record exceeds its size limit, omit the least important fields.
-      const { sourceAddresses, witnessed, names, unfit, hashKey, ...smaller } = record
-      if (sourceAddresses === undefined && own.dns === undefined && unfit === undefined && hashKey === undefined)
-        throw error
+      const { sourceAddresses, witnessed, names, unfit, hashKey, pushNonce, ...smaller } = record
+      if ([sourceAddresses, own.dns, unfit, hashKey, pushNonce].every((field) => field === undefined)) throw error
       const tasks = names?.map(({ task, works }) => ({ task, works }))
       this.#options.membership.setRecord({
         ...smaller,

@@ -16,6 +16,7 @@ import { UdpTunnels } from '../../../datapath/kernel/udp-tunnels.ts'
 import { HostError } from '../../../system/errors.ts'
 import { BypassProgram, type BypassMaps } from '../../../datapath/kernel/bypass.ts'
 import { Programs } from '../../../datapath/kernel/programs.ts'
+import { pushTrigger } from '../../../datapath/kernel/push-trigger.ts'
 import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { createCommands } from '../../../system/linux/command.ts'
 import { interfaceIndex } from '../../../system/linux/libc.ts'
@@ -74,6 +75,7 @@ function choiceOf(
     isFallback: reason !== undefined && tunRequirement(config) === undefined,
     delivery,
     transparent: delivery,
+    push: programs && delivery?.pushTable(pushTrigger(programs.fd('dpr_push')!)),
     status: () => classifier.status(),
     createDatapath(settings) {
       const workers = programs ? 1 : workersOf(config)

@@ -35,6 +35,8 @@ export interface MetricSource extends ClusterFigures {
   control: ControlFigures
   /** Flow handoff counters by name. */
   handoff: Readonly<Record<string, number>>
+  /** Load push counters by name; absent without the eBPF datapath. */
+  pushes?: Readonly<Record<string, number>> | undefined
   neighbours: NeighbourCounters
   claims: FailoverCounts
   /** Calls of the floating IP provider, by call and outcome. */
@@ -211,6 +213,12 @@ export const METRIC_GROUPS = {
       'Responses sent by the local servers.',
       ['service'],
       (s) => s.control.requests?.services.map(({ responses, service }) => [responses, service]) ?? [],
+    ),
+    counter(
+      'load_pushes_total',
+      'Load push packets: `sent`, `received`, or `rejected` as unauthenticated, reordered or late.',
+      ['event'],
+      (s) => byName({ sent: 0, received: 0, rejected: 0, ...s.pushes }),
     ),
     requestGauge(
       'learned_capacity_ratio',

@@ -129,21 +129,22 @@ inline_always int is_sender(const struct config *config, __u64 mac)
 		c += b; b = ROTATE(b, 17); b ^= c; c = ROTATE(c, 32); \
 	} while (0)
 
-/* Returns the low 32 bits of SipHash-2-4 over 16 bytes. Must match siphash.ts. */
-verified_once __u32 sip_hash(__u64 low, __u64 high)
+/* SipHash-2-4. Must match siphash.ts. */
+inline_always __u64 sip_hash_words(const __u64 *key, const __u64 *words, __u64 count)
 {
-	__u64 a = shared.key[0] ^ 0x736f6d6570736575ULL;
-	__u64 b = shared.key[1] ^ 0x646f72616e646f6dULL;
-	__u64 c = shared.key[0] ^ 0x6c7967656e657261ULL;
-	__u64 d = shared.key[1] ^ 0x7465646279746573ULL;
-	__u64 words[3] = { low, high, 16ULL << 56 };
+	__u64 a = key[0] ^ 0x736f6d6570736575ULL;
+	__u64 b = key[1] ^ 0x646f72616e646f6dULL;
+	__u64 c = key[0] ^ 0x6c7967656e657261ULL;
+	__u64 d = key[1] ^ 0x7465646279746573ULL;
 
 #pragma unroll
-	for (int i = 0; i < 3; i++) {
-		d ^= words[i];
+	for (__u64 i = 0; i <= count; i++) {
+		__u64 word = i < count ? words[i] : 8 * count << 56;
+
+		d ^= word;
 		SIP_ROUND(a, b, c, d);
 		SIP_ROUND(a, b, c, d);
-		a ^= words[i];
+		a ^= word;
 	}
 	c ^= 0xff;
 	SIP_ROUND(a, b, c, d);
@@ -151,6 +152,14 @@ verified_once __u32 sip_hash(__u64 low, __u64 high)
 	SIP_ROUND(a, b, c, d);
 	SIP_ROUND(a, b, c, d);
 	return a ^ b ^ c ^ d;
+}
+
+/* Returns the low 32 bits of the hash of 16 bytes. */
+verified_once __u32 sip_hash(__u64 low, __u64 high)
+{
+	__u64 words[] = { low, high };
+
+	return sip_hash_words(shared.key, words, 2);
 }
 
 /* Returns the node in slot `number` modulo the length of a list, which must not be empty. */

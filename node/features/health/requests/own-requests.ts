@@ -8,6 +8,7 @@ import type { Config } from '../../../base/config/keys.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { Service } from '../../../state/services/service.ts'
 import type { Slots } from '../../../routing/slots.ts'
+import { LoadPush, type PushAccess } from './load-push.ts'
 import { OwnService } from './own-service.ts'
 import { meanMsOf, type ServiceFigures } from './service-times.ts'
 
@@ -17,6 +18,7 @@ export interface MeterAccess {
   /** Whether all interfaces have the tc egress filter; undefined until the filters are attached. */
   seesReplies: () => boolean | undefined
   monotonicMs: () => number
+  push?: PushAccess | undefined
 }
 
 /**
@@ -43,6 +45,8 @@ export class OwnRequests {
   readings = 0
   /** Number of nodes in the cluster. */
   nodes = 1
+  /** Undefined without the eBPF datapath. */
+  readonly push: LoadPush | undefined
   readonly #access: MeterAccess
   readonly #configured = new Memo<void>()
   #isOn = false
@@ -55,6 +59,7 @@ export class OwnRequests {
 
   constructor(access: MeterAccess) {
     this.#access = access
+    this.push = access.push && access.meter && new LoadPush(access.push, access.meter)
   }
 
   /** Starts or stops measuring. Services that a reload keeps also keep their measurements. */
@@ -132,6 +137,7 @@ export class OwnRequests {
       else service.reset()
     }
     this.active.sort((a, b) => b.activity - a.activity)
+    this.push?.update(readings, nowMs)
     this.readings++
     this.#readMs = nowMs
     this.#responses += sample.responses

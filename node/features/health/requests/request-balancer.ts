@@ -3,6 +3,7 @@
  * capacity from the load reports and writes the score sets that the datapath uses to place new connections. A control
  * loop round supplies everything but the loads, so following the loads alone needs no round.
  */
+import type { PushCounters } from '../../../../datapath/requests/push-table.ts'
 import type { RequestMeter } from '../../../../datapath/requests/request-meter.ts'
 import type { LoadReport, Member, RequestFigures } from '../../../../gossip/types.ts'
 import { Admission } from '../../../../policy/requests/admission.ts'
@@ -69,6 +70,10 @@ export class RequestBalancer {
     return this.#own.figuresOf(services.states.flatMap(({ service, group }) => (group.isRemote ? [] : service)))
   }
 
+  get pushes(): PushCounters | undefined {
+    return this.#own.push?.counters
+  }
+
   /** The warning for `dpr status` while flows are counted instead of requests. */
   get warning(): string | undefined {
     const { problem } = this.#own
@@ -92,6 +97,7 @@ export class RequestBalancer {
       this.#learner = new CapacityLearner()
       this.#holders = []
       this.#writers = []
+      this.#own.push?.follow(clusterState, this.#holders, policy.name)
       this.state = undefined
       return view
     }
@@ -195,7 +201,7 @@ export class RequestBalancer {
   }
 
   /** @returns the score up to which the shared set keeps new connections on this node */
-  #writeSets(meter: RequestMeter, { clusterState, byService }: Round, loads: ClusterLoads): number {
+  #writeSets(meter: RequestMeter, { clusterState, byService, policy }: Round, loads: ClusterLoads): number {
     const { services, active } = this.#own
     const before = this.#holders
     // Admission control limits the load of whole nodes, so it puts all services into the shared set.
@@ -203,6 +209,7 @@ export class RequestBalancer {
       ? []
       : nextHolders(before, active, services.values(), (service) => services.get(service.name) === service)
     this.#holders = holders
+    this.#own.push?.follow(clusterState, holders, policy.name)
     holders.forEach((service, set) => {
       if (service === undefined) return
       if (service !== before[set]) this.#writers[set] = new SetWriter(meter.sets[set]!)
