@@ -16,6 +16,8 @@
 #define METER_BUCKET_BITS 12
 #define METER_WAYS 4
 #define METER_CANDIDATES 3
+/* With pushed counts, this many ring slots are compared. They cover 16 nodes whose capacities differ fourfold. */
+#define FRESH_CANDIDATES 64
 /* A score set holds the terms of every node for one service. Set 0 is shared by all services without their own. */
 #define SCORE_SETS 8
 #define METER_TERMS (SCORE_SETS * METER_MEMBERS)
@@ -103,6 +105,18 @@ struct terms {
 	__u32 open_mark; /* a recent value of `open` */
 	__s32 open_excess; /* connections above the node's fair share when `open` was at the mark */
 	__u32 open_cost; /* 0 gives a peer the same connection term as this node */
+	/* For the rules that use load pushes: */
+	__u32 superseded; /* `expires` of a push that is no longer used */
+	__u32 open_base; /* added to `open`, it gives a peer's connections according to its load report */
+	__u32 connection_cost; /* SCORE_ONE² / configured capacity; 0 for a node in another region */
+	__s32 padding; /* replaces `base` beside an exact live count */
+};
+
+/* What a score set compares. See ../../../../policy/requests/fresh-rule.ts. */
+enum score_rule {
+	RULE_REPORTS,
+	RULE_CONNECTIONS,
+	RULE_REQUESTS,
 };
 
 struct score_set {
@@ -110,6 +124,10 @@ struct score_set {
 	__s32 open_tolerance;
 	__s32 full_keep_up_to; /* replaces `keep_up_to` while this node's connection term exceeds `open_tolerance` */
 	__s32 open_max; /* limit of this node's connection term, and of its difference from a peer's */
+	__u32 rule;
+	__s32 fresh_margin; /* with pushed counts, this node keeps flows up to this much above its peers' mean score */
+	__s32 idle_score; /* and always up to this score */
+	__u32 unused;
 };
 
 struct service_times {
