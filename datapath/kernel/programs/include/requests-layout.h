@@ -106,7 +106,7 @@ struct terms {
 	__s32 open_excess; /* connections above the node's fair share when `open` was at the mark */
 	__u32 open_cost; /* 0 gives a peer the same connection term as this node */
 	/* For the rules that use load pushes: */
-	__u32 superseded; /* `expires` of a push that is no longer used */
+	__u32 superseded; /* `arrived` of a push that is no longer used */
 	__u32 open_base; /* added to `open`, it gives a peer's connections according to its load report */
 	__u32 connection_cost; /* SCORE_ONE² / configured capacity; 0 for a node in another region */
 	__s32 padding; /* replaces `base` beside an exact live count */
