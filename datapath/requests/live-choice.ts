@@ -3,11 +3,15 @@
  * ../kernel/programs/include/live-choice.h makes the same choice from the same shared memory.
  * policy/requests/live-terms.ts explains the score.
  */
+import { FreshCounts, termsAt } from './fresh-counts.ts'
 import {
+  FRESH_CANDIDATES,
   METER,
   METER_CANDIDATES,
-  METER_MEMBERS,
   OPEN_COST_SHIFT,
+  RULE_CONNECTIONS,
+  RULE_REPORTS,
+  RULE_REQUESTS,
   SCORE_ONE,
   SCORE_SET,
   TERMS,
@@ -35,6 +39,7 @@ export const REFUSED = -1
 const WORD_MAX = 2 ** 31 - 1
 
 export class LiveChoice {
+  readonly fresh: FreshCounts
   readonly #words: Int32Array
   readonly #set: number
   readonly #limitsAt: number
@@ -43,6 +48,7 @@ export class LiveChoice {
   constructor(words: Int32Array, set = 0) {
     this.#words = words
     this.#set = set
+    this.fresh = new FreshCounts(words, set)
     this.#limitsAt = (METER.sets + set * SCORE_SET.bytes) / 4
   }
 
@@ -51,8 +57,13 @@ export class LiveChoice {
   }
 
   /** The highest score at which this node serves new flows locally: the cluster average plus a margin. */
-  get keepUpTo(): number {
-    return this.#keepUpTo() / SCORE_ONE
+  keepUpTo(ring: ArrayLike<number>): number {
+    return this.#keepUpTo(ring) / SCORE_ONE
+  }
+
+  /** How many ring slots are compared for each flow. */
+  candidates(ring: ArrayLike<number>): number {
+    return Math.min(ring.length, this.fresh.rule === RULE_REPORTS ? METER_CANDIDATES : FRESH_CANDIDATES)
   }
 
   setPlacing(isPlacing: boolean): void {
@@ -88,6 +99,24 @@ export class LiveChoice {
     words[at + TERMS.openCost / 4] = Math.min(WORD_MAX, Math.round((terms.openCost ?? 0) * 2 ** OPEN_COST_SHIFT))
   }
 
+  /** See `struct score_set`. */
+  setRule(rule: number, margin = 0, idleScore = 0): void {
+    this.#words[this.#limitsAt + SCORE_SET.freshMargin / 4] = fixed(margin)
+    this.#words[this.#limitsAt + SCORE_SET.idleScore / 4] = fixed(idleScore)
+    this.#words[this.#limitsAt + SCORE_SET.rule / 4] = rule
+  }
+
+  /** See `struct terms`. A node with weight 0 is left out of least-connections balancing. */
+  setFreshTerms(
+    member: number,
+    { openBase, weight, padding }: Record<'openBase' | 'weight' | 'padding', number>,
+  ): void {
+    const [words, at] = [this.#words, this.#termsAt(member)]
+    words[at + TERMS.openBase / 4] = openBase
+    words[at + TERMS.connectionCost / 4] = weight > 0 ? Math.min(WORD_MAX, Math.ceil(SCORE_ONE ** 2 / weight)) : 0
+    words[at + TERMS.padding / 4] = fixed(padding)
+  }
+
   live(member: number): number {
     return this.#words[this.#termsAt(member) + TERMS.live / 4]!
   }
@@ -110,8 +139,8 @@ export class LiveChoice {
   }
 
   /** Whether this node should serve a new flow locally. */
-  keeps(self: number): boolean {
-    return this.#score(self) <= this.#keepUpTo()
+  keeps(self: number, ring: ArrayLike<number> = []): boolean {
+    return this.#score(self) <= this.#keepUpTo(ring)
   }
 
   /**
@@ -123,7 +152,7 @@ export class LiveChoice {
   choose(self: number, selfServes: boolean, ring: ArrayLike<number>, cursor: number, mayRefuse: boolean): number {
     let best = self
     let lowest = selfServes ? this.#score(self) : WORD_MAX + 1
-    for (let i = 0; i < METER_CANDIDATES; i++) {
+    for (let i = 0, count = this.candidates(ring); i < count; i++) {
       const member = ring[((cursor + i) >>> 0) % ring.length]!
       const score = this.#score(member)
       if (score >= lowest) continue
@@ -133,16 +162,39 @@ export class LiveChoice {
     return mayRefuse && lowest > this.#words[METER.refuseAbove / 4]! ? REFUSED : best
   }
 
-  #keepUpTo(): number {
+  #keepUpTo(ring: ArrayLike<number>): number {
     const words = this.#words
     const isFull = this.#openTerm(words[METER.self / 4]!) > words[this.#limitsAt + SCORE_SET.openTolerance / 4]!
-    return words[this.#limitsAt + (isFull ? SCORE_SET.fullKeepUpTo : SCORE_SET.keepUpTo) / 4]!
+    const reported = words[this.#limitsAt + (isFull ? SCORE_SET.fullKeepUpTo : SCORE_SET.keepUpTo) / 4]!
+    const { rule } = this.fresh
+    if (rule === RULE_REPORTS) return reported
+    const fresh = this.#meanScore(ring) + words[this.#limitsAt + SCORE_SET.freshMargin / 4]!
+    const limit = rule === RULE_CONNECTIONS ? fresh : Math.min(fresh, reported)
+    return Math.max(limit, words[this.#limitsAt + SCORE_SET.idleScore / 4]!)
+  }
+
+  #meanScore(ring: ArrayLike<number>): number {
+    let sum = 0
+    let count = 0
+    for (let i = this.candidates(ring) - 1; i >= 0; i--) {
+      const score = Math.max(0, this.#score(ring[i]!))
+      if (score === WORD_MAX) continue
+      sum += score
+      count++
+    }
+    return count > 0 ? Math.floor(sum / count) : WORD_MAX
   }
 
   #score(member: number): number {
     const words = this.#words
     const at = this.#termsAt(member)
-    const load = Math.max(0, words[at + TERMS.base / 4]! + words[at + TERMS.live / 4]! * SCORE_ONE) + SCORE_ONE
+    const { rule } = this.fresh
+    if (rule === RULE_CONNECTIONS) {
+      const cost = words[at + TERMS.connectionCost / 4]!
+      return cost === 0 ? WORD_MAX : Math.min(WORD_MAX, Math.floor((this.fresh.connections(member) * cost) / SCORE_ONE))
+    }
+    const reported = words[at + TERMS.base / 4]! + words[at + TERMS.live / 4]! * SCORE_ONE
+    const load = Math.max(0, rule === RULE_REQUESTS ? this.fresh.load(member) : reported) + SCORE_ONE
     const own = this.#openTerm(words[METER.self / 4]!)
     const limit = words[this.#limitsAt + SCORE_SET.openMax / 4]!
     const difference = words[at + TERMS.openCost / 4] === 0 ? 0 : this.#openTerm(member) - own
@@ -162,7 +214,7 @@ export class LiveChoice {
   }
 
   #termsAt(member: number): number {
-    return (METER.terms + (this.#set * METER_MEMBERS + (member & (METER_MEMBERS - 1))) * TERMS.bytes) / 4
+    return termsAt(this.#set, member)
   }
 }
 

@@ -77,7 +77,7 @@ const SPARE_BELIEVED = 0.3
  * An idle node serves a new connection locally regardless of its configured capacity, unless it is slower than its
  * peers by this factor.
  */
-const IDLE_SLOWNESS = 1.5
+export const IDLE_SLOWNESS = 1.5
 /**
  * Round-trip times up to this value add no score penalty, because scheduling delay alone can add this much to a path
  * probe.
@@ -117,7 +117,7 @@ export function liveTerms(cluster: LearnedCluster, facts: OwnFacts, margin: Marg
   return { terms, limits: { keepUpTo } }
 }
 
-function withMargin(average: number, { tolerance, z }: Margin): number {
+export function withMargin(average: number, { tolerance, z }: Margin): number {
   const share = Math.min(1, Math.max(0, (average - MARGIN_FROM) / (MARGIN_FULL - MARGIN_FROM)))
   return average * (1 + tolerance) + 1 + share * z * DEVIATIONS * Math.sqrt(average)
 }

@@ -45,6 +45,11 @@ export function slackMsOf({ quiet }: ConnectionOutlook): number {
   return QUIET_SLACK_MS * quiet ** 2
 }
 
+/** Returns the part of a nearby peer's distance cost that counts. */
+export function nearPenalty(penalty: number, quiet: number): number {
+  return Math.max(0, 1 - quiet / QUIET_IGNORES_DISTANCE) * penalty
+}
+
 /** @param connections of each node, now; undefined if unknown */
 export function withConnections(
   { terms, limits }: LiveTerms,
@@ -74,7 +79,7 @@ export function withConnections(
       return {
         base,
         capacity,
-        penalty: (isNear(i) ? Math.max(0, 1 - quiet / QUIET_IGNORES_DISTANCE) * penalty : penalty) + levelling(i),
+        penalty: (isNear(i) ? nearPenalty(penalty, quiet) : penalty) + levelling(i),
         openExcess: excess,
         // Another region gets only overflow traffic, however few connections it has.
         openCost: nodes[i]!.inService && isNear(i) ? weight / capacity : 0,

@@ -6,7 +6,7 @@
 #define DPR_LIVE_CHOICE_H
 
 #include "config.h"
-#include "request-table.h"
+#include "fresh-counts.h"
 
 #define SCORE_MAX 0x7fffffff
 
@@ -44,11 +44,18 @@ verified_once __s32 score_of(__u32 member)
 	const struct meter *m = active_meter();
 	const struct terms *terms;
 	__s64 load, score, own, limit;
+	__u32 set, rule;
 
 	if (!m || !packet)
 		return SCORE_MAX;
 	terms = &m->terms[terms_of(m, packet, member)];
-	load = terms->base + (__s64)terms->live * SCORE_ONE;
+	set = score_set_of(m, packet);
+	rule = rule_of(m, set);
+	if (rule == RULE_CONNECTIONS) {
+		score = (__u64)fresh_connections(m, set, member, terms) * terms->connection_cost / SCORE_ONE;
+		return terms->connection_cost != 0 && score < SCORE_MAX ? score : SCORE_MAX;
+	}
+	load = rule == RULE_REQUESTS ? fresh_load(m, set, member, terms) : terms->base + (__s64)terms->live * SCORE_ONE;
 	score = (__s64)((__u64)((load > 0 ? load : 0) + SCORE_ONE) * (__u32)terms->cost / SCORE_ONE) + terms->penalty;
 	own = open_term(&m->terms[terms_of(m, packet, m->self)]);
 	limit = m->sets[score_set_of(m, packet)].open_max;
@@ -56,17 +63,54 @@ verified_once __s32 score_of(__u32 member)
 	return score < SCORE_MAX ? score : SCORE_MAX;
 }
 
+/* Returns the node in a slot of the current packet's ring. As a global function, it keeps loops cheap to verify. */
+verified_once __u32 ring_member(__u32 number)
+{
+	const struct packet *packet = this_packet();
+
+	return packet ? slot_at(&table_of(config_of(packet), packet)->ring, number) : UNPLACED;
+}
+
+/*
+ * Returns the mean score of the nearby peers. The ring weights them by capacity. A node that is above this mean is also
+ * above the mean that includes itself.
+ */
+inline_always __s64 mean_score(__u32 slots)
+{
+	__u64 sum = 0, count = 0;
+
+#pragma nounroll
+	for (__u32 i = 0; i < FRESH_CANDIDATES && i < slots; i++) {
+		__u64 score = at_least_zero(score_of(ring_member(i)));
+		/* 1 below SCORE_MAX. With a branch, the verifier would follow every possible count. */
+		__u64 is_near = (__u32)opaque(score - SCORE_MAX, i) >> 31;
+
+		sum += is_near * score;
+		count += is_near;
+	}
+	return count != 0 ? sum / count : SCORE_MAX;
+}
+
 verified_once int live_standing(__u32 self)
 {
 	const struct packet *packet = this_packet();
 	const struct meter *m = active_meter();
 	const struct score_set *set;
-	__s32 limit;
+	__s64 limit;
 
 	if (!m || !packet || !m->is_placing)
 		return NOT_LIVE;
 	set = &m->sets[score_set_of(m, packet)];
 	limit = open_term(&m->terms[terms_of(m, packet, self)]) > set->open_tolerance ? set->full_keep_up_to : set->keep_up_to;
+	if (rule_of(m, score_set_of(m, packet)) != RULE_REPORTS) {
+		__s64 fresh = mean_score(table_of(config_of(packet), packet)->ring.count) + set->fresh_margin;
+
+		/* One very slow peer raises the mean score, so the threshold from the load reports still applies. */
+		if (set->rule == RULE_CONNECTIONS || fresh < limit)
+			limit = fresh;
+		if (limit < set->idle_score)
+			limit = set->idle_score;
+	}
 	return score_of(self) <= limit ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
@@ -93,7 +137,7 @@ verified_once __u32 choose_live(void)
 	struct meter *m = active_meter();
 	const struct config *config;
 	const struct table *table;
-	__u32 best, *cursor;
+	__u32 best, count = METER_CANDIDATES, *cursor;
 	__s64 lowest;
 
 	if (!m || !packet)
@@ -105,9 +149,11 @@ verified_once __u32 choose_live(void)
 	cursor = cursor_of(packet, RING_CURSOR);
 	best = config->self;
 	lowest = table->limit != 0 && !is_remote(table) ? score_of(best) : SCORE_MAX + 1LL;
-#pragma unroll
-	for (int i = 0; i < METER_CANDIDATES; i++) {
-		__u32 member = slot_at(&table->ring, *cursor + i);
+	if (rule_of(m, score_set_of(m, packet)) != RULE_REPORTS)
+		count = table->ring.count;
+#pragma nounroll
+	for (__u32 i = 0; i < FRESH_CANDIDATES && i < count; i++) {
+		__u32 member = ring_member(*cursor + i);
 		__s64 score = score_of(member);
 
 		if (score < lowest) {

@@ -20,7 +20,7 @@ export class OwnService {
   /** The same for the requests of the whole node, which omit waits for late responses. */
   uncountedInNode = 0
   /** Smoothed new flows per second, local or redirected. */
-  #newFlows = 0
+  newFlows = 0
   #opening = 0
   #key: number | undefined
   #estimator: ServiceLoadEstimator | undefined
@@ -37,7 +37,7 @@ export class OwnService {
 
   /** Ranks the services by how much their placement matters now. Idle connections only break ties. */
   get activity(): number {
-    return this.load.inFlight + this.#newFlows + Math.log2(1 + this.load.connections) / 1_000
+    return this.load.inFlight + this.newFlows + Math.log2(1 + this.load.connections) / 1_000
   }
 
   /** Whether this node has served anything lately, rather than only redirected. */
@@ -49,7 +49,7 @@ export class OwnService {
   reset(): void {
     this.#estimator = undefined
     this.load = NO_SERVICE_LOAD
-    this.uncounted = this.uncountedInNode = this.#newFlows = this.#opening = 0
+    this.uncounted = this.uncountedInNode = this.newFlows = this.#opening = 0
   }
 
   /** @returns the service's part of the node's sample */
@@ -73,7 +73,7 @@ export class OwnService {
     this.uncountedInNode = transfers - this.#opening
     this.uncounted = this.uncountedInNode + this.#estimator.lateInFlight + this.silence.abandoned
     const newFlows = reading.redirected + (1_000 * reading.opened) / Math.max(1, elapsedMs)
-    this.#newFlows = smooth(this.#newFlows, newFlows, elapsedMs, ACTIVITY_MS)
+    this.newFlows = smooth(this.newFlows, newFlows, elapsedMs, ACTIVITY_MS)
     return sample
   }
 }

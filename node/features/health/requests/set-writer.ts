@@ -1,4 +1,5 @@
 /** Computes the terms of one score set from the load reports, and writes them to the datapath. */
+import { RULE_REPORTS } from '../../../../datapath/requests/layout.generated.ts'
 import type { LiveChoice } from '../../../../datapath/requests/live-choice.ts'
 import type { RequestFigures } from '../../../../gossip/types.ts'
 import {
@@ -7,30 +8,27 @@ import {
   type ReportingNode,
 } from '../../../../policy/requests/learned-capacity.ts'
 import { type LiveTerms, liveTerms, type OwnFacts } from '../../../../policy/requests/live-terms.ts'
-import { connectionOutlook, slackMsOf, withConnections } from '../../../../policy/requests/open-connections.ts'
+import {
+  connectionOutlook,
+  nearPenalty,
+  slackMsOf,
+  withConnections,
+} from '../../../../policy/requests/open-connections.ts'
 import type { ServiceLoad } from '../../../../policy/requests/service-load.ts'
 import type { ServiceMix } from '../../../../policy/requests/service-mix.ts'
 import { NO_SERVICE_LOAD, serviceReports } from '../../../../policy/requests/service-reports.ts'
-import type { PolicySettings } from '../../../../policy/types.ts'
+import { type ClusterFacts, FreshWriter } from './fresh-writer.ts'
 import type { OwnService } from './own-service.ts'
 import { ShareHistory } from './share-history.ts'
 
 /** The cluster as a whole, at one time. The arrays are in the same order. */
-export interface ClusterLoads {
-  readonly nowMs: number
+export interface ClusterLoads extends ClusterFacts {
   readonly elapsedMs: number
   /** Whether the meter was read since the previous update. */
   readonly isNewReading: boolean
-  readonly self: number
-  readonly indices: readonly number[]
-  readonly rttsMs: readonly number[]
-  /** Ages of the load reports. */
-  readonly agesMs: readonly number[]
   readonly reporting: readonly (ReportingNode & { requests?: RequestFigures | undefined })[]
   readonly learned: LearnedCluster
   readonly mix: ServiceMix
-  readonly margin: Pick<PolicySettings, 'tolerance' | 'z'>
-  readonly countsConnections: boolean
   readonly refuseAbove: number
 }
 
@@ -38,6 +36,9 @@ export interface ClusterLoads {
 const RECENT_MS = 2_000
 
 export class SetWriter {
+  /** See the function of this name in serving-nodes.ts. */
+  allowsFreshCounts = false
+  readonly #fresh: FreshWriter
   readonly #choice: LiveChoice
   readonly #history = new ShareHistory()
   readonly #learner = new CapacityLearner()
@@ -45,6 +46,7 @@ export class SetWriter {
 
   constructor(choice: LiveChoice) {
     this.#choice = choice
+    this.#fresh = new FreshWriter(choice)
   }
 
   /**
@@ -92,6 +94,11 @@ export class SetWriter {
       return flows === undefined ? undefined : Math.max(0, flows + ((marks[i]! - atReport) | 0))
     })
     this.#write(outlook ? withConnections(live, learned, connections, outlook, facts, margin) : live, loads, marks)
+    if (this.allowsFreshCounts && this.#choice.fresh.isOn) {
+      const reports = listings.map(({ load }) => load)
+      const penalties = live.terms.map(({ penalty }) => nearPenalty(penalty, outlook?.quiet ?? 0))
+      this.#fresh.write(loads, { cluster: learned, reports, connections, marks, penalties, arrivals: service.newFlows })
+    } else this.#choice.setRule(RULE_REPORTS)
   }
 
   #facts({ nowMs, isNewReading, self, indices, agesMs, rttsMs }: ClusterLoads, uncounted: number): OwnFacts {

@@ -1,0 +1,109 @@
+/**
+ * Selects which pushed count places a service's connections (docs/design/requests.md#fresh-counts). Pure.
+ *
+ *     connections   weighted least connections, where open connections predict the load and the nodes behave alike
+ *     requests      the usual score with pushed requests in flight, where one request more makes a difference
+ *     reports       the usual score with load reports
+ */
+import type { LearnedNode } from './learned-capacity.ts'
+import type { ServiceLoad } from './service-load.ts'
+
+export type FreshRule = 'connections' | 'requests' | 'reports'
+
+export interface RuleNode {
+  learned: LearnedNode
+  reported: ServiceLoad
+  /** The freshest count of open connections. */
+  connections: number
+  /** The distance cost, unless the score ignores it. */
+  penalty: number
+  isPushing: boolean
+}
+
+export interface RuleFacts {
+  /** The nodes of this region that serve the service. */
+  nodes: readonly RuleNode[]
+  hasDistantNodes: boolean
+  countsConnections: boolean
+  /** New connections per second at this node. */
+  arrivals: number
+}
+
+/** Below this many requests in flight per node, a new request rarely meets another. */
+const IDLE_IN_FLIGHT = 0.1
+/** From this persistence on, most connections last. Below the second value, too few do to be worth counting. */
+const LASTING = 0.6
+const PERSISTENCE_MIN = 0.1
+/** Connections are heavy if this share of them has a request in flight, or if each carries this many requests. */
+const HEAVY_BUSY_SHARE = 0.4
+const HEAVY_REQUESTS = 100
+/** Nodes are alike up to this ratio of learned speeds, and this distance cost. */
+const SLOWNESS_MAX = 1.5
+const PENALTY_MAX = 0.5
+/** A node that lacks more connections than this, as after a restart, must not get all waiting clients. */
+const SPREAD_MAX = 8
+/** During a burst, reports of different ages make equal nodes look different for about this long. */
+const SETTLING_MS = 1_000
+/** Per node. With more requests in flight a report is accurate enough, and more responses would use up the push rate. */
+const IN_FLIGHT_MAX = 6
+const RATE_MAX = 60
+
+export class RuleSelector {
+  #unsuitedSinceMs: number | undefined = -Infinity
+
+  select(facts: RuleFacts, nowMs: number): FreshRule {
+    if (facts.nodes.length === 0) return 'reports'
+    if (connectionsPredictLoad(facts) && areAlike(facts.nodes)) this.#unsuitedSinceMs = undefined
+    else this.#unsuitedSinceMs ??= nowMs
+    const isSuited = facts.countsConnections && nowMs - (this.#unsuitedSinceMs ?? nowMs) < SETTLING_MS
+    const levels = facts.nodes.map(({ connections, learned }) => connections / learned.configured)
+    if (isSuited && Math.max(...levels) - Math.min(...levels) <= SPREAD_MAX) return 'connections'
+    return hasFewShortRequests(facts) ? 'requests' : 'reports'
+  }
+}
+
+/**
+ * Returns the load that a node's live count omits. Load far above rate × response time (Little's law) consists of large
+ * transfers, or of requests that a hung server's clients have abandoned.
+ */
+export function paddingOf({ padding }: LearnedNode, { inFlight, rate, responseMs }: ServiceLoad): number {
+  return padding + Math.max(0, inFlight - (2 * rate * responseMs) / 1_000)
+}
+
+function connectionsPredictLoad({ nodes, hasDistantNodes, arrivals }: RuleFacts): boolean {
+  const [inFlight, persistence] = [meanOf(nodes, 'inFlight'), leastPersistence(nodes)]
+  if (inFlight < IDLE_IN_FLIGHT) return persistence >= PERSISTENCE_MIN
+  // Only the usual score lets a busy region overflow into another.
+  if (hasDistantNodes || persistence < LASTING) return false
+  return (
+    inFlight >= HEAVY_BUSY_SHARE * meanOf(nodes, 'connections') || meanOf(nodes, 'rate') >= HEAVY_REQUESTS * arrivals
+  )
+}
+
+function areAlike(nodes: readonly RuleNode[]): boolean {
+  const fastest = Math.max(...nodes.map(({ learned }) => learned.capacity / learned.configured))
+  const [inFlight, connections] = [
+    nodes.length * meanOf(nodes, 'inFlight'),
+    nodes.length * meanOf(nodes, 'connections'),
+  ]
+  return nodes.every(({ learned, reported, penalty }) => {
+    // A hung server has no response times, but far more waiting clients per connection than the others.
+    const busyShare = (inFlight - reported.inFlight) / Math.max(1, connections - reported.connections)
+    const isQueueing = learned.load > 0.5 + 2 * busyShare * Math.max(1, reported.connections)
+    return !isQueueing && penalty <= PENALTY_MAX && (SLOWNESS_MAX * learned.capacity) / learned.configured >= fastest
+  })
+}
+
+function hasFewShortRequests({ nodes, hasDistantNodes }: RuleFacts): boolean {
+  const inFlight = meanOf(nodes, 'inFlight')
+  const isFew = inFlight >= IDLE_IN_FLIGHT && inFlight <= IN_FLIGHT_MAX && meanOf(nodes, 'rate') <= RATE_MAX
+  return isFew && !hasDistantNodes && leastPersistence(nodes) < LASTING && nodes.every(({ isPushing }) => isPushing)
+}
+
+function leastPersistence(nodes: readonly RuleNode[]): number {
+  return Math.min(...nodes.map(({ reported }) => reported.persistence))
+}
+
+function meanOf(nodes: readonly RuleNode[], field: keyof ServiceLoad): number {
+  return nodes.reduce((sum, { reported }) => sum + reported[field], 0) / nodes.length
+}
