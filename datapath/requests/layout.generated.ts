@@ -4,6 +4,7 @@ export const METER_SERVICES = 2048
 export const METER_BUCKET_BITS = 12
 export const METER_WAYS = 4
 export const METER_CANDIDATES = 3
+export const FRESH_CANDIDATES = 64
 export const SCORE_SETS = 8
 export const METER_TERMS = 8192
 export const SCORE_ONE = 256
@@ -84,14 +85,30 @@ export const TERMS = {
   openMark: 20,
   openExcess: 24,
   openCost: 28,
-  bytes: 32,
+  superseded: 32,
+  openBase: 36,
+  connectionCost: 40,
+  padding: 44,
+  bytes: 48,
+} as const
+export const RULE_REPORTS = 0
+export const RULE_CONNECTIONS = 1
+export const RULE_REQUESTS = 2
+export const ENUM_SCORE_RULE = {
+  reports: 0,
+  connections: 1,
+  requests: 2,
 } as const
 export const SCORE_SET = {
   keepUpTo: 0,
   openTolerance: 4,
   fullKeepUpTo: 8,
   openMax: 12,
-  bytes: 16,
+  rule: 16,
+  freshMargin: 20,
+  idleScore: 24,
+  unused: 28,
+  bytes: 32,
 } as const
 export const SERVICE_TIMES = {
   responses: 0,
@@ -172,12 +189,12 @@ export const METER = {
   timings: 72,
   unusedToo: 76,
   sets: 128,
-  slotSets: 256,
-  terms: 2304,
-  buckets: 264448,
-  numbers: 1050880,
-  services: 1054976,
-  connections: 4045056,
-  push: 4053248,
-  bytes: 4059336,
+  slotSets: 384,
+  terms: 2432,
+  buckets: 395648,
+  numbers: 1182080,
+  services: 1186176,
+  connections: 4176256,
+  push: 4184448,
+  bytes: 4190536,
 } as const
