@@ -154,7 +154,7 @@ export class DestinationChoice {
     if (live === undefined) {
       const isBelowLimit = !isRemote && this.#active.countWithout(entry, localLimit) < localLimit
       if (isBelowLimit) return packet.local(REASON['below-limit'])
-    } else if (localLimit > 0 && live.keeps(this.#routing.self)) {
+    } else if (localLimit > 0 && live.keeps(this.#routing.self, ring)) {
       return packet.local(REASON['at-average'])
     }
     // If the VIP has moved, redirect the flow to the new VIP owner, because that node receives the flow's packets once

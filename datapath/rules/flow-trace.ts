@@ -36,7 +36,6 @@ import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
 import { isDenied } from './client-access.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import type { UdpFlows } from './udp-flows.ts'
-import { METER_CANDIDATES } from '../requests/layout.generated.ts'
 import { LOCAL } from './flow-table.ts'
 
 /** Number of upcoming ring slots to report. */
@@ -206,13 +205,14 @@ export class FlowTracer {
     const counts = new Map<number, number>()
     for (const member of ring) counts.set(member, (counts.get(member) ?? 0) + 1)
     const live = choice.liveFor(table)
-    const next = Array.from({ length: Math.min(METER_CANDIDATES, ring.length) }, (_, i) =>
-      routing.slotAhead(tableIndex, ring, i),
-    )
+    const next = Array.from({ length: live?.candidates(ring) ?? 0 }, (_, i) => routing.slotAhead(tableIndex, ring, i))
     const scored = [...new Set([routing.self, ...next])]
     return {
       ...(live && {
-        live: { keepUpTo: live.keepUpTo, scores: scored.map((member) => ({ member, score: live.score(member) })) },
+        live: {
+          keepUpTo: live.keepUpTo(ring),
+          scores: scored.map((member) => ({ member, score: live.score(member) })),
+        },
       }),
       stateless,
       localLimit,

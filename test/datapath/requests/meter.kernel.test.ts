@@ -5,7 +5,14 @@ import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { monotonicMs } from '../../../system/linux/libc.ts'
 import { meterTime } from '../../../datapath/requests/clock.ts'
-import { METER, METER_BUCKET, METERED, SERVICE_TIMES } from '../../../datapath/requests/layout.generated.ts'
+import {
+  METER,
+  METER_BUCKET,
+  METERED,
+  SERVICE_TIMES,
+  RULE_CONNECTIONS,
+  RULE_REQUESTS,
+} from '../../../datapath/requests/layout.generated.ts'
 import type { LiveChoice } from '../../../datapath/requests/live-choice.ts'
 import { LivePlacement } from '../../../datapath/requests/live-placement.ts'
 import { emptyReading } from '../../../datapath/requests/service-counters.ts'
@@ -14,6 +21,7 @@ import { B, C, Harness, P1, SELF, tableOf } from '../../../lab/harness/core-harn
 import { frameOf, KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { type TcpFields, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
+import { PushedCounts } from './pushed-counts.ts'
 
 const CLIENT = '10.9.0.9'
 const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: '10.1.0.1' }
@@ -436,6 +444,46 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(['local', 'mac b', 'ipip c'].map((one) => verdicts.filter((verdict) => verdict === one).length)).toEqual([
         10, 10, 10,
       ])
+    })
+
+    describe('with load pushes', () => {
+      function pushing(rule: number, ring = [B, C]) {
+        const harness = placing([0, 0, 0], 9)
+        harness.change({ tables: [tableOf({ localLimit: 1, ring: Uint16Array.from(ring) })] })
+        const choice = delivery.meter.sets[1]!
+        delivery.meter.assignSets([undefined, 'tcp'])
+        for (const member of [SELF, B, C]) {
+          choice.setTerms(member, { base: 0, capacity: 1, penalty: 0 })
+          choice.setFreshTerms(member, { openBase: 0, weight: 1, padding: 0 })
+        }
+        choice.setLimits({ keepUpTo: 9 })
+        choice.setRule(rule)
+        const pushes = new PushedCounts(memory.words, 1, [B, C])
+        return { harness, choice, pushes }
+      }
+
+      it('picks the fewest connections in the whole ring, but only above the average', () => {
+        const { harness, pushes } = pushing(RULE_CONNECTIONS, [B, B, B, B, B, B, B, C])
+        pushes.store(B, { open: 2 })
+        expect(connect(harness, 5)).toEqual(['local', 'local', 'ipip c', 'ipip c', 'local'])
+      })
+
+      it('ignores a superseded push and another region', () => {
+        const { harness, choice, pushes } = pushing(RULE_CONNECTIONS)
+        pushes.store(B, { open: 9 })
+        choice.fresh.supersede(B, choice.fresh.stamp(B))
+        choice.setFreshTerms(B, { openBase: 1, weight: 2, padding: 0 })
+        choice.setFreshTerms(C, { openBase: 0, weight: 0, padding: 0 })
+        expect(connect(harness, 6)).toEqual(['local', 'mac b', 'local', 'mac b', 'mac b', 'local'])
+      })
+
+      it('picks the fewest requests, including the padding', () => {
+        const { harness, choice, pushes } = pushing(RULE_REQUESTS)
+        pushes.store(B, { live: 2 })
+        pushes.store(C, { live: 0 })
+        choice.setFreshTerms(C, { openBase: 0, weight: 1, padding: 1.2 })
+        expect(connect(harness, 5)).toEqual(['local', 'local', 'ipip c', 'local', 'mac b'])
+      })
     })
 
     it('a waiting client outweighs any number of idle connections', () => {

@@ -20,7 +20,7 @@ import type { RequestState } from '../../../state/inputs.ts'
 import { type MeterAccess, OwnRequests } from './own-requests.ts'
 import type { OwnService } from './own-service.ts'
 import type { ServiceFigures } from './service-times.ts'
-import { FULL_QUEUE_MS, ServingNodes } from './serving-nodes.ts'
+import { allowsFreshCounts, FULL_QUEUE_MS, ServingNodes } from './serving-nodes.ts'
 import { nextHolders, type SetHolders } from './set-holders.ts'
 import { type ClusterLoads, SetWriter } from './set-writer.ts'
 
@@ -215,6 +215,8 @@ export class RequestBalancer {
       if (service !== before[set]) this.#writers[set] = new SetWriter(meter.sets[set]!)
       const isNew = !byService.has(service) || service !== before[set]
       if (isNew) byService.set(service, this.#serving.ofService(service.name, clusterState))
+      if (isNew)
+        this.#writers[set]!.allowsFreshCounts = allowsFreshCounts(service.name, clusterState, policy.slowStartMs)
       const inService = byService.get(service) ?? loads.reporting.map((node) => node.inService)
       this.#writers[set]!.writeService(loads, service, inService, isNew)
     })
