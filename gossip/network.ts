@@ -123,13 +123,18 @@ const ROUNDED_MS = 1
 /**
  * The daemon's clock. `now` returns monotonic time in ms. With a clock that keeps running during suspend
  * (CLOCK_BOOTTIME), timers appear late after resume, so the node detects the suspend like any other stall.
+ * @param onTick called before each timer
  */
-export function realClock(now: () => number = () => performance.now()): Clock {
+export function realClock(now: () => number = () => performance.now(), onTick?: () => void): Clock {
   return {
     now,
     schedule: (atMs, run) => {
       const delayMs = Math.ceil(atMs - now()) + ROUNDED_MS
-      const timer = setTimeout(run, Math.min(DELAY_MAX_MS, Math.max(0, delayMs)))
+      const fire = (): void => {
+        onTick?.()
+        run()
+      }
+      const timer = setTimeout(fire, Math.min(DELAY_MAX_MS, Math.max(0, delayMs)))
       return () => clearTimeout(timer)
     },
   }

@@ -122,11 +122,12 @@ class Shell implements Membership {
   readonly #now: () => number
   readonly #settingListeners = new Set<(setting: Setting) => void>()
   readonly #listeners = new Set<(event: MembershipEvent) => void>()
+  readonly #tickListeners = new Set<() => void>()
   #allowed: ReadonlySet<string> | undefined
   #running = false
 
   constructor(options: MembershipOptions, config: GossipConfig, network: MemberNetwork) {
-    const clock = realClock(options.now)
+    const clock = realClock(options.now, () => this.#tickListeners.forEach((listener) => listener()))
     this.id = network.id
     this.#config = config
     this.#network = network
@@ -201,6 +202,11 @@ class Shell implements Membership {
   onEvent(listener: (event: MembershipEvent) => void): () => void {
     this.#listeners.add(listener)
     return () => this.#listeners.delete(listener)
+  }
+
+  onTick(listener: () => void): () => void {
+    this.#tickListeners.add(listener)
+    return () => this.#tickListeners.delete(listener)
   }
 
   lastExchangeAgeMs(): number {

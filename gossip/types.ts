@@ -456,6 +456,8 @@ export interface Membership {
   setLoad(report: LoadReport): void
   /** Registers an event listener and returns a function that removes it. Listeners must not throw. */
   onEvent(listener: (event: MembershipEvent) => void): () => void
+  /** Like `onEvent`, but called before each timer of gossip, so that periodic work can share the wake-up. */
+  onTick(listener: () => void): () => void
   /** Time since the last successful exchange with any peer, ms; Infinity if none yet. */
   lastExchangeAgeMs(): number
   /**

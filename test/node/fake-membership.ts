@@ -141,6 +141,10 @@ export class FakeMembership implements Membership {
 
   async start(): Promise<void> {}
   async stop(): Promise<void> {}
+  onTick(): () => void {
+    return () => undefined
+  }
+
   onEvent(_listener: (event: MembershipEvent) => void): () => void {
     return () => undefined
   }
