@@ -185,6 +185,10 @@ export class ControlPlane {
   readonly peerServices: PeerServices
   readonly #slots: SlotAssigner
   #isContinuing = false
+  /** Planned time until the next `tick`. Only a delay beyond it counts toward a stall. */
+  tickIntervalMs = LOAD_SAMPLE_MS
+  /** Called when the next `tick` has work to do. */
+  wake = (): void => undefined
 
   constructor(options: ControlPlaneOptions) {
     const { config, attachments, membership, datapath, load, leases, emit = () => undefined } = options
@@ -228,6 +232,7 @@ export class ControlPlane {
     this.peerServices = new PeerServices(membership, () => this.#services.current.table.all, nowMs)
     this.onHandshakes((counts) => {
       if (this.ejector.observe(counts, this.#nowMs())) this.requestRound()
+      else if (!this.ejector.isIdle) this.wake()
     })
     const [seed] = hashesOf(membership.id)
     this.#slots = new SlotAssigner(options.slots)
@@ -283,19 +288,25 @@ export class ControlPlane {
 
   /**
    * Runs a control loop round if something has changed or the loads need one (round-pace.ts). Otherwise it at most
-   * follows the loads. Call it every `LOAD_SAMPLE_MS`, or the datapath's lease expires.
+   * follows the loads. Call it every `tickIntervalMs`, or the datapath's lease expires.
    * @returns whether there was anything to do
    */
   tick(): boolean {
     const nowMs = this.#nowMs()
     const isSettled = this.#clusterState !== undefined && this.#isSettled(this.#clusterState, nowMs)
-    const due = isSettled ? this.#pace.due(nowMs) : 'round'
+    const least = this.tickIntervalMs > LOAD_SAMPLE_MS ? 'report' : undefined
+    const due = isSettled ? (this.#pace.due(nowMs) ?? least) : 'round'
     if (due === 'round' || (due === 'report' && !this.#followLoads(nowMs))) this.runRound()
     else {
       this.#tickedMs = nowMs
       this.published.renew(nowMs)
     }
     return due !== undefined
+  }
+
+  /** Whether one `tick` per gossip probe is enough. */
+  isQuiet(nowMs: number): boolean {
+    return this.#pace.isStable(nowMs) && this.#pace.isLight(nowMs) && this.#isSettled(this.clusterState, nowMs)
   }
 
   /** Reports this node's load and follows those of its peers. @returns false if that takes a round */
@@ -309,21 +320,27 @@ export class ControlPlane {
   /** Whether nothing but the loads can have changed since a round. */
   #isSettled(last: ClusterState, nowMs: number): boolean {
     return (
-      this.ejector.isIdle &&
+      (this.ejector.isIdle || !this.#pace.hasRecentFlows(nowMs)) &&
       this.requests.state?.isRefusing !== true &&
       this.#datapath.activity().pathsVersion === last.engine.paths?.version &&
       this.#membership.version() === last.version &&
-      last.isCalm &&
+      (last.isCalm || this.#areFailuresHandled(last, nowMs)) &&
       (last.nowMs >= this.#learnsUntilMs || nowMs < this.#learnsUntilMs) &&
       !last.unsure &&
       !this.#isStale(nowMs) &&
-      this.#membership.lastExchangeAgeMs() < EXCHANGE_AGE_MS_MAX &&
+      (this.#membership.lastExchangeAgeMs() < EXCHANGE_AGE_MS_MAX || (this.#pace.isStable(nowMs) && isAlone(last))) &&
       this.#wanted === last.wanted &&
       this.#services.current === last.stored &&
       this.#mesh?.snapshot === last.wireguard &&
       this.#handoff?.isWaiting !== true &&
       (this.#handoff?.version ?? 0) === this.published.flowMissVersion
     )
+  }
+
+  /** Whether no peer waits for a probe, a verdict or the end of its restart lease. */
+  #areFailuresHandled({ known, isAwaiting }: ClusterState, nowMs: number): boolean {
+    if (isAwaiting || !this.#pace.isStable(nowMs) || nowMs >= this.hosts.dueMs) return false
+    return known.every(({ status, policy }) => status !== 'suspect' && policy.isLeased !== true)
   }
 
   /** Runs a control loop round immediately. */
@@ -340,6 +357,7 @@ export class ControlPlane {
     } finally {
       this.#isInRound = false
     }
+    this.wake()
   }
 
   /** Triggers an immediate control loop round to push a change to the datapath. Does nothing before the first round. */
@@ -413,7 +431,7 @@ export class ControlPlane {
   }
 
   #hasStalled(nowMs: number): boolean {
-    return nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
+    return nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + this.tickIntervalMs
   }
 
   #act(clusterState: ClusterState): void {
@@ -533,4 +551,8 @@ export class ControlPlane {
     const { snapshot } = this.published
     return snapshot !== undefined && this.#datapath.state().snapshotVersion >= snapshot.version
   }
+}
+
+function isAlone({ members }: ClusterState): boolean {
+  return members.every(({ self, status }) => self || status !== 'alive')
 }

@@ -22,6 +22,7 @@ export class RoundPace {
   #reportMs = -Infinity
   #membershipState: object | undefined
   #changedMs = -Infinity
+  #flowsMs = -Infinity
   #counted = { flowsStarted: 0, perSecond: 0, atMs: -Infinity }
   #isNodeLight = false
   #isNodeIdle = false
@@ -52,6 +53,7 @@ export class RoundPace {
     const { perSecond } = this.#counted
     this.#isNodeLight = perSecond <= LIGHT_FLOWS_PER_SECOND && (requests?.inFlight ?? activeFlows) < LIGHT_IN_PROGRESS
     this.#isNodeIdle = perSecond === 0 && activeFlows === 0
+    if (!this.#isNodeIdle) this.#flowsMs = nowMs
     this.#hasRequests = requests !== undefined
     this.#reportMs = nowMs
   }
@@ -61,12 +63,23 @@ export class RoundPace {
     return this.#isNodeIdle
   }
 
+  /** Whether the last membership change is no longer recent. */
+  isStable(nowMs: number): boolean {
+    return nowMs - this.#changedMs >= AFTERMATH_MS
+  }
+
+  hasRecentFlows(nowMs: number): boolean {
+    return nowMs - this.#flowsMs < AFTERMATH_MS
+  }
+
+  isLight(nowMs: number): boolean {
+    return this.#isNodeIdle || (this.#isNodeLight && this.#isClusterLight && this.isStable(nowMs))
+  }
+
   /** Returns the work that the loads need now. */
   due(nowMs: number): 'round' | 'report' | undefined {
-    const isCalm = nowMs - this.#changedMs >= AFTERMATH_MS
-    const isLight = this.#isNodeIdle || (this.#isNodeLight && this.#isClusterLight && isCalm)
     if (nowMs - this.#roundMs >= LIGHT_ROUND_MS) return 'round'
-    if (!isLight) return this.#hasRequests && isCalm ? 'report' : 'round'
+    if (!this.isLight(nowMs)) return this.#hasRequests && this.isStable(nowMs) ? 'report' : 'round'
     return nowMs - this.#reportMs >= LIGHT_REPORT_MS ? 'report' : undefined
   }
 }

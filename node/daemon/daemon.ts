@@ -292,7 +292,7 @@ class Daemon {
     const { stateDirectory } = config
     this.#access = lists && new AccessFollower({ table: lists, files: host.files, stateDirectory, log, warnings })
     const rest = { access: this.#access, host, reloader, resources, warnings, eventLog, log }
-    this.#rounds.start({ ...parts, cluster, metrics, follower, interfaces, ...rest })
+    this.#rounds.start({ ...parts, cluster, metrics, follower, interfaces, table, ...rest })
   }
 
   reload(): void {

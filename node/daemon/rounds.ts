@@ -1,6 +1,6 @@
 /**
- * Runs the daemon's tasks: the fast loop ten times per second, the followers of the cluster state whenever there is a
- * new one, and housekeeping once per second. An exception in a task terminates the daemon, because the state may be
+ * Runs the daemon's tasks: the fast loop in every tick (ticker.ts), the followers of the cluster state whenever there is
+ * a new one, and housekeeping once per second. An exception in a task terminates the daemon, because the state may be
  * inconsistent.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
@@ -44,8 +44,13 @@ import { MemberDirectory } from '../state/member-directory.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import type { OwnSockets } from '../features/health/load/own-sockets.ts'
 import { PathLog, pathsJson } from '../interfaces/status/path-report.ts'
+import { Memo } from '../base/memo.ts'
+import type { InterfaceTable } from '../host/interfaces.ts'
+import { QUIET_TICK_MS, Ticker } from './ticker.ts'
 
 const HOUSEKEEPING_MS = 1_000
+/** A tick starts a limited number of checks, so more or faster checks than these need every tick. */
+const QUIET_CHECKS = { countMax: 16, intervalMsMin: 1_000 }
 
 export interface RoundsParts {
   host: Pick<Host, 'clock' | 'resources'>
@@ -64,7 +69,7 @@ export interface RoundsParts {
   mesh: Pick<WireguardMesh, 'tick'> | undefined
   privateNetwork: PrivateNetwork
   metrics: Pick<Metrics, 'observeLate'>
-  health: Pick<HealthWatch, 'tick' | 'hasTestedChanges'>
+  health: Pick<HealthWatch, 'tick' | 'hasTestedChanges' | 'unsettled'>
   evidence: Pick<ClientEvidence, 'tick'>
   gates: Pick<ServiceGates, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
@@ -75,7 +80,8 @@ export interface RoundsParts {
   follower: Pick<HostFollower, 'follow' | 'isUpdated'>
   access: Pick<AccessFollower, 'follow'> | undefined
   interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
-  reloader: Pick<Reloader, 'finishWithdrawals' | 'advance' | 'isShared'>
+  table: Pick<InterfaceTable, 'onChange'>
+  reloader: Pick<Reloader, 'finishWithdrawals' | 'advance' | 'isInForce' | 'isShared'>
   resources: Pick<ResourceWatch, 'tick'>
   warnings: Warnings
   eventLog: EventLog
@@ -83,9 +89,9 @@ export interface RoundsParts {
 }
 
 export class Rounds {
-  readonly #timers: NodeJS.Timeout[] = []
+  #ticker: Ticker | undefined
   #soon: NodeJS.Immediate | undefined
-  #stopListening: (() => void) | undefined
+  readonly #stops: (() => void)[] = []
   readonly #die: (event: string, error: unknown) => void
 
   constructor(die: (event: string, error: unknown) => void) {
@@ -94,14 +100,26 @@ export class Rounds {
 
   start(parts: RoundsParts): void {
     const follow = stateFollower(parts)
-    this.every(LOAD_SAMPLE_MS, fastLoop(parts, follow))
+    const { control, cluster, metrics } = parts
+    const tick = this.#guarded(fastLoop(parts, follow))
+    const ticker = new Ticker(parts.host.clock.boottimeMs, (lateMs) => {
+      metrics.observeLate(lateMs / 1_000)
+      tick()
+      return control.tickIntervalMs
+    })
+    this.#ticker = ticker
+    control.wake = ticker.wake
+    parts.table.onChange(ticker.wake)
     const onChange = this.#guarded(() => {
       this.#soon = undefined
-      parts.control.latest()
+      control.latest()
       parts.floatingIps?.failover.tick()
       follow()
     })
-    this.#stopListening = parts.cluster.membership.onEvent(() => void (this.#soon ??= setImmediate(onChange)))
+    this.#stops.push(
+      cluster.membership.onEvent(() => void (this.#soon ??= setImmediate(onChange))),
+      cluster.membership.onTick(ticker.share),
+    )
     this.every(HOUSEKEEPING_MS, this.#housekeeping(parts))
     this.every(HOUSEKEEPING_MS, () => void parts.resets.tick())
     const { resources } = parts.host
@@ -111,8 +129,13 @@ export class Rounds {
     })
   }
 
+  /** Call it after `start`. A task that is more frequent than housekeeping gets its own timer. */
   every(ms: number, task: () => void): void {
-    this.#timers.push(setInterval(this.#guarded(task), ms))
+    if (ms >= HOUSEKEEPING_MS) this.#ticker!.every(ms, this.#guarded(task))
+    else {
+      const timer = setInterval(this.#guarded(task), ms)
+      this.#stops.push(() => clearInterval(timer))
+    }
   }
 
   #guarded(task: () => void): () => void {
@@ -126,9 +149,9 @@ export class Rounds {
   }
 
   stop(): void {
-    this.#stopListening?.()
+    this.#ticker?.stop()
     clearImmediate(this.#soon)
-    for (const timer of this.#timers.splice(0)) clearInterval(timer)
+    for (const stop of this.#stops.splice(0)) stop()
   }
 
   #housekeeping({
@@ -204,13 +227,11 @@ export class Rounds {
 
 /** Returns the task that watches deadlines, interfaces and loads. Most calls find nothing to do. */
 function fastLoop(parts: RoundsParts, follow: () => void): () => void {
-  const { control, failover, cluster, metrics, health, gates, interfaces, deliveryWatch } = parts
+  const { control, failover, cluster, health, gates, interfaces, deliveryWatch } = parts
   const isReady = (): boolean => control.isInForce() && parts.follower.isUpdated && health.hasTestedChanges
-  let dueMs = Infinity
+  const isQuiet = quietTest(parts)
   return () => {
     const nowMs = parts.host.clock.boottimeMs()
-    metrics.observeLate((nowMs - dueMs) / 1_000)
-    dueMs = nowMs + LOAD_SAMPLE_MS
     const attachments = interfaces.poll(nowMs)
     if (attachments !== control.clusterState.wanted) {
       control.want(attachments)
@@ -224,6 +245,21 @@ function fastLoop(parts: RoundsParts, follow: () => void): () => void {
     parts.fitness.tick()
     failover.tick()
     parts.floatingIps?.failover.tick()
+    control.tickIntervalMs = isQuiet(nowMs) ? QUIET_TICK_MS : LOAD_SAMPLE_MS
+  }
+}
+
+/** Returns the test whether every task of the fast loop can wait for the next gossip probe. */
+function quietTest({ control, health, reloader, floatingIps }: RoundsParts): (nowMs: number) => boolean {
+  const hasSlowChecks = new Memo<boolean>()
+  return (nowMs) => {
+    const { all, hasGates } = control.clusterState.services.table
+    if (floatingIps !== undefined || hasGates || !reloader.isInForce || !control.isQuiet(nowMs)) return false
+    const areSlow = hasSlowChecks.get([all], () => {
+      const intervalsMs = all.flatMap(({ check }) => check?.intervalMs ?? [])
+      return intervalsMs.length <= QUIET_CHECKS.countMax && intervalsMs.every((ms) => ms >= QUIET_CHECKS.intervalMsMin)
+    })
+    return areSlow && health.unsettled.length === 0
   }
 }
 

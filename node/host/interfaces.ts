@@ -5,7 +5,7 @@ import type { Ipv6Routes, RouteKind } from '../../system/linux/routes.ts'
 import type { Config } from '../base/config/keys.ts'
 import type { AddressReach } from './links/address-reach.ts'
 
-export type InterfaceTable = Pick<LinkTable, 'open' | 'changed' | 'read' | 'close'>
+export type InterfaceTable = Pick<LinkTable, 'open' | 'changed' | 'onChange' | 'read' | 'close'>
 
 /** The addresses of the running interfaces, by interface name. */
 export type InterfaceAddresses = NodeJS.Dict<

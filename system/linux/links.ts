@@ -16,6 +16,7 @@
  *   tcmsg       0 family | 4 index | 8 handle | 12 parent | 16 info
  */
 import { readFileSync } from 'node:fs'
+import koffi from 'koffi'
 import { HostError } from '../errors.ts'
 import { formatIpv4, formatMac, NO_MAC } from '../ip/bytes.ts'
 import { formatIpv6 } from '../ip/ip-text.ts'
@@ -139,6 +140,7 @@ const sockaddr = new libc.NativeMemory(SOCKADDR_BYTES)
 
 export class LinkTable {
   #fd = -1
+  #watch: { poll: ReturnType<typeof koffi.node.poll>; notify: () => void; isPaused: boolean } | undefined
 
   /** Subscribes to change notifications. @throws HostError E_LINK_TABLE */
   open(): void {
@@ -163,7 +165,23 @@ export class LinkTable {
       if (receive(this.#fd) < 0 && libc.errno() === libc.EAGAIN) break
       notifications++
     }
+    if (this.#watch?.isPaused === true) {
+      this.#watch.isPaused = false
+      this.#watch.poll.start(this.#watch.notify)
+    }
     return notifications > 0
+  }
+
+  /** Sets the listener of an open table. It is called at most once between two calls of `changed`, and must not throw. */
+  onChange(listener: () => void): void {
+    const notify = (): void => {
+      watch.isPaused = true
+      watch.poll.stop()
+      listener()
+    }
+    const watch = { poll: koffi.node.poll(this.#fd, notify), notify, isPaused: false }
+    watch.poll.unref()
+    this.#watch = watch
   }
 
   /** Reads every interface, with its IPv4 addresses. @throws HostError E_LINK_TABLE */
@@ -175,6 +193,8 @@ export class LinkTable {
 
   /** Unsubscribes from change notifications. Idempotent. */
   close(): void {
+    this.#watch?.poll.close()
+    this.#watch = undefined
     if (this.#fd >= 0) libc.close(this.#fd)
     this.#fd = -1
   }

@@ -4,12 +4,13 @@ import { ANYCAST_DEVICE } from '../../../datapath/host/interfaces.ts'
 import type { HostInterfaces } from '../../../node/host/interfaces.ts'
 import { formatIpv4, formatMac, parseIpv4 } from '../../../system/ip/bytes.ts'
 import { type KernelLink, LOOPBACK_IFINDEX } from '../../../system/linux/links.ts'
+import type { Process } from '../machine/kernel.ts'
 import type { Stack } from '../machine/stack.ts'
 
 const NO_MAC = '00:00:00:00:00:00'
 const DEVICE_IFINDEX = 100
 
-export function simulatedInterfaces(stack: Stack): HostInterfaces {
+export function simulatedInterfaces(stack: Stack, process: Process): HostInterfaces {
   const { nics } = stack
   const neighbours = (name: string) => nics.find((nic) => nic.name === name)?.arp.known() ?? []
   const addresses = Object.fromEntries(
@@ -35,6 +36,7 @@ export function simulatedInterfaces(stack: Stack): HostInterfaces {
         hadCarrier = stack.hasCarrier
         return isChanged
       },
+      onChange: (listener) => void (stack.onCarrier = () => void process.post(listener)),
       read: () => linksOf(stack, datapath.device, new Set(anycast.map(parseIpv4))),
       close: () => undefined,
     }),

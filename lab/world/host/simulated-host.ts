@@ -54,7 +54,7 @@ export function simulatedHost(
       removeHalfWritten: async () => undefined,
       checkOwnership: () => [],
     },
-    interfaces: simulatedInterfaces(stack),
+    interfaces: simulatedInterfaces(stack, process),
     sockets: simulatedSockets(stack),
     process: own.process,
     forwarding: simulatedForwarding(node.filters, process),

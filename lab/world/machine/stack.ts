@@ -52,8 +52,8 @@ export class Stack implements Kernel {
   filters: KernelFilters | undefined
   /** Once false, the machine sends nothing and runs no timer. */
   hasPower = true
-  /** Whether the cables are plugged in. */
-  hasCarrier = true
+  #hasCarrier = true
+  onCarrier: (() => void) | undefined
   /** What the kernel reports about the machine's addresses. It affects no frames. */
   reach: AddressReach = 'routed'
   readonly #scheduler: Scheduler
@@ -75,6 +75,16 @@ export class Stack implements Kernel {
       after: (ms, task) => this.after(ms, task),
       random,
     })
+  }
+
+  /** Whether the cables are plugged in. */
+  get hasCarrier(): boolean {
+    return this.#hasCarrier
+  }
+
+  set hasCarrier(hasCarrier: boolean) {
+    this.#hasCarrier = hasCarrier
+    this.onCarrier?.()
   }
 
   gatewaysOf(name: string): number[] {

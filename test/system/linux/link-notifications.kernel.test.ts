@@ -1,5 +1,6 @@
 /** Which network changes trigger an rtnetlink notification to the daemon, and which are filtered out. */
 import { execFileSync } from 'node:child_process'
+import { setImmediate as turn } from 'node:timers/promises'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { LinkTable } from '../../../system/linux/links.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
@@ -33,4 +34,15 @@ it.each([
   run(command)
   expect(table.changed()).toBe(isNews)
   expect(table.changed()).toBe(false)
+})
+
+it('calls the listener once until the notifications are read, also after an overflow', async () => {
+  let calls = 0
+  table.onChange(() => calls++)
+  for (const [i, count] of [2, 2_000, 2].entries()) {
+    run(`yes 'address replace 10.1.0.102/32 dev lo' | head -${count} | ip -batch -`)
+    for (let turns = 0; turns < 3; turns++) await turn()
+    expect(calls).toBe(i + 1)
+    while (table.changed());
+  }
 })

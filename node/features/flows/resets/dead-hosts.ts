@@ -46,6 +46,11 @@ export class DeadHosts {
     return this.#watch.version
   }
 
+  /** When `evaluate` must run again. */
+  get dueMs(): number {
+    return this.#watch.dueMs
+  }
+
   readonly existing = (id: string): SnapshotMember['existing'] => this.#watch.existing(id)
 
   /** Sets the test whether this node keeps a list of a peer's connections. */

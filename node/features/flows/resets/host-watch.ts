@@ -153,6 +153,8 @@ export class HostWatch {
   #noMissesMs = -Infinity
   /** Incremented whenever the result of `existing` changes for any node. */
   version = 0
+  /** When `update` must run again for a probe or a verdict, if its input stays the same. */
+  dueMs = Infinity
 
   constructor(resetAfterMs: number) {
     this.#resetAfterMs = resetAfterMs
@@ -192,16 +194,19 @@ export class HostWatch {
     }
     for (const id of this.#byId.keys()) if (!ids.has(id)) this.#byId.delete(id)
     let free = ASKED_MAX
+    this.dueMs = Infinity
     const due: [string, Watched][] = []
     const replaced = confirmedSuccessorsOf(input.members)
     for (const [id, watched] of this.#byId) {
       this.#conclude(id, watched, input, replaced.has(id))
       free -= watched.asked
+      if (watched.status === 'alive') continue
       const needsVerdict =
         (watched.hasNodeIp || input.hasLocalClients === true || input.hasStickyClients === true) && !watched.isGone
-      const isWanted = () =>
-        input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0 || isOfInterest(id, watched, input)
-      if (isDue(watched, isWanted, input.nowMs)) due.push([id, watched])
+      const isWanted = input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0 || isOfInterest(id, watched, input)
+      const probeMs = isWanted ? watched.askedMs + probeIntervalMs(watched) : Infinity
+      if (input.nowMs >= probeMs && watched.asked < ASKED_MAX_PER_HOST) due.push([id, watched])
+      this.dueMs = Math.min(this.dueMs, probeMs, verdictDueMs(watched, input.nowMs))
     }
     // Probe the least recently probed hosts first, so that none starves.
     if (due.length > free) due.sort(([, a], [, b]) => a.askedMs - b.askedMs)
@@ -230,6 +235,7 @@ export class HostWatch {
       // A responding host is probed less often, so it may have been up until just now.
       if (watched.status === 'dead' && isReply(watched.finding)) watched.lastSignMs = askedMs
     }
+    if (watched.finding !== finding || (isUnresponsive && !watched.isGone)) this.dueMs = nowMs
     watched.finding = isUnresponsive ? 'silent' : finding
     watched.foundMs = nowMs
     if (finding === 'unvouched') watched.unvouchedUntilMs = watched.lastSignMs + HOLD_UNVOUCHED_MS
@@ -353,15 +359,15 @@ function isReply(finding: HostFinding | undefined): boolean {
   return finding === 'answers' || finding === 'refuses'
 }
 
-function isDue(
-  { status, finding, asked, askedMs, isOnLink }: Watched,
-  isWanted: () => boolean,
-  nowMs: number,
-): boolean {
-  if (status === 'alive' || asked >= ASKED_MAX_PER_HOST) return false
-  const lives = status === 'dead' && isReply(finding)
-  const liveEveryMs = isOnLink ? ARP_LIVE_EVERY_MS : PROBE_LIVE_EVERY_MS
-  return nowMs - askedMs >= (lives ? liveEveryMs : ASK_EVERY_MS) && isWanted()
+function probeIntervalMs({ status, finding, isOnLink }: Watched): number {
+  if (status !== 'dead' || !isReply(finding)) return ASK_EVERY_MS
+  return isOnLink ? ARP_LIVE_EVERY_MS : PROBE_LIVE_EVERY_MS
+}
+
+/** Returns the earliest time at which the verdict can change without a new probe result. */
+function verdictDueMs({ finding, foundMs, isGone, pathReplyMs }: Watched, nowMs: number): number {
+  if (nowMs - pathReplyMs < PATH_REPLY_FRESH_MS) return pathReplyMs + PATH_REPLY_FRESH_MS
+  return finding === 'silent' && !isGone && nowMs - foundMs <= FINDING_FRESH_MS ? nowMs : Infinity
 }
 
 function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number): Watched {

@@ -18,6 +18,7 @@ export class BackendReach {
     const closed = known.filter(
       ({ status, path, member }) => path?.open === false && status !== 'dead' && member.record.restartLeaseMs === 0,
     )
+    if (closed.length + this.#closed.size === 0) return []
     this.#closed = new Map(closed.map(({ id }) => [id, this.#closed.get(id) ?? nowMs]))
     const lost = new Set(this.#closed.keys().filter((id) => nowMs - this.#closed.get(id)! >= CLOSED_MS))
     if (lost.size === 0) return []

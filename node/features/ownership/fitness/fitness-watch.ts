@@ -60,7 +60,7 @@ export class FitnessWatch {
     this.#returns = new ReturnRoutes(options)
   }
 
-  /** Call it ten times per second. */
+  /** Call it several times per second. */
   tick(): void {
     const clusterState = this.#options.clusterState()
     const { addresses, links, routers, own, unsure } = clusterState
@@ -68,6 +68,7 @@ export class FitnessWatch {
     this.#plan.get([addresses, links, routers, Math.floor(clusterState.nowMs / REREAD_MS)], () =>
       this.#replan(clusterState),
     )
+    if (this.#isAtRest && this.#movable.length === 0) return
     for (const watched of this.#watched.values())
       if (watched.uplink.isDue(watched.intervalMs)) void watched.uplink.test(this.#factsOf(watched, clusterState))
     const nowMs = this.#options.nowMs()
