@@ -62,7 +62,11 @@ verified_once int deliver_frame(struct __sk_buff *skb, __u32 came)
 	struct packet *packet = this_packet();
 	const struct link *link;
 
-	if (!d || !packet || !parse_frame(skb, packet, REQUEST))
+	if (!packet || !parse_frame(skb, packet, REQUEST))
+		return hand_over(skb, NULL, came);
+	if (clamp_at_alias(skb, packet) != 0)
+		return TC_ACT_SHOT;
+	if (!d)
 		return hand_over(skb, NULL, came);
 	/*
 	 * A switch floods the frames of a host that has gone down. As a sample, such a packet would make the firewall
@@ -180,7 +184,7 @@ int dpr_depart(struct __sk_buff *skb)
 		find_service(packet);
 	find_target_service(d, packet);
 	meter_response(skb, packet);
-	return depart(skb, d, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+	return depart(skb, d, packet) || clamp_at_alias(skb, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
 SEC("sk_lookup")

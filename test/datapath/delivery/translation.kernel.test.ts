@@ -26,7 +26,7 @@ const TC_ACT_SHOT = 2
 const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: OWN }
 const MSS = 1_300
 const mssOption = (mss: number, ...before: number[]) =>
-  Uint8Array.from([...before, 2, 4, mss >> 8, mss & 0xff, 0, 0, 0, 0].slice(0, 8))
+  Uint8Array.from([...before, 2, 4, mss >> 8, mss & 0xff, 0, 0, 0, 0].slice(0, (before.length + 7) & ~3))
 
 beforeAll(() => {
   enterOwnNetworkNamespace()
@@ -233,7 +233,18 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect([52, 53, 54].map((port) => sampled(OTHER_ALIAS, port))).toEqual([range, listed, range])
   })
 
-  it.each([[[]], [[1]]])('clamps the MSS in both directions, after the options %j', (before) => {
+  const BEFORE_MSS = [[], [1], [3, 3, 7, 4, 2], Array<number>(36).fill(1)].map((bytes) => [bytes])
+
+  it.each(BEFORE_MSS)('clamps a connection that keeps its alias address, after the options %j', (before) => {
+    const [large, small] = [1_460, MSS].map((mss) => ({ tcpOptions: mssOption(mss, ...before) }))
+    expect(departs(reply(ALIAS, { flags: 'SA', ...large }))).toEqual(reply(ALIAS, { flags: 'SA', ...small }))
+    expect(departs(reply(OWN, { flags: 'SA', ...large }))).toEqual(reply(OWN, { flags: 'SA', ...large }))
+    delivery.suspend()
+    expect(redirected(request(ALIAS, large))).toEqual(request(ALIAS, small))
+    expect(direct(request(OWN, large))).toEqual(request(OWN, large))
+  })
+
+  it.each(BEFORE_MSS)('clamps the MSS in both directions, after the options %j', (before) => {
     const [large, small] = [1_460, MSS].map((mss) => ({ tcpOptions: mssOption(mss, ...before) }))
     expect(redirected(request(ALIAS, large))).toEqual(request(OWN, small))
     expect(departs(reply(OWN, { flags: 'SA', ...large }))).toEqual(reply(ALIAS, { flags: 'SA', ...small }))

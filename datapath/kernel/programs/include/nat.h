@@ -56,6 +56,17 @@ verified_once int rewrite_server(struct __sk_buff *skb, __u32 is_quoted, __be32 
 	return address ? set_server_ipv6(skb, frame, packet, is_quoted, address) : -1;
 }
 
+/*
+ * Clamps the MSS of a connection that keeps its alias address, also while transparent delivery is suspended. Returns
+ * nonzero if the packet must be dropped.
+ */
+inline_always int clamp_at_alias(struct __sk_buff *skb, const struct packet *packet)
+{
+	const struct delivery *d = (packet->tcp_flags & SYN) && is_alias(packet, SERVER) ? delivery_state() : NULL;
+
+	return d ? clamp_mss(skb, family_of(d, packet)->mss) : 0;
+}
+
 /* Like `rewrite_server`, for a TCP or UDP packet. Also clamps the MSS. */
 inline_always int translate_server(struct __sk_buff *skb, enum access access, const struct delivery *d, struct packet *packet,
 				   __be32 alias)

@@ -8,7 +8,7 @@
 #include "packet.h"
 
 #define ICMP_CHECKSUM_AT 2
-#define TCP_OPTIONS_MAX 10
+#define TCP_OPTIONS_MAX 37
 #define TCP_OPTION_END 0
 #define TCP_OPTION_NOP 1
 #define TCP_OPTION_MSS 2
@@ -140,19 +140,23 @@ verified_once int clamp_mss(struct __sk_buff *skb, __u32 mss)
 		__be16 value;
 	} *option;
 	__be16 from, to = bpf_htons((__u16)mss);
+	volatile __u64 *next;
 	__u32 at;
 
 	if (!packet || mss == 0)
 		return 0;
-	at = packet->transport + sizeof(struct tcphdr);
-#pragma unroll
+	/* The verifier does not track an offset in a map, so it checks each iteration only once. */
+	next = &packet->scratch[1];
+	*next = packet->transport + sizeof(struct tcphdr);
+#pragma nounroll
 	for (int i = 0; i < TCP_OPTIONS_MAX; i++) {
+		at = *next;
 		if (at + sizeof(*option) > packet->payload_at ||
 		    !(option = header_at(skb, TC, packet, at & OFFSET_MASK, sizeof(*option))) || option->kind == TCP_OPTION_END)
 			return 0;
 		if (option->kind == TCP_OPTION_MSS)
 			goto found;
-		at += option->kind == TCP_OPTION_NOP ? 1 : option->length;
+		*next = at + (option->kind == TCP_OPTION_NOP ? 1 : option->length);
 	}
 	return 0;
 found:
