@@ -140,7 +140,7 @@ inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu
 	next_stage(packet);
 	if (result == REFUSED)
 		return refuse(skb, per_cpu, packet);
-	action = result != 0 ? TC_ACT_SHOT : hand_over(skb, link, came);
+	action = result != 0 || (packet->alias == 0 && clamp_at_alias(skb, packet) != 0) ? TC_ACT_SHOT : hand_over(skb, link, came);
 	count_packet(per_cpu, packet, action == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
 	return action;
 }
@@ -322,6 +322,8 @@ int dpr_egress(struct __sk_buff *skb)
 		address = find_address(config, packet->alias);
 	else if (!is_alias(packet, SERVER) && !(address && (address->flags & ADDRESS_FLOATING_IP)))
 		return TC_ACT_UNSPEC;
+	else if (clamp_at_alias(skb, packet) != 0)
+		return TC_ACT_SHOT;
 	return tunnel_reply(skb, config, packet, address);
 }
 
