@@ -43,6 +43,7 @@ import { createGuard, endForeignGuard } from './guard.ts'
 import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './host-context.ts'
 import { removeLoopbackHook, setLoopbackHook, type LoopbackProgram } from './loopback-hook.ts'
 import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, setTables } from './nft.ts'
+import { withoutAliasClamps } from './nft.ts'
 import { TableWriter } from './table-writer.ts'
 import { checkPlan, isMacText, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
@@ -55,6 +56,7 @@ import { PROGRAMS_NAME } from '../linux/tc.ts'
 import { QUIET_IPV6, readSettings, writeSysctl } from '../../system/linux/sysctl.ts'
 import { nftGeneration } from '../../system/linux/nft-generation.ts'
 import { readIpv6Addresses } from '../../system/linux/links.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 /**
@@ -84,7 +86,9 @@ export interface HostSetupOptions {
    * Controls the eBPF programs for transparent delivery. If absent, packets enter the network stack directly from the
    * datapath.
    */
-  delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached' | 'maps' | 'table'> | undefined
+  delivery?:
+    | Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached' | 'maps' | 'table' | 'seesReplies'>
+    | undefined
   /** Absent with the TUN datapath. */
   loopbackProgram?: Pick<LoopbackProgram, 'fd' | 'setRoutes'> | undefined
   /** Search path for external commands, in PATH format. Defaults to the process's PATH plus the system directories. */
@@ -186,6 +190,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   /** Interfaces of the current plan. The TUN device's MTU must be at least as large as theirs. */
   let interfaceNames: string[] = []
   let hasIpv6 = false
+  /** Whether this daemon's eBPF datapath is attached and knows the clamps. A previous daemon's programs may not clamp. */
+  let clampsInEbpf = false
   /**
    * The polled host state (`untold()`) at the start of the last update. An update can change that state itself, in
    * which case `mayHaveChanged` returns true until one more update has run.
@@ -307,7 +313,9 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     try {
       if (delivery === undefined) for (const link of plan.interfaces) removeDeliveryFilters(link)
       else delivery.attach(plan, classifier?.name !== PROGRAMS_NAME)
+      clampsInEbpf = classifier?.name === PROGRAMS_NAME && delivery?.seesReplies === true
     } catch (error) {
+      clampsInEbpf = false
       delivery?.suspend()
       log.warn(
         { event: 'delivery', error },
@@ -328,6 +336,11 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     delivery.attachDevice(link)
   }
 
+  function installTables(plan: HostPlan): Promise<void> {
+    const rest = clampsInEbpf ? withoutAliasClamps(plan) : plan
+    return relayZone.install(plan, (tracking) => setTables(context, rest, [...handledInterfaces], tracking))
+  }
+
   async function follow(plan: HostPlan, links: ReadonlyMap<string, AddressedInterface>): Promise<void> {
     interfaceNames = plan.interfaces.map(({ name }) => name)
     for (const name of interfaceNames) handledInterfaces.add(name)
@@ -338,7 +351,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering && (await keepDeviceOpen())) await attachDeliveryToDevice()
     await keepWgIngressesOpen(plan)
     const addresses = await prepareInterfaces(context, plan, links)
-    await relayZone.install(plan, (tracking) => setTables(context, plan, [...handledInterfaces], tracking))
+    const clampedInEbpf = clampsInEbpf
+    await installTables(plan)
     await setPortFilter(context, plan)
     await routed.restoreRoutes()
     await applyArpSuppression(false)
@@ -387,6 +401,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     await releaseInterfaces(context, plan)
     await releaseIpv6Settings(context, plan, links)
     await announceRoutes()
+    if (clampsInEbpf !== clampedInEbpf && plan.vips.some(isAliasAddress)) await installTables(plan)
   }
 
   async function announceRoutes(): Promise<void> {
@@ -415,6 +430,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (hold.holdResets) await suppressResets(context, [...handledInterfaces], hold.holdSeconds)
     await releaseFilters(context, NOTHING)
     steering = false
+    clampsInEbpf = false
     await watchdog.disarm()
     if (routes !== undefined) await leaseRoutes(context, routes.addresses, routes.device, routes.leaseSeconds)
     await guard.disarm()

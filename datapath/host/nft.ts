@@ -5,7 +5,7 @@
  *
  * Table `dpr` does MSS clamping for VIPs whose owner may have to encapsulate packets. With direct server return,
  * replies bypass the datapath, so the SYN-ACK is clamped as it leaves the host. If replies are tunneled too, the
- * client's MSS is also clamped on ingress.
+ * client's MSS is also clamped on ingress. The eBPF datapath clamps alias addresses itself (`withoutAliasClamps`).
  *
  * Table `dpr_guard` stops this host from resetting connections that another node serves. While the steering filters are
  * missing, packets of such connections reach the kernel, which answers them with a RST. The filters are missing during
@@ -32,17 +32,19 @@
  * Replies from a container with a published port are matched after SNAT (`postrouting` priority 100), because only SNAT
  * makes the VIP their source.
  *
- * Every packet of the host pays for each base chain (about 60 ns) and for each rule that it meets (20 to 30 ns).
- * Ordinary packets therefore leave a chain at its first rule, before any set lookup. While a daemon follows the host's
- * configuration, the chains for bridges and containers exist only if the host needs them (`HostTraits`).
+ * Every packet of the host pays for each base chain, so base chains only clear the mark and select the few packets that
+ * need more (nft-matches.ts). While a daemon follows the host's configuration, the chains for bridges and containers
+ * exist only if the host needs them (`HostTraits`).
  */
 import { readDevices, type Device } from '../../system/linux/ip.ts'
 import { isForwarding } from '../../system/linux/sysctl.ts'
 import { JUDGED_MARK } from '../kernel/filters-layout.generated.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
+import { MAY_BE_SYN, mayBeRejection, mayBeToAddress, mayBeToPort } from './nft-matches.ts'
 import type { HostPlan } from './plan.ts'
 import { type FamilyTracking, zoneRules } from './relay-zone.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 /** Tracks flows that reach the stack without passing a datapath. The name is released. */
@@ -117,6 +119,14 @@ export interface MssClamp {
   isBothWays?: true
 }
 
+/**
+ * Leaves out the clamps that the eBPF programs apply. A connection to an alias address works only through the programs
+ * in both directions, whereas a reply from a VIP may leave by any interface.
+ */
+export function withoutAliasClamps(plan: HostPlan): HostPlan {
+  return { ...plan, clamps: plan.clamps.filter(({ address, isBothWays }) => !(isBothWays && isAliasAddress(address))) }
+}
+
 /** nft commands that delete the named tables, whether or not they exist. */
 function deleteTables(tables: readonly NftTable[]): string {
   const names = tables.map((table) => (table.startsWith('ip6 ') ? table : `ip ${table}`))
@@ -149,7 +159,8 @@ function clampTable({ name, clamps: table }: Family, clamps: readonly MssClamp[]
     clamps.filter(({ isBothWays }) => isBothWays),
   )
   const chain = (called: string, hook: string, rules: string): string =>
-    `  chain ${called} {\n    type filter hook ${hook}; policy accept;\n${rules}  }\n`
+    `  chain ${called}_syn {\n${rules}  }\n` +
+    `  chain ${called} {\n    type filter hook ${hook}; policy accept;\n    ${MAY_BE_SYN} goto ${called}_syn\n  }\n`
   return (
     `${deleteTables([table])}table ${name} ${CLAMP_TABLE} {\n` +
     chain('leaving', `postrouting priority ${AFTER_TRANSLATION}`, clampRules(`${name} saddr`, clamps)) +
@@ -253,6 +264,10 @@ function resetTable(
   // Loopback traffic needs no check.
   const acceptLoopback = 'iif lo accept;'
   const fromElsewhere = steered === '' ? [] : [`iifname != { ${steered} } jump returned;`]
+  const toGuarded = [
+    ...mayBeToAddress(name, addresses, '@published'),
+    ...mayBeToPort(own ? portElements(own) : [], '@own_ports').map((match) => `${match} ${name} daddr @own`),
+  ].map((match) => `${match} goto guarded;`)
   const remembers = (type: string) =>
     `{ type ${type}; flags dynamic,timeout; timeout ${ANSWER_SECONDS}s; size ${REMEMBERED_MAX}; };`
   return [
@@ -296,7 +311,7 @@ function resetTable(
     'tcp flags & (rst | ack) == (rst | ack) tcp sequence 0 jump held;',
     `${portUnreachable} jump held;`,
     '};',
-    `chain arriving { type filter hook prerouting priority ${BEFORE_OTHERS}; policy accept;`,
+    'chain guarded {',
     // Behind a bridge, a marked packet may have been tracked before it passed the datapath: `dpr_from_tun` reinjects the
     // TUN worker's packets on the bridge.
     ...(traits.isBridged
@@ -306,11 +321,14 @@ function resetTable(
           acceptMarked,
           acceptLoopback,
         ]
-      : [acceptMarked, acceptLoopback, ...fromElsewhere]),
+      : [acceptLoopback, ...fromElsewhere]),
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump ${NO_DAEMON_CHAIN};`]),
     ...(steered === '' || own === undefined
       ? []
       : [`meta l4proto tcp iifname { ${steered} } ${name} daddr @own tcp dport @own_ports jump ${NO_DAEMON_CHAIN};`]),
+    '};',
+    `chain arriving { type filter hook prerouting priority ${BEFORE_OTHERS}; policy accept;`,
+    ...(traits.isBridged ? [...toGuarded, acceptMarked] : [acceptMarked, ...toGuarded]),
     '};',
     ...(traits.isBridged
       ? [
@@ -320,20 +338,21 @@ function resetTable(
         ]
       : []),
     ...zone.chains,
-    `chain answering { type filter hook output priority ${BEFORE_OTHERS}; policy accept;`,
-    `meta mark & ${verdictMark} == 0 tcp flags & rst == 0 accept;`,
-    `${unmark} ${zone.verdict};`,
+    'chain rejecting {',
     'meta l4proto udp accept;',
     `${name} saddr @published jump refusals;`,
     ...(own === undefined ? [] : [`${name} saddr @own tcp sport @own_ports jump refusals;`]),
+    '};',
+    `chain answering { type filter hook output priority ${BEFORE_OTHERS}; policy accept;`,
+    `${unmark} ${zone.verdict};`,
+    ...mayBeRejection(name).map((match) => `${match} goto rejecting;`),
     '};',
     // This chain handles replies from containers. Locally generated packets have no input interface. Bridge netfilter
     // translates packets even if the host does not forward.
     ...(traits.isForwarding || traits.isBridged
       ? [
           `chain translated { type filter hook postrouting priority ${AFTER_TRANSLATION}; policy accept;`,
-          'tcp flags & rst == 0 accept;',
-          `iif != 0 ${name} saddr @published jump refusals;`,
+          ...mayBeRejection(name).map((match) => `${match} iif != 0 ${name} saddr @published goto refusals;`),
           '};',
         ]
       : []),

@@ -160,6 +160,26 @@ it('suppression expires without a daemon, and ends immediately after a permanent
   expect(host.run('nft list tables')).not.toContain('dpr_guard')
 })
 
+describe.each([1, 5])('with %i VIPs and service ports', (count) => {
+  const others = Array.from({ length: count - 1 }, (_, i) => 110 + i)
+  const vips = ['10.77.0.109', ...others.map((last) => `10.77.0.${last}`)]
+  const nodePorts = [{ port: 79, last: 81 }, ...others.map((port) => ({ port }))].map((ports) => ({
+    protocol: 'tcp' as const,
+    ...ports,
+  }))
+
+  it.each([
+    ['a service port of the node IP', { vips, ownAddresses: [P1], nodePorts }, 80, 'held back'],
+    ['another port of the node IP', { vips, ownAddresses: [P1], nodePorts }, 82, 'sent'],
+    ['any port of a VIP', { vips: [...vips, P1] }, 82, 'held back'],
+  ] as const)('the RST from %s', { tags: 'long' }, async (_name, addresses, port, expected) => {
+    await program.must({ do: 'undo' })
+    host.run(`ip address replace ${P1}/32 dev lo`)
+    await program.must({ do: 'prepare', plan: { device: DEVICE, interfaces: [host.eth0], clamps: [], ...addresses } })
+    expect((await answerTo(middle(port, ++sourcePort), sourcePort)).fate).toBe(expected)
+  })
+})
+
 const hasBridgeFilter = existsSync('/proc/sys/net/bridge/bridge-nf-call-iptables')
 
 describe.skipIf(!hasBridgeFilter)('on a bridge with bridge netfilter (needs a kernel with br_netfilter)', () => {
