@@ -334,10 +334,26 @@ verified_once int store_push(__u32 set, __u32 number, __u64 at)
 	return 1;
 }
 
+/* Returns the number of the peer with this node IP, or 0. */
+verified_once __u32 find_push_peer(__u32 image, __be32 address)
+{
+	const struct meter *m = active_meter();
+
+	if (!m)
+		return 0;
+#pragma unroll
+	for (int number = 1; number < PUSH_NODES; number++) {
+		const struct push_peer *peer = &m->push.peers[number];
+
+		if (peer->nonce != 0 && member_at(&shared.images[image & 1], peer->member)->address == address)
+			return number;
+	}
+	return 0;
+}
+
 inline_always int accept_push(struct meter *m, const struct packet *packet, const struct push *push)
 {
-	const struct address *source = find_address(config_of(packet), packet->key.client);
-	__u32 number = source && source->successor != HERE ? m->push.peer_of[source->successor & (METER_MEMBERS - 1)] : 0;
+	__u32 number = find_push_peer(packet->image, packet->key.client);
 	struct push_peer *peer = &m->push.peers[number & (PUSH_NODES - 1)];
 	int is_signed = 0, is_timely, is_latest;
 	__u64 at;
