@@ -13,7 +13,8 @@
  *  44  padding (MTU probes and test probes only)
  *
  * A reply repeats the probe with `PROBE_REPLY` set. The tag authenticates both ends: probes and replies cannot be
- * forged without the key, and a probe that is replayed to a third node is rejected.
+ * forged without the key, and a probe that is replayed to a third node is rejected. Flag 64 marks a load push
+ * (../kernel/programs/include/load-push.h).
  */
 import { PROTOCOL_PROBE } from '../../system/ip/protocols.ts'
 import { OUTER_HEADER_BYTES } from '../snapshot.ts'

@@ -101,7 +101,7 @@ export class PushTable {
     this.#view.setInt32(setAt(set) + PUSH_SET.openBase, openBase, true)
     this.#view.setUint32(setAt(set) + PUSH_SET.liveSlack, Math.min(PUSH_COUNT_MAX, liveSlack), true)
     this.#view.setUint32(setAt(set) + PUSH_SET.openRest, openRest, true)
-    this.#view.setUint32(setAt(set) + PUSH_SET.openSlack, openSlack, true)
+    this.#view.setUint32(setAt(set) + PUSH_SET.openSlack, Math.min(PUSH_COUNT_MAX, openSlack), true)
     this.#view.setUint32(setAt(set) + PUSH_SET.isSending, Number(isSending), true)
   }
 

@@ -7,6 +7,8 @@ interface Counts {
 }
 
 export interface PushSample {
+  /** The count by which the service is placed; undefined while load reports decide. */
+  readonly decisive: keyof Counts | undefined
   /** The meter's counts. `open` is immediate, but drifts and wraps. */
   readonly counted: Counts
   /** The counts in the latest push. */
@@ -29,7 +31,7 @@ const BRIEF_RATE_MAX = 1.5
 const REST_MS = 1_000
 /** More connections per second that vanish, and outnumber the responses, are a SYN flood. */
 const VANISHED_RATE_MAX = 5
-/** Half the time for which a push is valid. */
+/** Half the time for which peers use pushed requests in flight. */
 const REPEAT_MS = 500
 
 export class PushPace {
@@ -47,13 +49,13 @@ export class PushPace {
   #restedMs = -Infinity
 
   /** Updates the settings. @returns whether to push now, because the packets have not triggered a push that is due */
-  update({ counted, pushed, connections, brief, load }: PushSample, nowMs: number): boolean {
+  update({ decisive, counted, pushed, connections, brief, load }: PushSample, nowMs: number): boolean {
     const previous = this.#previous
     const elapsedMs = Math.max(1, nowMs - (previous?.nowMs ?? nowMs))
     const drift = this.#removeDrift((connections - counted.open) | 0, nowMs)
     this.#briefRate = smooth(this.#briefRate, (1_000 * brief) / elapsedMs, elapsedMs, RATE_MS)
     this.#vanishedRate = smooth(this.#vanishedRate, (1_000 * drift) / elapsedMs, elapsedMs, RATE_MS)
-    this.isSending = this.#vanishedRate <= VANISHED_RATE_MAX + load.rate
+    this.isSending = decisive !== undefined && this.#vanishedRate <= VANISHED_RATE_MAX + load.rate
     this.liveSlack = Math.floor(load.responseMs < FAST_MS ? 2 + load.inFlight : load.inFlight / 8)
     const briefOpen = (this.#briefRate * Math.max(FAST_MS, load.responseMs)) / 1_000
     this.openSlack = this.#briefRate <= BRIEF_RATE_MAX ? 0 : Math.floor(1 + briefOpen)
@@ -66,10 +68,14 @@ export class PushPace {
     }
     this.#previous = { nowMs, live, open, pushed }
     if (pushed.live !== previous?.pushed.live || pushed.open !== previous.pushed.open) this.#pushedMs = nowMs
-    const isDue =
-      Math.abs(live - pushed.live) > (live === previous?.live ? 0 : this.liveSlack) ||
-      Math.abs(open - pushed.open) > (open === previous?.open ? 0 : this.openSlack) ||
-      (pushed.live > 0 && nowMs - this.#pushedMs >= REPEAT_MS)
+    if (decisive === 'live') [this.openRest, this.openSlack] = [0, Infinity]
+    else this.liveSlack = Infinity
+    // A count that stands still is worth a push despite the slack.
+    const hasChanged =
+      decisive === 'live'
+        ? Math.abs(live - pushed.live) > (live === previous?.live ? 0 : this.liveSlack)
+        : Math.abs(open - pushed.open) > (open === previous?.open ? 0 : this.openSlack)
+    const isDue = hasChanged || (pushed.live > 0 && nowMs - this.#pushedMs >= REPEAT_MS)
     if (isDue) this.#pushedMs = nowMs
     return isDue && this.isSending
   }

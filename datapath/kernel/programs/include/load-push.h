@@ -116,20 +116,16 @@ verified_once __u32 address_push(struct __sk_buff *skb, __u32 image, __u32 index
 	return at + sizeof(struct iphdr);
 }
 
-/* Sends the counts of a score set to one peer. Set 0 sends a clock message, if the peer needs one. */
-verified_once int push_to_peer(struct __sk_buff *skb, __u32 set, __u32 number)
+/* Completes and sends a frame from `address_push`. */
+verified_once int send_push(struct __sk_buff *skb, __u32 set, __u32 number, __u32 at, __u32 ifindex)
 {
 	struct meter *m = active_meter();
-	__u32 image = shared.current & 1, index, at;
 	struct push_peer *peer;
 	struct push push;
 
 	if (!m)
 		return 0;
 	peer = &m->push.peers[number & (PUSH_NODES - 1)];
-	index = peer->member;
-	if (peer->nonce == 0 || (set == 0 ? !peer->needs_clock : peer->clock == 0) || !(at = address_push(skb, image, index)))
-		return 0;
 	push.type = bpf_htonl(PUSH_TYPE);
 	push.service = push_set_at(m, set)->key;
 	push.live = push_set_at(m, set)->live;
@@ -138,13 +134,30 @@ verified_once int push_to_peer(struct __sk_buff *skb, __u32 set, __u32 number)
 	push.sent = bpf_ktime_get_ns();
 	push.echo = peer->clock != 0 ? push.sent + peer->offset : 0;
 	push.tag = push_tag(m->push.keys[0], &push, m->push.nonce, peer->nonce);
-	next_stage(image);
-	if (bpf_skb_store_bytes(skb, at, &push, sizeof(push), 0) != 0 ||
-	    bpf_clone_redirect(skb, member_at(&shared.images[image & 1], index)->ifindex, 0) != 0)
+	if (bpf_skb_store_bytes(skb, at, &push, sizeof(push), 0) != 0 || bpf_clone_redirect(skb, ifindex, 0) != 0)
 		return 0;
 	peer->needs_clock = 0;
 	m->push.sent++;
 	return 0;
+}
+
+/* Sends the counts of a score set to one peer. Set 0 sends a clock message, if the peer needs one. */
+verified_once int push_to_peer(struct __sk_buff *skb, __u32 set, __u32 number)
+{
+	const struct meter *m = active_meter();
+	const struct push_peer *peer;
+	__u32 image, ifindex, at;
+
+	if (!m)
+		return 0;
+	peer = &m->push.peers[number & (PUSH_NODES - 1)];
+	if (peer->nonce == 0 || (set == 0 ? !peer->needs_clock : peer->clock == 0))
+		return 0;
+	image = shared.current & 1;
+	ifindex = member_at(&shared.images[image], peer->member)->ifindex;
+	/* Two calls in a row need less stack than nested ones. */
+	at = address_push(skb, image, peer->member);
+	return at != 0 && send_push(skb, set, number, at, ifindex);
 }
 
 /* Sends the current counts to all peers. The caller holds the lock, and `skb` is an IPv4 frame of the right size. */

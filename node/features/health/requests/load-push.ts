@@ -1,5 +1,10 @@
 /** Selects the peers and services of the load push (docs/design/load-push.md), and sends what no packet triggers. */
-import { PUSH_NODES, SCORE_SETS } from '../../../../datapath/requests/layout.generated.ts'
+import {
+  PUSH_NODES,
+  RULE_CONNECTIONS,
+  RULE_REQUESTS,
+  SCORE_SETS,
+} from '../../../../datapath/requests/layout.generated.ts'
 import type { PushCounters, PushTable } from '../../../../datapath/requests/push-table.ts'
 import type { MeterReading, RequestMeter } from '../../../../datapath/requests/request-meter.ts'
 import { PushPace } from '../../../../policy/requests/push-pace.ts'
@@ -14,6 +19,8 @@ export interface PushAccess {
   /** The path probe keys; the same array until they change. */
   keys: () => readonly Uint8Array[]
 }
+
+const DECISIVE: Readonly<Record<number, 'open' | 'live'>> = { [RULE_CONNECTIONS]: 'open', [RULE_REQUESTS]: 'live' }
 
 export class LoadPush {
   readonly #table: PushTable
@@ -69,7 +76,8 @@ export class LoadPush {
       const { connections = 0, brief = 0 } = readings.get(service.name) ?? {}
       const counted = { live: choice.live(this.#self), open: choice.opened(this.#self) }
       const pushed = this.#table.pushed(set)
-      const isDue = pace.update({ counted, pushed, connections, brief, load: service.load }, nowMs)
+      const decisive = DECISIVE[choice.fresh.rule]
+      const isDue = pace.update({ decisive, counted, pushed, connections, brief, load: service.load }, nowMs)
       this.#table.configure(set, pace)
       if (isDue) this.#table.send(set)
     }
