@@ -6,6 +6,7 @@
  *     reports       the usual score with load reports
  */
 import type { LearnedNode } from './learned-capacity.ts'
+import { LASTING } from './open-connections.ts'
 import type { ServiceLoad } from './service-load.ts'
 
 export type FreshRule = 'connections' | 'requests' | 'reports'
@@ -25,18 +26,18 @@ export interface RuleFacts {
   nodes: readonly RuleNode[]
   hasDistantNodes: boolean
   countsConnections: boolean
+  /** See `ConnectionOutlook`. */
+  isHeavy: boolean
   /** New connections per second at this node. */
   arrivals: number
 }
 
 /** Below this many requests in flight per node, a new request rarely meets another. */
 const IDLE_IN_FLIGHT = 0.1
-/** From this persistence on, most connections last. Below the second value, too few do to be worth counting. */
-const LASTING = 0.6
+/** Below this persistence, too few connections last to be worth counting. */
 const PERSISTENCE_MIN = 0.1
-/** Connections are heavy if this share of them has a request in flight, or if each carries this many requests. */
-const HEAVY_BUSY_SHARE = 0.4
-const HEAVY_REQUESTS = 100
+/** With this many requests per new connection, the moment of its first request hardly matters. */
+const POOLED_REQUESTS = 100
 /** Nodes are alike up to this ratio of learned speeds, and this distance cost. */
 const SLOWNESS_MAX = 1.5
 const PENALTY_MAX = 0.5
@@ -70,14 +71,12 @@ export function paddingOf({ padding }: LearnedNode, { inFlight, rate, responseMs
   return padding + Math.max(0, inFlight - (2 * rate * responseMs) / 1_000)
 }
 
-function connectionsPredictLoad({ nodes, hasDistantNodes, arrivals }: RuleFacts): boolean {
+function connectionsPredictLoad({ nodes, hasDistantNodes, isHeavy, arrivals }: RuleFacts): boolean {
   const [inFlight, persistence] = [meanOf(nodes, 'inFlight'), leastPersistence(nodes)]
   if (inFlight < IDLE_IN_FLIGHT) return persistence >= PERSISTENCE_MIN
   // Only the usual score lets a busy region overflow into another.
   if (hasDistantNodes || persistence < LASTING) return false
-  return (
-    inFlight >= HEAVY_BUSY_SHARE * meanOf(nodes, 'connections') || meanOf(nodes, 'rate') >= HEAVY_REQUESTS * arrivals
-  )
+  return isHeavy || meanOf(nodes, 'rate') >= POOLED_REQUESTS * arrivals
 }
 
 function areAlike(nodes: readonly RuleNode[]): boolean {

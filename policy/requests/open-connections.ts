@@ -10,12 +10,14 @@ import type { PolicySettings } from '../types.ts'
 import type { LearnedCluster, ReportingNode } from './learned-capacity.ts'
 import { DISTANT_MS, type LiveTerms, type OwnFacts } from './live-terms.ts'
 
-/** How much the open connections of a service say about its future load. Both values are from 0 to 1. */
+/** How much the open connections of a service say about its future load. The numbers are from 0 to 1. */
 export interface ConnectionOutlook {
   /** See `ServiceLoad.persistence`. */
   persistence: number
   /** Near 1 if connections stay open and almost nothing is in flight, as when a pool connects. */
   quiet: number
+  /** Whether connections last and are kept busy, like gRPC channels. Their number then decides a node's load. */
+  isHeavy?: boolean
 }
 
 /** From this many requests in flight per node on, a service is not quiet. */
@@ -24,6 +26,11 @@ const BUSY_IN_FLIGHT = 0.25
 const QUIET_SLACK_MS = 50
 /** From this value of `quiet` on, distances within a region are ignored. Beside a ping's time, any looks long. */
 const QUIET_IGNORES_DISTANCE = 0.25
+/** From this persistence on, most connections last. */
+export const LASTING = 0.6
+/** Lasting connections are heavy from this many requests in flight, or per second, on each. Browsers stay below both. */
+const HEAVY_IN_FLIGHT = 0.25
+const HEAVY_RATE = 10
 /** `openMax` of an idle cluster. It is below 1, the weight of one waiting client. */
 const IDLE_TERM_MAX = 0.9
 /** A node's term reaches `openMax` at the latest with this many more connections, plus a share of the average. */
@@ -31,13 +38,18 @@ const SPAN = 3
 const SPAN_SHARE = 0.1
 
 export function connectionOutlook(reporting: readonly ReportingNode[], persistence: number): ConnectionOutlook {
-  let [inFlight, count] = [0, 0]
-  for (const { inService, requests } of reporting) {
+  let [inFlight, rate, connections, count] = [0, 0, 0, 0]
+  for (const { inService, requests, flows = 0 } of reporting) {
     if (!inService || requests === undefined) continue
     inFlight += requests.inFlight
+    rate += requests.rate
+    connections += flows
     count++
   }
-  return { persistence, quiet: persistence * Math.max(0, 1 - inFlight / Math.max(1, count) / BUSY_IN_FLIGHT) }
+  const isBusy = inFlight >= HEAVY_IN_FLIGHT * connections || rate >= HEAVY_RATE * connections
+  // A single connection cannot be spread.
+  const isHeavy = persistence >= LASTING && connections > 1 && isBusy
+  return { persistence, isHeavy, quiet: persistence * Math.max(0, 1 - inFlight / Math.max(1, count) / BUSY_IN_FLIGHT) }
 }
 
 /** The argument `slackMs` of `CapacityLearner.learn`. */
@@ -45,9 +57,12 @@ export function slackMsOf({ quiet }: ConnectionOutlook): number {
   return QUIET_SLACK_MS * quiet ** 2
 }
 
-/** Returns the part of a nearby peer's distance cost that counts. */
-export function nearPenalty(penalty: number, quiet: number): number {
-  return Math.max(0, 1 - quiet / QUIET_IGNORES_DISTANCE) * penalty
+/**
+ * Returns the part of a nearby peer's distance cost that counts. The cost grows with this node's load, so with short calls
+ * on heavy connections it would outweigh any difference in their number.
+ */
+export function nearPenalty(penalty: number, { quiet, isHeavy }: ConnectionOutlook): number {
+  return isHeavy ? 0 : Math.max(0, 1 - quiet / QUIET_IGNORES_DISTANCE) * penalty
 }
 
 /** @param connections of each node, now; undefined if unknown */
@@ -55,10 +70,11 @@ export function withConnections(
   { terms, limits }: LiveTerms,
   { nodes, average }: LearnedCluster,
   connections: readonly (number | undefined)[],
-  { persistence, quiet }: ConnectionOutlook,
+  outlook: ConnectionOutlook,
   facts: Pick<OwnFacts, 'self' | 'rttMs'>,
   { tolerance }: Pick<PolicySettings, 'tolerance'>,
 ): LiveTerms {
+  const { persistence, quiet, isHeavy } = outlook
   const isNear = (i: number): boolean => i === facts.self || facts.rttMs(i) < DISTANT_MS
   const region = { connections: 0, capacity: 0 }
   nodes.forEach(({ inService, capacity }, i) => {
@@ -73,13 +89,15 @@ export function withConnections(
   // The score's own request, 1 ÷ capacity, would put all connections of a quiet service on the largest node.
   const levelling = (i: number): number => quiet * (1 - 1 / nodes[i]!.configured)
   const own = nodes[facts.self]!
+  // A node with too many heavy connections is above the average, even in a pause between their requests.
+  const usualLoad = isHeavy ? 0 : (1 - quiet) * average
   return {
     terms: terms.map(({ base, capacity, penalty }, i) => {
       const excess = (connections[i] ?? fair * capacity) - fair * capacity
       return {
         base,
         capacity,
-        penalty: (isNear(i) ? nearPenalty(penalty, quiet) : penalty) + levelling(i),
+        penalty: (isNear(i) ? nearPenalty(penalty, outlook) : penalty) + levelling(i),
         openExcess: excess,
         // Another region gets only overflow traffic, however few connections it has.
         openCost: nodes[i]!.inService && isNear(i) ? weight / capacity : 0,
@@ -87,7 +105,7 @@ export function withConnections(
     }),
     limits: {
       keepUpTo: Math.max(limits.keepUpTo, limits.keepUpTo + levelling(facts.self)),
-      fullKeepUpTo: Math.min(limits.keepUpTo, (1 - quiet) * average + 1 / Math.max(1, own.configured) ** (1 - quiet)),
+      fullKeepUpTo: Math.min(limits.keepUpTo, usualLoad + 1 / Math.max(1, own.configured) ** (1 - quiet)),
       openTolerance: weight * tolerance * fair,
       openMax,
     },

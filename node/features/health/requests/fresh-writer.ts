@@ -28,6 +28,7 @@ interface ServiceLoads {
   readonly connections: readonly (number | undefined)[]
   readonly marks: readonly number[]
   readonly penalties: readonly number[]
+  readonly isHeavy: boolean
   readonly arrivals: number
 }
 
@@ -46,7 +47,7 @@ export class FreshWriter {
     this.#choice = choice
   }
 
-  write(loads: ClusterFacts, { cluster, reports, connections, marks, penalties, arrivals }: ServiceLoads): void {
+  write(loads: ClusterFacts, { cluster, reports, connections, marks, penalties, ...traffic }: ServiceLoads): void {
     const { nowMs, self, indices, rttsMs, agesMs, margin, countsConnections } = loads
     const choice = this.#choice
     const nodes: RuleNode[] = []
@@ -74,7 +75,7 @@ export class FreshWriter {
       })
     }
     const rule = isKnown
-      ? this.#selector.select({ nodes, hasDistantNodes, countsConnections, arrivals }, nowMs)
+      ? this.#selector.select({ nodes, hasDistantNodes, countsConnections, ...traffic }, nowMs)
       : 'reports'
     const { configured } = cluster.nodes[self]!
     if (rule === 'connections') {

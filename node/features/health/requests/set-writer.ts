@@ -96,8 +96,9 @@ export class SetWriter {
     this.#write(outlook ? withConnections(live, learned, connections, outlook, facts, margin) : live, loads, marks)
     if (this.allowsFreshCounts && this.#choice.fresh.isOn) {
       const reports = listings.map(({ load }) => load)
-      const penalties = live.terms.map(({ penalty }) => nearPenalty(penalty, outlook?.quiet ?? 0))
-      this.#fresh.write(loads, { cluster: learned, reports, connections, marks, penalties, arrivals: service.newFlows })
+      const penalties = live.terms.map(({ penalty }) => (outlook ? nearPenalty(penalty, outlook) : penalty))
+      const traffic = { isHeavy: outlook?.isHeavy === true, arrivals: service.newFlows }
+      this.#fresh.write(loads, { cluster: learned, reports, connections, marks, penalties, ...traffic })
     } else this.#choice.setRule(RULE_REPORTS)
   }
 

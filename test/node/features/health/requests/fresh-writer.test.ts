@@ -1,0 +1,88 @@
+/** How several entry nodes split lasting connections, with and without load pushes. */
+import { describe, expect, it } from 'vitest'
+import { RULE_CONNECTIONS, RULE_REPORTS, RULE_REQUESTS } from '../../../../../datapath/requests/layout.generated.ts'
+import { EntryNodes, type NodeSpec } from './entry-nodes.ts'
+
+const SKEWED = [0, 1, 0, 0, 2, 0, 3, 0]
+const times = <Item>(count: number, item: Item): Item[] => Array.from({ length: count }, () => item)
+const ping = (responseMs: number): NodeSpec => ({ load: () => ({ responseMs, rate: 1, precision: 80 }) })
+const calls = (responseMs: number, perSecond: number) => (connections: number) => ({
+  responseMs,
+  rate: perSecond * connections,
+  precision: 3,
+})
+const short = (responseMs: number, rate: number): NodeSpec => ({
+  load: () => ({
+    responseMs,
+    rate,
+    inFlight: (rate * responseMs) / 1_000,
+    precision: 8 * rate,
+    persistence: 3 / (3 + rate),
+  }),
+})
+
+describe.each([0, 20, 150])('a burst with gaps of %i ms', (gapMs) => {
+  it.each<[title: string, nodes: NodeSpec[], expected: number[]]>([
+    ['on 2 nodes', times(2, {}), [8, 8]],
+    ['on 4 nodes', times(4, {}), times(4, 16)],
+    ['on 16 nodes', times(16, {}), times(16, 1)],
+    ['of busy channels', times(4, { isBusy: true, load: calls(75, 20) }), times(4, 4)],
+    ['beside short connections', times(4, short(0.5, 5)), times(4, 4)],
+    ['follows the capacities', [1, 3, 2, 7].map((capacity) => ({ capacity })), [2, 6, 4, 14]],
+    ['ignores noise', [ping(0.2), ping(9), { ...ping(1), rttMs: 3 }, {}], times(4, 4)],
+  ])('%s', (_title, nodes, expected) => {
+    const entries = SKEWED.filter((entry) => entry < nodes.length)
+    expect(
+      new EntryNodes(nodes).burst(
+        expected.reduce((sum, count) => sum + count),
+        gapMs,
+        entries,
+      ),
+    ).toEqual(expected)
+  })
+})
+
+it('a burst stays in its region', () => {
+  expect(new EntryNodes([{}, {}, { rttMs: 40 }]).burst(12, 2, [0, 0, 1])).toEqual([6, 6, 0])
+})
+
+it('a node that does not push gets its share', () => {
+  expect(new EntryNodes([{}, {}, {}, { isPushing: false }]).burst(16, 2, [0])).toEqual(times(4, 4))
+})
+
+it('a node at the average keeps a connection, although a peer has fewer', () => {
+  const cluster = new EntryNodes(times(3, {}))
+  for (const [member, count] of [2, 4, 0].entries()) cluster.add(member, count)
+  expect(cluster.burst(2, 0, [0])).toEqual([3, 4, 1])
+})
+
+it('load reports repair a lost push', () => {
+  const cluster = new EntryNodes(times(2, {}))
+  cluster.nodes[0]!.pushes.store(1, { open: 5 })
+  cluster.wait(3_000)
+  expect(cluster.burst(4, 0, [0])).toEqual([2, 2])
+})
+
+it.each<[title: string, nodes: NodeSpec[], rule: number]>([
+  ['an idle service', times(3, {}), RULE_CONNECTIONS],
+  ['small busy servers', times(3, short(60, 15)), RULE_REQUESTS],
+  ['no peer that pushes', [{}, { isPushing: false }], RULE_REPORTS],
+  ['many short requests', times(3, short(5, 500)), RULE_REPORTS],
+  ['a slow node', [ping(5), ping(5), ping(90)], RULE_REPORTS],
+  ['a hung node', [{}, {}, { load: () => ({ inFlight: 2, connections: 2 }) }], RULE_REPORTS],
+  ['a node far below its share', [{}, { load: () => ({ connections: 50 }) }], RULE_REPORTS],
+  ['browsers', times(3, { load: () => ({ inFlight: 0.5, rate: 10, connections: 6 }) }), RULE_REPORTS],
+  ['a busy region beside another', [short(60, 15), short(60, 15), { rttMs: 40 }], RULE_REPORTS],
+])('the rule for %s', (_title, nodes, rule) => {
+  expect(new EntryNodes(nodes).nodes[0]!.choice.fresh.rule).toBe(rule)
+})
+
+describe.each([false, true])('a node without clients gets its share of 28 channels (pushes: %s)', (isPushing) => {
+  it.each<[title: string, node: NodeSpec]>([
+    ['with short calls, 1 ms away', { isBusy: true, rttMs: 1, load: calls(5, 20) }],
+    ['that open between calls', { load: (count) => ({ ...calls(100, 3)(count), inFlight: 0.3 * count }) }],
+  ])('%s', (_title, node) => {
+    const fourth = new EntryNodes(times(4, { ...node, isPushing })).burst(28, 400, [0, 1, 2])[3]
+    expect(fourth).toBeGreaterThanOrEqual(isPushing ? 7 : 5)
+  })
+})
