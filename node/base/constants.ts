@@ -38,3 +38,6 @@ export const GARP_EVERY_MS = 5_000
 
 export const SERVICES_NOT_IN_FORCE =
   'the services in the file are not in force, because the cluster has a shared document; use dpr config apply'
+
+/** Maximum size of the flow table and of the translation table. */
+export const TABLE_ENTRIES_MAX = 16_777_216

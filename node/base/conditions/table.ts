@@ -622,6 +622,12 @@ export const RAISED_CONDITIONS = {
     'raise the limit, or free up space outside the state directory',
     { textAdvises: true, hasEvent: true },
   ),
+  'table-filling': warning(
+    'node',
+    'The flow table or the translation table is running out of space',
+    'raise `datapath.flowTableEntries` or `datapath.translationEntries` to the value in the message',
+    { textAdvises: true },
+  ),
   'file-unsaved': warning(
     'node',
     'A state file cannot be written',

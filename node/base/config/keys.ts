@@ -7,6 +7,7 @@
 import { z } from 'zod'
 import type { PortGuard } from '../../../datapath/host/plan.ts'
 import { POLICY_NAMES } from '../../../policy/types.ts'
+import { TABLE_ENTRIES_MAX } from '../constants.ts'
 import { namesSchema } from './dns-keys.ts'
 import { floatingIpsSchema } from './floating-ip-keys.ts'
 import { key, NOTES, type KeyNotes } from './key-notes.ts'
@@ -389,8 +390,11 @@ export const configSchema = a.section({
         is: 'eBPF datapath: where the programs attach, to traffic control (`tc`) or to the NIC driver (`xdp`)',
       }),
       device: key(a.interfaceName.default('dpr0'), { is: 'name of the TUN device that DPR creates' }),
-      flowTableEntries: key(a.integer(1_024, 16_777_216).default(1_048_576), {
-        is: 'maximum number of flow table entries',
+      flowTableEntries: key(a.integer(1_024, TABLE_ENTRIES_MAX).default(1_048_576), {
+        is: 'maximum number of flow table entries. `dpr init` and `dpr join` write a value that suits the host',
+      }),
+      translationEntries: key(a.integer(8_192, TABLE_ENTRIES_MAX).optional(), {
+        is: 'size of the translation table, rounded to a power of two. By default, it follows `flowTableEntries`',
       }),
       unprovenShare: key(a.real(0.01, 0.9).default(0.25), {
         is: 'maximum fraction of the flow table for half-open flows, which have sent only one packet',

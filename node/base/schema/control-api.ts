@@ -540,6 +540,18 @@ export interface StatusJson {
   overloadedForMs?: number | null
   /** Older daemons omit this field. */
   configuration?: ConfigurationJson
+  /** Up to 10 s old. Older daemons omit this field. */
+  memory?: MemoryJson | undefined
+}
+
+export interface MemoryJson {
+  /** The sum of the other fields. */
+  totalBytes: number
+  /** Resident memory of the daemon, without eBPF maps. */
+  daemonBytes: number
+  mapsBytes: number
+  /** The guard, the route watchdog and `wireguard-go`. */
+  helpersBytes: number
 }
 
 export interface ConfigurationJson {
