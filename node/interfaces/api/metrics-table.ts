@@ -633,7 +633,7 @@ export const RESPONSE_TIME = {
 export const LOOP_LATE = {
   name: 'dpr_control_loop_late_seconds',
   help:
-    'Delay of control loop iterations, which are due every 0.1 s. High values mean a CPU-starved or stalled ' +
+    'Delay of control loop iterations, which are due every 0.1 or 0.2 s. High values mean a CPU-starved or stalled ' +
     'process.',
   buckets: [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 5],
 } as const
