@@ -114,6 +114,8 @@ datapath:
   # auto | bpf | tun. auto uses the eBPF datapath if the host supports it, and otherwise the slower user-space TUN
   # datapath. dpr status and dpr doctor show which one is used and why.
   engine: ${datapath.engine}
+  # Size of the flow table, chosen for this host's memory. dpr status warns before it is full (docs/memory.md).
+  flowTableEntries: ${datapath.flowTableEntries}
 
 # above-average | ring | hash | router | local
 policy:

@@ -110,6 +110,7 @@ export const COUNTER_NAMES = [
   'sendsLost',
   'bypassRefused',
   'flowCapacity',
+  'protectedEntries',
   'unprovenEntries',
   'unprovenMax',
   'earlyFragments',
@@ -228,6 +229,7 @@ function readLimits(values: Float64Array): DatapathState['limits'] {
   const limit = (used: CounterName, max: CounterName) => ({ used: values[COUNTER[used]]!, max: values[COUNTER[max]]! })
   return {
     flowEntries: limit('flowEntries', 'flowCapacity'),
+    protectedEntries: limit('protectedEntries', 'flowCapacity'),
     unprovenEntries: limit('unprovenEntries', 'unprovenMax'),
     earlyFragments: limit('earlyFragments', 'earlyFragmentsMax'),
     heldPackets: limit('heldPackets', 'heldPacketsMax'),

@@ -70,7 +70,10 @@ export interface DatapathState {
   movedByMember: Int32Array
   /** Current usage and maximum of each limited resource. */
   readonly limits: Readonly<
-    Record<'flowEntries' | 'unprovenEntries' | 'earlyFragments' | 'heldPackets', { used: number; max: number }>
+    Record<
+      'flowEntries' | 'protectedEntries' | 'unprovenEntries' | 'earlyFragments' | 'heldPackets',
+      { used: number; max: number }
+    >
   >
   /**
    * The latest address conflict: another host announced a VIP that this node owns. Undefined if there has been none.

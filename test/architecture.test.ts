@@ -67,6 +67,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/prober': ['delivery'],
   'delivery/routes': ['delivery', 'evidence'],
   'delivery/service-slots': ['control', 'delivery', 'requests', 'roles', 'routing'],
+  'delivery/table-size': ['linux'],
   'delivery/translation-table': ['daemon', 'linux', 'wiring'],
   'host/dry-run': ['doctor'],
   'host/host-context': ['daemon', 'files'],

@@ -34,6 +34,7 @@ import { ensureOperatorKey, operatorKeyFileBeside } from '../operator-key.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { hasWebCheck, requireSiteHost, validateSiteHost } from '../site-host.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
+import { flowTableEntriesFor } from '../table-size.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
@@ -85,6 +86,7 @@ export default class Init extends Command {
     const newKeys = {
       load,
       privateAddress,
+      datapath: { ...given.datapath, flowTableEntries: flowTableEntriesFor() },
       tunnelNetwork: 'auto',
       keepStickyClients: true,
       probeAddresses: true,

@@ -102,6 +102,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ['steering', paint(status.steering === 'on' ? 'good' : 'bad', status.steering)],
     ['bypass', status.bypass.active ? 'on' : `off: ${status.bypass.reason ?? 'unknown'}`],
     ['workers', workers(status, paint)],
+    ...memoryRows(status),
     ...(status.encryption === null ? [] : [['encryption', encryption(status.encryption, paint)] as [string, string]]),
     ['membership', membership(status, paint)],
     ['cluster key', keys(status)],
@@ -152,6 +153,13 @@ function versionText({ version, pid, uptimeMs }: StatusJson, paint: Paint): stri
   // Compare only the prefix, because `VERSION` lacks the commit hash if this user cannot read the git directory.
   if (version.startsWith(VERSION)) return text
   return `${text}; ${paint('warning', `version ${VERSION} is installed: restart the daemon to use it`)}`
+}
+
+function memoryRows({ memory }: StatusJson): [string, string][] {
+  if (memory === undefined) return []
+  const sizes = [memory.totalBytes, memory.daemonBytes, memory.mapsBytes, memory.helpersBytes]
+  const [total, daemon, maps, helpers] = sizes.map((bytes) => Math.round(bytes / 2 ** 20))
+  return [['memory', `${total} MiB (daemon ${daemon}, eBPF maps ${maps}, helper processes ${helpers})`]]
 }
 
 /** Maximum number of VIP rows. With more VIPs, only those that are not on their preferred owner are listed. */

@@ -16,6 +16,7 @@ import {
 } from '../floating-ip-setup.ts'
 import { guessLocalAddress, guessPrivateAddress, guessRoutedAddress, readHostNetwork } from '../host-guesses.ts'
 import { hostKeys } from '../node-config.ts'
+import { flowTableEntriesFor } from '../table-size.ts'
 import { additionText, sharedSettings } from './shared-settings.ts'
 import type { TokenContent } from './token.ts'
 
@@ -45,6 +46,7 @@ export function joinedConfig(
     ...hostKeys(nodeAddress, { isNodeIpMode, needsIpv4 }, network),
     clusterKeyFile: keyFile,
     privateAddress: guessPrivateAddress(),
+    datapath: { flowTableEntries: flowTableEntriesFor() },
   }
   const ranges = [publishedRanges ?? []].flat().map(String)
   const detected = floating && floatingIpHostKeys(floating, { ...own, publishedRanges: ranges }, flags, network)

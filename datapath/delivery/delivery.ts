@@ -4,7 +4,7 @@
  * them with the host's addresses and interfaces. It reuses the previous daemon's eBPF maps if they exist.
  */
 import { randomBytes } from 'node:crypto'
-import { networkInterfaces, totalmem } from 'node:os'
+import { networkInterfaces } from 'node:os'
 import type { HostPlan } from '../host/plan.ts'
 import { createLink } from '../kernel/loader/bpf-link.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
@@ -21,16 +21,7 @@ import { PushTable } from '../requests/push-table.ts'
 import { RequestMeter } from '../requests/request-meter.ts'
 import { secondsOf } from './clock.ts'
 import { attachedMaps, attachFilter, attachFilters, isAttached } from './filters.ts'
-import {
-  DELIVERY,
-  DELIVERY_LAYOUT,
-  FAMILY,
-  LINK,
-  NAT_BUCKET,
-  NAT_WAYS,
-  OPEN_SECONDS,
-  UDP_SECONDS,
-} from './layout.generated.ts'
+import { DELIVERY, DELIVERY_LAYOUT, FAMILY, LINK, NAT_WAYS, OPEN_SECONDS, UDP_SECONDS } from './layout.generated.ts'
 import { catchUp, DELIVERY_1, layoutOf, migrate } from './migration.ts'
 import { CELLS, ServiceSlots } from './service-slots.ts'
 import { TranslationTable } from './translation-table.ts'
@@ -48,8 +39,6 @@ const PROGRAMS = [
   'dpr_vpn_out',
   'dpr_vpn_end',
 ] as const
-/** Maximum fraction of the host's memory used for the translation table: 24 MiB on a 4 GiB host. */
-const MEMORY_SHARE = 1 / 160
 const BUCKETS_MIN = 1_024
 /**
  * Capacity of the `aliases` eBPF map, which records IPv6 node IPs until the next reboot. Once it is full, flows to
@@ -131,7 +120,7 @@ export class Delivery {
     const kept = layout === undefined ? undefined : found
     const isOlder = kept !== undefined && layout !== DELIVERY_LAYOUT
     const reused = Object.values(kept ?? {}).filter(({ name }) => !isOlder || (name !== 'delivery' && name !== 'cells'))
-    const buckets = kept?.translations.entriesMax ?? bucketsFor(flows, totalmem())
+    const buckets = kept?.translations.entriesMax ?? bucketsFor(flows)
     try {
       this.#object = loadObject({
         path: 'delivery.bpf.o',
@@ -375,9 +364,8 @@ function familyAt(isIpv6: boolean): number {
 }
 
 /** Number of buckets in the translation table, a power of two. */
-function bucketsFor(flows: number, memoryBytes: number): number {
-  const affordable = (memoryBytes * MEMORY_SHARE) / NAT_BUCKET.bytes
-  return Math.max(BUCKETS_MIN, 2 ** Math.round(Math.log2(Math.min(flows / NAT_WAYS, affordable))))
+function bucketsFor(flows: number): number {
+  return Math.max(BUCKETS_MIN, 2 ** Math.round(Math.log2(flows / NAT_WAYS)))
 }
 
 /**

@@ -38,6 +38,10 @@ import {
 import { layoutOf } from './migration.ts'
 
 const KEY_BYTES = 8
+/** As in translations.h. */
+const PROTECTED_SECONDS = 600
+/** The hash is keyed, so any buckets are a fair sample. These give a quarter-full table to within 6 %. */
+const SAMPLE_BUCKETS = 128
 const ANCHOR_OFFSETS = Array.from({ length: FLOATING_IPS }, (_, i) => 4 * i)
 
 /** A local client's flow, with the addresses and ports that it has on `lo`. */
@@ -171,6 +175,30 @@ export class TranslationTable implements SocketTranslations {
     if (pointer < 0) return this.#find(client, ports, 0, destination) < 0 ? undefined : ports
     const servicePort = view.getUint16(pointer + TRANSLATION.otherService) || ports & 0xffff
     return ((view.getUint16(pointer + TRANSLATION.otherPort) << 16) | servicePort) >>> 0
+  }
+
+  /** Estimates how many entries no new flow may evict. Follows `eviction_rank` in translations.h. */
+  usage(): { used: number; max: number } | undefined {
+    if (this.#isClosed) return undefined
+    const { view } = this.#buckets
+    const now = this.#now
+    let count = 0
+    for (let bucket = 0; bucket < SAMPLE_BUCKETS * NAT_BUCKET.bytes; bucket += NAT_BUCKET.bytes) {
+      for (let way = 0; way < NAT_WAYS; way++) {
+        const key = bucket + NAT_BUCKET.keys + way * KEY_BYTES
+        if (view.getUint32(key) === 0) continue
+        const entry = bucket + NAT_BUCKET.entries + way * TRANSLATION.bytes
+        const flags = this.#flags(entry)
+        if ((flags & NAT_OPEN) === 0 || (flags & NAT_CLOSED) === NAT_CLOSED) continue
+        const isDirect =
+          (flags & (NAT_ALIAS | NAT_POINTER)) === 0 &&
+          view.getUint16(entry + TRANSLATION.otherPort) === view.getUint16(key + 4) &&
+          view.getUint16(entry + TRANSLATION.otherService) === 0
+        if (!isDirect && now - view.getUint32(entry + TRANSLATION.seen, true) < PROTECTED_SECONDS) count++
+      }
+    }
+    const buckets = Math.floor(view.byteLength / NAT_BUCKET.bytes)
+    return { used: (count * buckets) / SAMPLE_BUCKETS, max: buckets * NAT_WAYS }
   }
 
   /** Lists the TCP flows of local clients. Reads the whole table. */

@@ -358,6 +358,7 @@ export class ForwardingCore {
     this.#values[COUNTER.activeFlows] = this.#active.count(limit)
     this.#values[COUNTER.flowEntries] = this.flows.entries
     this.#values[COUNTER.flowCapacity] = this.flows.capacity
+    this.#values[COUNTER.protectedEntries] = this.flows.protected
     this.#values[COUNTER.unprovenEntries] = this.flows.unproven
     this.#values[COUNTER.unprovenMax] = this.flows.unprovenMax
     this.#values[COUNTER.halfOpenEvicted] = this.flows.evicted

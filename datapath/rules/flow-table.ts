@@ -11,6 +11,7 @@
  */
 import {
   ENDED,
+  FIN,
   FLOW_TIMEOUT_MS,
   FREE,
   HALF_OPEN,
@@ -46,6 +47,11 @@ export const OPENED_SPARED_MS = 60_000
  * after 1 and 3 s (RFC 6298). After such an eviction, new flows are placed by Maglev hash, which needs no entry.
  */
 export const EARLY_EVICTION_MS = 3_000
+/**
+ * Peers and the previous daemon report every closed flow as `FIN`, which cannot be evicted. Beyond this fraction of the
+ * table, such flows are added as `ENDED`, so that those of a larger or full table leave space for the open flows.
+ */
+const IMPORTED_FIN_SHARE = 1 / 8
 /** Maximum entries examined per `expire` call. Limits the pause in the packet loop. */
 const EXPIRE_BUDGET = 2_048
 /** Resolution of entry creation times. A 32-bit value wraps after 13 years. */
@@ -165,6 +171,21 @@ export class FlowTable {
   get unproven(): number {
     const count = this.#count
     return count[YOUNG]! + count[HALF_OPEN]! + count[UDP_YOUNG]! + count[UDP_UNCONFIRMED]!
+  }
+
+  /** Returns the state in which to add a flow of a peer or of the previous daemon. */
+  importedState(state: number): number {
+    return state === FIN && this.count(FIN) >= this.capacity * IMPORTED_FIN_SHARE ? ENDED : state
+  }
+
+  /** Number of closed entries that a new flow may evict. */
+  get closed(): number {
+    return this.#count[ENDED]! + this.#count[RST]!
+  }
+
+  /** Number of entries that a new flow cannot evict, or only at the risk of breaking an idle connection. */
+  get protected(): number {
+    return this.entries - this.unproven - this.closed - this.#count[STRAYED]!
   }
 
   /**

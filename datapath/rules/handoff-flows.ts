@@ -94,7 +94,7 @@ function takeOne(
     known < 0 &&
     isAnycastUdp &&
     flows.word === 'destination' &&
-    table.entries >= table.capacity * ANYCAST_IMPORT_SHARE
+    table.entries - table.closed >= table.capacity * ANYCAST_IMPORT_SHARE
   )
     return false
   if (known >= 0) {
@@ -134,7 +134,7 @@ function takeOne(
     published,
     ports,
     protocol,
-    isIdle ? flow.UDP_IDLE : state,
+    isIdle ? flow.UDP_IDLE : table.importedState(state),
     destination,
     generation,
     nowMs,

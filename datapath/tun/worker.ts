@@ -6,6 +6,7 @@
  * This file opens the thread's sockets and eBPF maps. packet-worker.ts does the work.
  */
 import { randomBytes } from 'node:crypto'
+import { flushCompileCache } from 'node:module'
 import { getHeapStatistics } from 'node:v8'
 import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import { HostError } from '../../system/errors.ts'
@@ -41,6 +42,9 @@ import type { ThreadSetup } from './worker-thread.ts'
 
 const SEND_BUFFER_BYTES = 8 * 1024 * 1024
 const POLLFD_BYTES = 8
+
+// Frees this thread's copy of the compiled code.
+flushCompileCache()
 
 const setup = workerData as ThreadSetup
 const nodeAddress = setup.links[0]!.address

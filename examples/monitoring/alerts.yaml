@@ -288,7 +288,7 @@ groups:
 
       - alert: DprFlowTableFull
         expr: >-
-          (dpr_engine_limit_used{of=~"flow_entries|unproven_entries"} / dpr_engine_limit_max)
+          (dpr_engine_limit_used{of=~"protected_entries|unproven_entries"} / dpr_engine_limit_max)
           * on (job, instance) group_left (name) dpr_build_info > 0.9
         for: 5m
         labels: { severity: warning }

@@ -38,6 +38,7 @@ import { DaemonConsole } from './console.ts'
 import type { ExitRequests } from '../host/process/exits.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
+import { TableWatch } from './table-watch.ts'
 import type { UndoList } from './undo-list.ts'
 import { withCode, type ConditionJson } from '../base/conditions/condition.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
@@ -61,13 +62,18 @@ export interface ServerSources {
 
 interface Sources extends ServerSources {
   tracker: ConditionTracker
+  tables: TableWatch
   overloadedSinceMs?: number | undefined
 }
 
 /** Starts the servers. @returns the metrics registry, which exists even without a TCP listener */
 export async function startServers(given: ServerSources): Promise<Metrics> {
   const tracker = new ConditionTracker((change, condition) => recordChange(given.eventLog, change, condition))
-  const sources = { ...given, tracker }
+  const tables = new TableWatch(() => ({
+    flow: given.parts.datapath.state().limits.protectedEntries,
+    translation: given.choice.transparent?.table.usage(),
+  }))
+  const sources = { ...given, tracker, tables }
   const { reloader, undo } = sources
   const { files, servers } = sources.host
   const metrics = makeMetrics(sources)
@@ -104,7 +110,7 @@ function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
   const { control } = sources.parts
   return queryRoutes({
     peers: () => peersJson(control.now()),
-    status: () => statusOf(sources),
+    status: () => ({ ...statusOf(sources), memory: memoryOf(sources) }),
     flows: flowQueries(sources),
     events: new EventQueries(sources.eventLog),
     metrics,
@@ -129,6 +135,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.roles.conditions,
     ...parts.gates.conditions,
     ...warnings.conditions,
+    ...sources.tables.conditions(host.clock.boottimeMs()),
     ...parts.health.conditions,
     ...parts.responses.conditions,
     ...(parts.deliveryWatch?.overrides.conditions ?? []),
@@ -186,6 +193,10 @@ function statusOf(sources: Sources): StatusJson {
     configuration: parts.documents.status(),
     overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs),
   }
+}
+
+function memoryOf({ host, parts: { mesh } }: Sources): StatusJson['memory'] {
+  return host.resources.memory(mesh?.status().by === 'wireguard-go' ? mesh.devices[0] : undefined)
 }
 
 function flowQueries({ host, parts, steering }: ServerSources): FlowQueries {
@@ -335,6 +346,7 @@ function makeMetrics(sources: Sources): Metrics {
     pushes: control.requests.pushes,
     handoff: { ...handoff.figures(), clientsAsked: parts.ender.sent.unverified },
     process: host.resources.figures(),
+    memory: memoryOf(sources),
     health: health.figures(),
     encryption: mesh?.status() ?? null,
     claims: failover.counts,

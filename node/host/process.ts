@@ -2,6 +2,7 @@
 import type { Environment } from '../base/config/config.ts'
 import type { Config } from '../base/config/keys.ts'
 import type { Logger } from '../base/log.ts'
+import type { MemoryJson } from '../base/schema/control-api.ts'
 import type { SingleInstance } from './process/single-instance.ts'
 import type { Supervisor } from './process/supervisor.ts'
 
@@ -52,6 +53,8 @@ export interface HostResources {
   readonly read: (directories: readonly string[]) => ResourceReading
   /** CPU time and memory, for metrics. */
   readonly figures: () => ProcessFigures
+  /** All memory of the node. Costly. @param wireguardDevice the device of `wireguard-go`, if that is in use */
+  readonly memory: (wireguardDevice: string | undefined) => MemoryJson | undefined
   readonly residentBytes: () => number
   /** Collects garbage, and returns the free pages to the kernel. */
   readonly releaseMemory: () => Promise<void>

@@ -2,8 +2,9 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import type { NetworkInterfaceInfo } from 'node:os'
 import { join } from 'node:path'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, onTestFinished, test } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
+import { flowTableEntriesFor } from '../../cli/table-size.ts'
 import { guessLocalAddress } from '../../cli/host-guesses.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
 import { obstaclesOf, servedServices, type NodeView } from '../../cli/join/serving.ts'
@@ -89,7 +90,24 @@ services:
     const [peer, own] = [parseConfig(HOST + text, 'h1'), configFrom(contentOf(text))]
     const { privateAddress, nodeAddressIpv6 } = own
     const gossip = { ...peer.gossip, seeds: ['10.1.0.1:7600'] }
-    expect(own).toEqual({ ...peer, name: 'h2', nodeAddress: '10.1.0.2', privateAddress, nodeAddressIpv6, gossip })
+    const datapath = { ...peer.datapath, flowTableEntries: flowTableEntriesFor() }
+    expect(own).toEqual({
+      ...peer,
+      name: 'h2',
+      nodeAddress: '10.1.0.2',
+      privateAddress,
+      nodeAddressIpv6,
+      gossip,
+      datapath,
+    })
+  })
+
+  test('has a flow table for the memory of this host', () => {
+    const { constrainedMemory } = process
+    onTestFinished(() => void Object.assign(process, { constrainedMemory }))
+    process.constrainedMemory = () => 2 ** 30
+    const config = configFrom(contentOf(`${RANGES + WEB}datapath: { flowTableEntries: 4096 }`))
+    expect(renderJoinedConfig(config)).toContain('  flowTableEntries: 65536\n')
   })
 
   test('has the comments of dpr init', () => {

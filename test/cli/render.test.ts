@@ -127,6 +127,13 @@ warning                    <warning>limit reached`,
     )
   })
 
+  test('shows the total memory and its parts', () => {
+    const memory = { totalBytes: 150 << 20, daemonBytes: 110 << 20, mapsBytes: 35 << 20, helpersBytes: 5 << 20 }
+    expect(renderStatus(status({ memory }), toned)).toMatch(
+      /^memory +150 MiB \(daemon 110, eBPF maps 35, helper processes 5\)$/mu,
+    )
+  })
+
   test.each<[name: string, path: Partial<PathJson>, text: string]>([
     ['mac', {}, 'path to h2                 mac, 0.12 ms (common segment)\n'],
     [

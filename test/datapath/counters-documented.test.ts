@@ -84,7 +84,7 @@ describe('counters, metrics and the reference', () => {
       const [name, label] = sample.split(' ')
       return name === 'dpr_packets_total' || name === 'dpr_engine_limit_used' ? [label!] : []
     })
-    expect(labels).toHaveLength(8 + 4)
+    expect(labels).toHaveLength(8 + 5)
     for (const label of labels) expect(reference).toContain(`\`${label}\``)
   })
 })

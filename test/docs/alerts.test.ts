@@ -48,8 +48,8 @@ const HEALTHY: Readonly<Record<string, Values>> = {
   'dpr_service_health{health="healthy",service="tcp/80"}': 1,
   dpr_load_ratio: 0.5,
   dpr_cluster_load_ratio: 0.5,
-  'dpr_engine_limit_used{of="flow_entries"}': 500,
-  'dpr_engine_limit_max{of="flow_entries"}': 1_000,
+  'dpr_engine_limit_used{of="protected_entries"}': 500,
+  'dpr_engine_limit_max{of="protected_entries"}': 1_000,
   dpr_packets_in_total: '0+60000x60',
   'dpr_packets_dropped_total{reason="overload"}': 0,
   'dpr_packets_dropped_total{reason="ip-ttl"}': '0+6000x60',
@@ -149,7 +149,7 @@ const CASES: readonly Case[] = [
       'h1 up': `1+0x${MINUTES - 4} 0+0x4`,
       'h1 dpr_load_ratio': 0.79,
       'all dpr_cluster_load_ratio': 0.5,
-      'h1 dpr_engine_limit_used{of="flow_entries"}': 890,
+      'h1 dpr_engine_limit_used{of="protected_entries"}': 890,
       'h1 dpr_packets_dropped_total{reason="overload"}': '0+500x60',
       'h1 dpr_start_time_seconds': `1000+0x${MINUTES - 10} 2000 3000 4000+0x10`,
       'h1 dpr_gossip_events_total{event="stalls"}': `0+0x${MINUTES - 20} 20+0x20`,
@@ -370,8 +370,10 @@ const CASES: readonly Case[] = [
   },
   {
     is: 'the flow table is nearly full',
-    when: { 'h2 dpr_engine_limit_used{of="flow_entries"}': 950 },
-    fires: [['DprFlowTableFull', at('h2', { of: 'flow_entries' }), 'h2: the flow table is 95% full (flow_entries)']],
+    when: { 'h2 dpr_engine_limit_used{of="protected_entries"}': 950 },
+    fires: [
+      ['DprFlowTableFull', at('h2', { of: 'protected_entries' }), 'h2: the flow table is 95% full (protected_entries)'],
+    ],
   },
   {
     is: 'an address has a critical condition without an alert of its own',

@@ -75,6 +75,8 @@ it('a restart loses no packets', async () => {
   await start('h1')
   await isWhole()
   expect(await kept.sentAgain(), 'one daemon').toEqual({})
+  const mapsBytes = async (): Promise<number> => (await lab.status('h1')).memory!.mapsBytes
+  const mapsBytesBefore = await mapsBytes()
   // The maps of h1 are none that the next daemon would make: it takes the flows from there.
   writeConfig(lab, 'h1', lab.paths('h1').config, { datapath: { engine: 'bpf', flowTableEntries: 2_000 } })
   await restart('h1')
@@ -88,6 +90,7 @@ it('a restart loses no packets', async () => {
   await Promise.all(HOSTS.map(restart))
   await isWhole()
   expect(await kept.sentAgain(), 'all daemons at once').toEqual({})
+  expect(await mapsBytes(), 'the smaller maps').toBeLessThan(mapsBytesBefore)
 })
 
 it('a crash loses no packets, except on a VIP that fails over', async () => {

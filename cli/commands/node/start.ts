@@ -1,4 +1,5 @@
 /** `dpr node start`: runs the daemon in the foreground. */
+import { flushCompileCache } from 'node:module'
 import { Command, Flags } from '@oclif/core'
 import type { ConfigFile } from '../../../node/base/config/keys.ts'
 import type { EarlyStart } from '../../../node/daemon/early-start.ts'
@@ -61,6 +62,8 @@ export default class NodeStart extends Command {
     )
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
     const { linuxHost } = await import('../../../node/host/linux/linux-host.ts')
+    // Node.js keeps a copy of all compiled code in memory until it has written the compile cache.
+    flushCompileCache()
     const source = { path: file, read }
     const code = await runDaemon(linuxHost(host), config, source, isSupervised(process.env, flags.supervised), early)
     // Exit explicitly, because libp2p leaves a timer running. Waiting for the timer would delay a restart by a second.

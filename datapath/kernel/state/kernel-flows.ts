@@ -409,7 +409,7 @@ function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boo
   const hash = flows.hashOf(client, published, ports, protocol)
   const generation = wholeGeneration(found.generation, routing.generation[destination] ?? 0)
   const seenMs = timeOf(found.seen, nowMs)
-  const state = stateOf(found, nowMs)
+  const state = flows.importedState(stateOf(found, nowMs))
   const entry = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
   if (entry < 0) return false
   if (protocol === PROTOCOL_TCP) {

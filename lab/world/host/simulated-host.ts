@@ -31,6 +31,7 @@ const RESOURCES: HostResources = {
     externalBytes: 0,
     startedSeconds: 0,
   }),
+  memory: () => undefined,
   residentBytes: () => 0,
   releaseMemory: async () => undefined,
   releaseProgramPages: async () => undefined,

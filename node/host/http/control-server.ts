@@ -97,6 +97,7 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
     connectionTimeout: REQUEST_MS_MAX,
     keepAliveTimeout: IDLE_MS_MAX,
     forceCloseConnections: true,
+    schemaController: { compilersFactory: { buildValidator: noSchemas, buildSerializer: noSchemas } },
     http: { maxHeaderSize: HEADER_BYTES_MAX, headersTimeout: REQUEST_MS_MAX, connectionsCheckingInterval: IDLE_MS_MAX },
   })
   app.server.maxConnections = CONNECTIONS_MAX
@@ -240,4 +241,9 @@ function statsOf(path: string): BigIntStats | undefined {
   } catch {
     return undefined
   }
+}
+
+/** Keeps Fastify from loading its JSON Schema compilers, which take memory and which no route uses. */
+function noSchemas(): never {
+  throw new Error('routes validate their own input, and must not have a Fastify schema')
 }

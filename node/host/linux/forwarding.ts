@@ -4,6 +4,7 @@
  * `datapath.engine: auto` selects eBPF unless the configuration needs a TUN-only feature or the host cannot load the
  * programs. The reason for a fallback appears in the log, `dpr status` and `dpr doctor`.
  */
+import { translationEntriesFor } from '../../../datapath/delivery/table-size.ts'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { createHostSetup } from '../../../datapath/host/host-setup.ts'
 import { createKernelArpFallback } from '../../../datapath/host/interfaces.ts'
@@ -31,12 +32,6 @@ import type { DatapathChoice, Forwarding, DatapathRequest } from '../forwarding.
 import { workersOf } from '../links/host-table.ts'
 import { localRoutesOf } from '../links/local-routes.ts'
 import { accessTable } from './access-table.ts'
-
-/**
- * Size of the address translation table on a node whose clients connect only to VIPs. The table can be small, because
- * the node translates only flows that peers redirect from their node IPs.
- */
-const VIP_TRANSLATIONS = 65_536
 
 interface ClassifierChoice {
   /** The loaded eBPF programs that classify packets ahead of the packet thread. */
@@ -113,7 +108,7 @@ function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | 
     const mayTranslateAll = isNodeIp || Object.keys(anchors).length > 0
     const delivery = new Delivery(
       interfaces,
-      Math.min(datapath.flowTableEntries, mayTranslateAll ? Infinity : VIP_TRANSLATIONS),
+      datapath.translationEntries ?? translationEntriesFor(datapath.flowTableEntries, mayTranslateAll),
     )
     delivery.table.setAnchors(anchors)
     return delivery

@@ -6,15 +6,19 @@ import { releaseProgramPages } from '../../../system/linux/program-pages.ts'
 import { errnoOf } from '../../base/errors.ts'
 import type { HostResources, ResourceReading, ProcessFigures } from '../process.ts'
 import { raisePriority } from '../process/priority.ts'
+import { MemoryUse } from './memory-use.ts'
 
 const MICROSECONDS = 1e-6
 /** V8 frees dead array buffers on a background thread after a collection. */
 const SWEEP_MS = 1_000
 
+const memoryUse = new MemoryUse()
+
 export const linuxResources: HostResources = {
   raisePriority,
   read: readResources,
   figures: processFigures,
+  memory: (wireguardDevice) => memoryUse.read(wireguardDevice),
   residentBytes: () => process.memoryUsage.rss(),
   releaseMemory,
   releaseProgramPages,

@@ -7,7 +7,7 @@ import type { DatapathState } from '../../../datapath/datapath.ts'
 import type { NeighbourCounters } from '../../../datapath/paths/neighbours.ts'
 import type { HealthFigures } from '../../features/health/checks/health-watch.ts'
 import type { ClusterFigures } from '../../features/members/cluster.ts'
-import type { EncryptionJson } from '../../base/schema/control-api.ts'
+import type { EncryptionJson, MemoryJson } from '../../base/schema/control-api.ts'
 import type { ProcessFigures } from '../../host/process.ts'
 import type { Health } from '../../state/services/service.ts'
 import type { FailoverCounts } from '../../features/ownership/vips/failover.ts'
@@ -43,6 +43,7 @@ export interface MetricSource extends ClusterFigures {
   providerCalls?: Record<string, Record<string, number>> | undefined
   names: NamesFigures
   process: ProcessFigures
+  memory?: MemoryJson | undefined
   health: HealthFigures
   /** Encryption state; null if encryption is off. */
   encryption: EncryptionJson | null
@@ -66,6 +67,7 @@ export interface MetricRow {
 type Limits = DatapathState['limits']
 const LIMITS: Readonly<Record<keyof Limits, string>> = {
   flowEntries: 'flow_entries',
+  protectedEntries: 'protected_entries',
   unprovenEntries: 'unproven_entries',
   earlyFragments: 'early_fragments',
   heldPackets: 'held_packets',
@@ -152,6 +154,13 @@ export const METRIC_GROUPS = {
     gauge('process_resident_memory_bytes', 'Resident memory of the daemon process.', [], (s) => [
       [s.process.residentBytes],
     ]),
+    gauge(
+      'memory_bytes',
+      'Memory of the `daemon`, its eBPF `maps` and its `helpers`. The sum is the total.',
+      ['part'],
+      ({ memory }) =>
+        memory ? (['daemon', 'maps', 'helpers'] as const).map((part) => [memory[`${part}Bytes`], part]) : [],
+    ),
     gauge(
       'process_heap_bytes',
       'JavaScript heap size of the main thread. `external` is memory that the thread holds outside the heap.',

@@ -94,6 +94,22 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(departs(reply(OWN, data))).toEqual(reply(ALIAS, data))
   })
 
+  it('counts only open redirected connections as the usage of the table', () => {
+    const usedAfter = (address: string, flags: string): number => {
+      const [send, firstPort] = address === OWN ? [direct, 10_000] : [redirected, 20_000]
+      for (let port = firstPort; port < firstPort + 1_000; port++) {
+        send(request(address, { sourcePort: port, flags }))
+        departs(reply(OWN, { destinationPort: port, flags: flags === 'S' ? 'SA' : flags }))
+      }
+      return delivery.table.usage()!.used
+    }
+    expect(delivery.table.usage()).toEqual({ used: 0, max: 8_192 })
+    expect([usedAfter(OWN, 'S'), usedAfter(OWN, 'A'), usedAfter(ALIAS, 'S')]).toEqual([0, 0, 0])
+    // The standard deviation of the estimate is 84.
+    expect(Math.abs(usedAfter(ALIAS, 'A') - 1_000)).toBeLessThan(600)
+    expect(usedAfter(ALIAS, 'FA')).toBe(0)
+  })
+
   function override(action: OverrideAction, client = CLIENT): void {
     const slot = delivery.slots.slotOf({ protocol: 'tcp', port: 80 })
     const clients = `${text(client)}/${family === 4 ? 32 : 128}`

@@ -35,6 +35,21 @@ function find(flows: flow.FlowTable, n: number): number {
 }
 
 describe('flow table', () => {
+  it('takes all open flows from a larger table that is full of closed ones', () => {
+    const { flows } = table(1_024)
+    for (let n = 0; n < 8_000; n++)
+      insert(flows, n, flows.importedState(n % 10 === 0 ? flow.ESTABLISHED : flow.FIN), 1, 0)
+    expect(flows.count(flow.ESTABLISHED)).toBe(800)
+    expect(flows.isFull(0)).toBe(false)
+  })
+
+  it('does not count evictable entries as protected', () => {
+    const { flows } = table(64)
+    const states = [flow.YOUNG, flow.UDP_UNCONFIRMED, flow.ENDED, flow.RST, flow.STRAYED, flow.OPENED, flow.FIN]
+    const counts = states.map((state, n) => insert(flows, n, state, 1, 0) >= 0 && flows.protected)
+    expect(counts).toEqual([0, 0, 0, 0, 0, 1, 2])
+  })
+
   it('matches a reference map over 30,000 random operations', { tags: 'long' }, () => {
     const seed = 20_261_122
     const random = mulberry32(seed)
