@@ -135,6 +135,13 @@ export class RequestMeter {
     }
   }
 
+  /** Returns a number that changes with each SYN and response of a local service; undefined if they are not counted. */
+  activityOf(service: string): number | undefined {
+    if (this.isClosed || this.#words[METER.isFlooded / 4] !== 0) return undefined
+    for (const counters of this.#services.values()) if (counters.name === service) return counters.activity
+    return undefined
+  }
+
   /** Turns the meter off, because the eBPF programs may outlive the daemon. */
   close(): void {
     this.#words[METER.isOn / 4] = 0

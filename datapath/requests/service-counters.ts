@@ -94,6 +94,10 @@ export class ServiceCounters {
     return this.#word(SERVICE_TIMES.answered)
   }
 
+  get activity(): number {
+    return this.#word(SERVICE_TIMES.opened) + this.#word(SERVICE_TIMES.responses) + this.#word(SERVICE_TIMES.localSyns)
+  }
+
   /** @returns undefined if nothing has changed and the service has no connections */
   read(now: number): ServiceReading | undefined {
     // Timestamps wrap around, so advance the last-response time of a long-idle service.

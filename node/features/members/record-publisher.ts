@@ -94,6 +94,12 @@ export class RecordPublisher {
     }))
   }
 
+  /** Whether this node is serving, and neither it nor the service is drained. */
+  serves(service: string): boolean {
+    const { paused = [], withdrawn = [] } = this.#own.drainedServices ?? {}
+    return this.standing.serves && !paused.includes(service) && !withdrawn.includes(service)
+  }
+
   /** Socket filter for the accepted addresses; undefined while the node is not serving. */
   get scope(): SocketScope | undefined {
     return this.#scope

@@ -15,6 +15,7 @@
 #include "local-replies.h"
 #include "local-screening.h"
 #include "redirect-back.h"
+#include "request-table.h"
 #include "routed-clients.h"
 
 inline_always int reset_local_client(struct __sk_buff *skb, const struct packet *packet)
@@ -109,6 +110,15 @@ verified_once int send_local_client(struct __sk_buff *skb, __u32 destination)
 	return is_peer(destination) ? forward_local_client(skb, destination) : send_to_owner(skb, packet, route);
 }
 
+/* Shows the health checks that the service has clients. A lost update does no harm. */
+inline_always void count_local_syn(const struct packet *packet)
+{
+	struct meter *m = meter_for(packet);
+
+	if (m)
+		m->services[metered_service(m, packet)].local_syns++;
+}
+
 /* Gives a local client's packet to the local server. Returns the tc action. */
 verified_once int deliver_local_client(struct __sk_buff *skb, int keeps_source)
 {
@@ -118,6 +128,8 @@ verified_once int deliver_local_client(struct __sk_buff *skb, int keeps_source)
 
 	if (!d || !packet)
 		return TC_ACT_UNSPEC;
+	if (is_syn(packet) && skb->priority != CHECK_PRIORITY)
+		count_local_syn(packet);
 	gate = packet->has_service && packet->content == WHOLE_HEADER ? gate_of(d, packet) : NULL;
 	if (skb->priority != CHECK_PRIORITY && is_shut(d, gate, packet))
 		return reset_local_client(skb, packet);

@@ -136,13 +136,14 @@ struct service_times {
 	__u32 opened; /* local connections */
 	__u32 closed; /* of those, the ones seen to close */
 	__u32 brief; /* of those, the ones that had not lasted */
+	__u32 local_syns; /* from this host's own clients, whose flows are not metered */
 	__u32 framed; /* responses over HTTP/2 or QUIC, where one packet may carry several requests */
 	__u32 overlapped; /* responses on multiplexed flows, which are not timed */
 	__u32 late; /* HTTP/2 responses that followed another response to the same client packet */
 	__u32 late_time; /* the sum of their times */
 	__u32 greets; /* positive if the server recently spoke first */
-	__u32 is_http2;
-	__u32 is_quic;
+	__u16 is_http2;
+	__u16 is_quic;
 	__u32 sends_tickets; /* positive if the server recently sent a pair of session tickets */
 	__u32 bins[TIME_BINS + OVERTAKEN_BINS];
 };
