@@ -18,8 +18,11 @@ import {
   NetlinkDump,
   NLA_TYPE_MASK,
   NLM_F_DUMP,
+  query,
+  readResponses,
   u16le,
   u32le,
+  withSocket,
   type MessageHandler,
 } from '../linux/netlink.ts'
 import { diagHeader, INET_DIAG_MSG_BYTES, SOCK_DIAG_BY_FAMILY } from './sock-diag.ts'
@@ -35,6 +38,8 @@ const LISTENING = { tcp: TCP_LISTEN, udp: TCP_CLOSE } as const
 const NUMBERS = { tcp: 6, udp: 17 } as const
 /** Index of `lo`. A socket bound to this device receives no external traffic. */
 const LOOPBACK_IFINDEX = 1
+/** Enough for about 500 listeners. */
+const FEW_DATAGRAMS = 4
 
 interface Port {
   /** Whether a socket is bound to the wildcard address of the family. */
@@ -126,12 +131,14 @@ export class ListenerTable {
   /** Adds the listeners that sock_diag reports. @returns false if the kernel does not support sock_diag */
   async #readDiag(protocol: Protocol, listeners: Listeners, suffices: () => boolean): Promise<boolean> {
     for (const family of [libc.AF_INET, libc.AF_INET6]) {
-      const isOffered = await this.#dump.run({
-        request: (sequence) => listenerRequest(family, protocol, sequence),
-        take: takeListeners(protocol, listeners),
-        // No reset is needed, because adding a listener twice is harmless.
-        again: () => undefined,
-      })
+      const isOffered =
+        (protocol === 'tcp' && readFewTcpListeners(family, listeners)) ||
+        (await this.#dump.run({
+          request: (sequence) => listenerRequest(family, protocol, sequence),
+          take: takeListeners(protocol, listeners),
+          // No reset is needed, because adding a listener twice is harmless.
+          again: () => undefined,
+        }))
       // A kernel without IPv6 is not an error; it just has no IPv6 sockets.
       if (!isOffered && family === libc.AF_INET) return false
       if (suffices()) break
@@ -143,6 +150,26 @@ export class ListenerTable {
   close(): void {
     this.#dump.close()
   }
+}
+
+/**
+ * Lists TCP listeners on this thread. They have their own small hash table, which costs less to walk than the wake-ups
+ * of the thread pool.
+ * @returns false if the list may be incomplete
+ */
+function readFewTcpListeners(family: number, listeners: Listeners): boolean {
+  const messages: Parameters<MessageHandler>[] = []
+  const request = (sequence: number) => listenerRequest(family, 'tcp', sequence)
+  const dump = withSocket(libc.NETLINK_SOCK_DIAG, [], (fd) =>
+    query(fd, request, FEW_DATAGRAMS, ({ buffer, byteOffset }, length, progress) => {
+      const bytes = new Uint8Array(buffer, byteOffset, length).slice()
+      readResponses(bytes, 0, length, progress, (...message) => messages.push(message) > 0)
+    }),
+  )
+  if (dump?.done !== true || dump.errno !== 0 || dump.interrupted) return false
+  const take = takeListeners('tcp', listeners)
+  for (const message of messages) take(...message)
+  return true
 }
 
 function failure(why: string): HostError {

@@ -3,6 +3,7 @@
  * servers in containers are found through conntrack and listed like host sockets. A list consists of a few typed
  * arrays, so it is fast to build and can be transferred to the packet thread without copying.
  */
+import { ipNumber } from '../ip/ip-text.ts'
 import { isHairpinAddress } from '../ip/hairpin-address.ts'
 
 /** TCP socket states, fixed by the kernel ABI (include/net/tcp_states.h). */
@@ -171,6 +172,16 @@ export function isLoopbackSocket({ own, nodeIps }: LocalSockets, client: number,
   return isCheckSocket(own, client, published) || (nodeIps?.includes(client) === true && own?.has(client) !== true)
 }
 
+/** The source address and ports of the connections that this thread's health checks keep open. */
+const keptChecks = new Set<string>()
+
+/** Leaves a health check's connection out of all lists, until the returned function is called. */
+export function hideCheckConnection(address: string, clientPort: number, port: number): () => void {
+  const key = `${ipNumber(address)} ${clientPort} ${port}`
+  keptChecks.add(key)
+  return () => void keptChecks.delete(key)
+}
+
 /** Builds a socket list. Ignores sockets that are out of scope or not in `LISTED_STATES`. */
 export class SocketList {
   readonly scope: SocketScope
@@ -194,6 +205,7 @@ export class SocketList {
   add(client: number, clientPort: number, address: number, publishedPort: number, state: number): void {
     const shown = state === TCP_NEW_SYN_RECV ? TCP_SYN_RECV : state
     if (shown > 31 || ((LISTED_STATES >>> shown) & 1) === 0 || !this.scope.has(address, publishedPort)) return
+    if (client === address && keptChecks.has(`${client} ${clientPort} ${publishedPort}`)) return
     const wire = this.scope.translated.includes(address)
       ? this.scope.translations!.onWire(client, (clientPort << 16) | publishedPort, shown, address)
       : undefined

@@ -25,7 +25,7 @@ const SHARED: {
   checkKeys: {
     type: true, port: true, halfOpen: true, path: true, host: true, learn: true, statuses: true, intervalMs: true,
     timeoutMs: true, rise: true, fall: true, insecure: true, send: true, sendHex: true, expect: true, expectHex: true,
-    ca: false, command: false, args: false,
+    reuse: true, ca: false, command: false, args: false,
   },
   checkTypes: { tcp: true, web: true, http: true, https: true, udp: true, dns: true, program: false, missing: false },
 }

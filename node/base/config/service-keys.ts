@@ -45,6 +45,10 @@ export const checkSchema = a.section({
     otherwise: '`false`, which only warns; `dpr init` writes `true`',
     is: '`web`: also fail if the server no longer gives its normal response while a peer still does, or after a deploy',
   }),
+  reuse: key(a.flag.optional(), {
+    otherwise: '`false`; `dpr init` writes `true` for TLS ports',
+    is: '`web`: while the service has no clients on this node, reuse a TLS connection or session for up to 15 s',
+  }),
   statuses: key(
     a
       .list('list of 100 to 599', a.integer(100, 599), '[200, 204]')

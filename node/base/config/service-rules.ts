@@ -238,6 +238,7 @@ const CHECK_KEYS = [
   { key: 'path', types: ['web', 'http', 'https'] },
   { key: 'host', types: ['web', 'http', 'https', 'dns'] },
   { key: 'learn', types: ['web'] },
+  { key: 'reuse', types: ['web'] },
   { key: 'statuses', types: ['http', 'https'] },
   { key: 'insecure', types: ['https'] },
   { key: 'ca', types: ['https'] },

@@ -63,6 +63,8 @@ export function wireHealth(wiring: Wiring, core: Core) {
         (one) => one !== self && one.status === 'alive' && backends?.get(one.index)?.health === 'healthy',
       )
     },
+    // The server of a drained service is probably about to be replaced.
+    activityOf: (name) => (record.serves(name) ? choice.delivery?.meter.activityOf(name) : undefined),
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
     nodeIpv6,
     udpTraffic: choice.delivery && {

@@ -46,6 +46,8 @@ export interface CheckSpec {
   readonly host?: string | undefined
   /** Whether a `web` check fails if the response is no longer the normal one. */
   readonly learn?: boolean | undefined
+  /** Whether a `web` check may reuse a TLS connection or session. The scheduler clears it for runs that must not. */
+  readonly reuse?: boolean | undefined
   /** HTTP status codes that pass. Defaults to 200 to 399. */
   readonly statuses?: readonly number[] | undefined
   readonly intervalMs: number
@@ -67,6 +69,9 @@ export interface CheckSpec {
   /** Increases when a check is created or restarted. A run reuses no request that began before its generation. */
   readonly generation?: number
 }
+
+/** A check with `reuse` relies on a full TLS handshake for this long. */
+export const HANDSHAKE_EVERY_MS = 15_000
 
 export const ADDRESS_MISSING: CheckResult = { outcome: 'failed', why: 'the address is not configured on this host' }
 

@@ -28,7 +28,12 @@ const PENDING = new Set(['EINPROGRESS', 'EALREADY'])
 /** Poll interval, far below the delay of the ACK. Over loopback, the response is there at the first poll. */
 const POLL_MS = 10
 
-const ERRNO_NAMES = Object.entries(constants.errno)
+/** Reversed, so that EAGAIN replaces its alias EWOULDBLOCK. */
+const ERRNO_NAMES = new Map(
+  Object.entries(constants.errno)
+    .toReversed()
+    .map(([name, number]) => [number, name]),
+)
 
 const memory = new libc.NativeMemory(ADDRESS_BYTES)
 
@@ -39,7 +44,7 @@ export async function halfOpenCheck(
   port: number,
   signal?: AbortSignal,
 ): Promise<CheckResult> {
-  const fd = libc.socket(familyOf(address), SOCK_STREAM | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
+  const fd = openTcpSocket(address)
   if (fd < 0) return verdictOnErrno(errnoName())
   try {
     if (localAddress !== undefined) markLocal(fd)
@@ -63,6 +68,10 @@ export async function halfOpenCheck(
   } finally {
     libc.close(fd)
   }
+}
+
+export function openTcpSocket(address: string): number {
+  return libc.socket(familyOf(address), SOCK_STREAM | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
 }
 
 function setOptions(fd: number): boolean {
@@ -89,9 +98,9 @@ export function socketAddress(address: string, port: number): number {
   return memory.address
 }
 
-function errnoName(): string {
+export function errnoName(): string {
   const number = libc.errno()
-  return ERRNO_NAMES.find(([, value]) => value === number)?.[0] ?? `error ${number}`
+  return ERRNO_NAMES.get(number) ?? `error ${number}`
 }
 
 function verdictOnErrno(code: string): CheckResult {

@@ -35,8 +35,6 @@ export interface Get {
    * An exception fails the request.
    */
   onSecure?: (socket: TLSSocket) => void
-  /** Called when the status and the headers have arrived. */
-  onHead?: (head: IncomingMessage) => void
 }
 
 export interface HttpResponse {
@@ -92,12 +90,10 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
       }),
     )
     request.on('upgrade', (head, socket) => {
-      get.onHead?.(head)
       socket.destroy()
       end({ status: head.statusCode ?? 0, body: Buffer.alloc(0), cut: true })
     })
     request.on('response', (response: IncomingMessage) => {
-      get.onHead?.(response)
       const status = response.statusCode ?? 0
       const chunks: Buffer[] = []
       let bytes = 0
@@ -113,7 +109,7 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
   })
 }
 
-function contextFor(ca: string | undefined): SecureContext {
+export function contextFor(ca: string | undefined): SecureContext {
   if (contexts.size > CONTEXTS_MAX) contexts.clear()
   if (!contexts.has(ca)) contexts.set(ca, createSecureContext({ ca }))
   return contexts.get(ca)!

@@ -3,28 +3,31 @@
  * or a 5xx status. Any other response passes, even if it is not HTTP. docs/design/placement.md gives the reasons.
  * A passed result also describes the response, in terms that stay the same while the server does.
  */
-import type { IncomingMessage } from 'node:http'
+import { setMaxListeners } from 'node:events'
 import { isIP } from 'node:net'
-import type { TLSSocket } from 'node:tls'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { WEB_PORTS } from '../../base/config/ports.ts'
-import { errnoOf } from '../../base/errors.ts'
-import { httpGet, hostHeader, nameIn, type Get } from './http-get.ts'
+import { hostHeader, nameIn } from './http-get.ts'
 import {
   connectCheck,
-  connectVerdict,
   timedOut,
   type CheckSpec,
   type CheckResult,
   type ServerCertificate,
   type WebResponse,
 } from './check-basics.ts'
-import { readCertificate } from './server-certificate.ts'
+import { polledGet } from './polled-get.ts'
+import type { Head } from './response-reader.ts'
+import { TlsReuse } from './tls-reuse.ts'
+import { WebConnection, type WebReply, type WebRequest } from './web-connection.ts'
 
 const REDIRECTS_MAX = 3
 /** 5xx statuses that pass the check, because a working server sends them for a request that it does not support. */
 const UNSUPPORTED = [501, 505]
-const BODY_BYTES_MAX = 65_536
+/** A target whose check is overdue by this time belongs to a removed service or address. */
+const UNUSED_MS = 120_000
+/** Polling for a slower response would cost more than it saves. */
+const FAST_MS = 8
 /** The timeout is at least this multiple of the slowest recent response time, capped at `TIMEOUT_MS_MAX`. */
 const TIMEOUT_FACTOR = 4
 const RESPONSE_TIMES_KEPT = 5
@@ -56,11 +59,13 @@ interface Target {
   readonly host: string
   /** Whether `host` is a name rather than an address. */
   readonly isNamed: boolean
+  readonly reuse: TlsReuse
+  expiresMs: number
   generation: number
   responseTimesMs: number[]
   running?: Promise<CheckResult> | undefined
-  /** Cached result, reused instead of a new request until `untilMs`. */
-  last?: { result: CheckResult; untilMs: number } | undefined
+  /** Cached result, reused instead of a new request until `untilMs`. `isSteady`: it repeats a passing status. */
+  last?: { result: CheckResult; untilMs: number; isSteady: boolean } | undefined
   /** The latest response, and the number of consecutive requests that got it. */
   streak?: { response: string; count: number }
   /** Whether a request that has timed out is still open. */
@@ -83,8 +88,11 @@ export class WebCheck {
   readonly #targets = new Map<string, Target>()
   /** A DNS name from the certificate on each TLS port. It selects the virtual host if no name is configured. */
   readonly #certificateNames = new Map<number, string>()
+  #prunedMs = 0
 
   constructor(options: WebCheckOptions) {
+    // Each open connection listens to the signal.
+    setMaxListeners(0, options.signal)
     this.#options = { now: () => performance.now(), schemeOf, ...options }
   }
 
@@ -94,6 +102,7 @@ export class WebCheck {
    */
   async run(spec: CheckSpec, hairpin: HairpinAddresses, port: number, signal: AbortSignal): Promise<CheckResult> {
     const target = this.#target(spec, hairpin, port)
+    if (!mayReuse(spec, target)) target.reuse.release()
     const { last } = target
     if (last === undefined || this.#options.now() >= last.untilMs) {
       target.running ??= this.#request(spec, target)
@@ -110,11 +119,20 @@ export class WebCheck {
     const isNamed = isIP(nameIn(host)) === 0
     // Several services may check different virtual hosts on one check port.
     const key = `${hairpin.address} ${port} ${spec.path} ${isNamed || spec.port !== undefined ? host : ''}`
-    const fresh: Target = { way: hairpin, port, host, isNamed, generation, responseTimesMs: [], hasStraggler: false }
-    const target = this.#targets.get(key) ?? fresh
+    const target = this.#targets.get(key) ?? newTarget({ way: hairpin, port, host, isNamed, generation })
     if (generation > target.generation) Object.assign(target, { generation, running: undefined, last: undefined })
     this.#targets.set(key, target)
+    const nowMs = this.#options.now()
+    target.expiresMs = Math.max(target.expiresMs, nowMs + 2 * spec.intervalMs + UNUSED_MS)
+    if (nowMs - this.#prunedMs >= UNUSED_MS) this.#prune(nowMs)
     return target
+  }
+
+  #prune(nowMs: number): void {
+    this.#prunedMs = nowMs
+    for (const [key, { expiresMs }] of this.#targets) if (nowMs > expiresMs) this.#targets.delete(key)
+    const ports = new Set(this.#targets.values().map(({ port }) => port))
+    for (const port of this.#certificateNames.keys()) if (!ports.has(port)) this.#certificateNames.delete(port)
   }
 
   async #request(spec: CheckSpec, target: Target): Promise<CheckResult> {
@@ -131,7 +149,9 @@ export class WebCheck {
       result.outcome === 'passed' && countStreak(target, result.response) >= Math.max(spec.rise, spec.fall)
     const restMs = isSettled && times.length > 0 ? REST_FACTOR * Math.min(...times.slice(-2)) : 0
     const untilMs = startedMs + Math.max(SHARED_PART * spec.intervalMs, Math.min(restMs, REST_MS_MAX))
-    target.last = result.outcome === 'passed' || result.outcome === 'failed' ? { result, untilMs } : undefined
+    const isSteady = isSettled && result.outcome === 'passed' && typeof result.response?.status === 'number'
+    if (!isSteady) target.reuse.release()
+    target.last = result.outcome === 'passed' || result.outcome === 'failed' ? { result, untilMs, isSteady } : undefined
     target.running = undefined
     return result
   }
@@ -166,8 +186,8 @@ export class WebCheck {
 
   /** Requests the page, and follows redirects within the site. @returns undefined after a timeout */
   async #follow(spec: CheckSpec, target: Target, timeoutMs: number): Promise<CheckResult | undefined> {
-    const { now } = this.#options
-    const { port, isNamed } = target
+    const { now, signal } = this.#options
+    const { way, port, isNamed } = target
     const scheme = this.#options.schemeOf(spec, port)
     const guessedName = this.#guessName(target)
     let page = {
@@ -175,50 +195,43 @@ export class WebCheck {
       path: spec.path,
     }
     let certificate: ServerCertificate | undefined
-    let isInHandshake = false
-    const onSecure = (socket: TLSSocket): void => {
-      isInHandshake = false
-      const seen = readCertificate(socket, nameIn(page.host), isNamed)
-      if (seen === undefined) return
-      if (certificate === undefined && !isNamed && seen.otherName) this.#certificateNames.set(port, seen.otherName)
-      // After a redirect to another name, clients depend on both certificates.
-      if (certificate === undefined || (seen.coversName && seen.certificate.validToMs < certificate.validToMs))
-        certificate = seen.certificate
-    }
+    const tls = scheme === 'https' ? { authority: spec.authority, isNamed } : undefined
     const startedMs = now()
-    try {
-      for (let redirects = 0; ; redirects++) {
-        isInHandshake = scheme === 'https'
-        const head = await this.#head(target, { ...page, scheme, timeoutMs, authority: spec.authority, onSecure })
-        if (head === undefined) return undefined
-        const next = redirects < REDIRECTS_MAX ? redirectWithinSite(head, scheme, page, port) : undefined
-        if (next === undefined) {
-          target.responseTimesMs = [...target.responseTimesMs, now() - startedMs].slice(-RESPONSE_TIMES_KEPT)
-          return verdictOnResponse({ status: head.statusCode ?? 0, certificate, guessedName })
-        }
-        page = next
+    for (let redirects = 0; ; redirects++) {
+      const request = { way, port, host: page.host, path: page.path, timeoutMs, tls, signal }
+      const { head, verdict, presented: seen } = await get(spec, target, request)
+      if (certificate === undefined && !isNamed && seen?.otherName) this.#certificateNames.set(port, seen.otherName)
+      // After a redirect to another name, clients depend on both certificates.
+      if (certificate === undefined || (seen?.coversName && seen.certificate.validToMs < certificate.validToMs))
+        certificate = seen?.certificate
+      if (head === 'timeout') return undefined
+      if (typeof head === 'string') {
+        const advice = tls && !isNamed ? '; if the server requires SNI, set `host`' : ''
+        return verdict ?? verdictOnResponse({ status: head, certificate, guessedName }, advice)
       }
-    } catch (error) {
-      // The phase decides, because a TLS alert races with the reset that follows it.
-      const status = isInHandshake ? 'tls-failed' : errnoOf(error)?.startsWith('HPE_') ? 'not-http' : 'closed'
-      const advice = scheme === 'https' && !isNamed ? '; if the server requires SNI, set `host`' : ''
-      return connectVerdict(error) ?? verdictOnResponse({ status, certificate, guessedName }, advice)
+      const next = redirects < REDIRECTS_MAX ? redirectWithinSite(head, scheme, page, port) : undefined
+      if (next === undefined) {
+        target.responseTimesMs = [...target.responseTimesMs, now() - startedMs].slice(-RESPONSE_TIMES_KEPT)
+        return verdictOnResponse({ status: head.status, certificate, guessedName })
+      }
+      page = next
     }
   }
+}
 
-  /** Resolves with the response headers. The body is still read, so that the server does not see an aborted request. */
-  #head(
-    { way: hairpin, port }: Target,
-    get: Page & Pick<Get, 'scheme' | 'timeoutMs' | 'authority' | 'onSecure'>,
-  ): Promise<IncomingMessage | undefined> {
-    const { signal } = this.#options
-    return new Promise((resolve, reject) => {
-      httpGet({ ...hairpin, ...get, port, bytesMax: BODY_BYTES_MAX, signal, insecure: true, onHead: resolve }).then(
-        () => resolve(undefined),
-        reject,
-      )
-    })
-  }
+function get(spec: CheckSpec, target: Target, request: WebRequest): Promise<WebReply> {
+  if (request.tls) return target.reuse.get(request, mayReuse(spec, target))
+  const isFast = target.last?.isSteady === true && Math.min(...target.responseTimesMs) < FAST_MS
+  return isFast ? polledGet(request) : new WebConnection(request).get(request)
+}
+
+function newTarget(place: Pick<Target, 'way' | 'port' | 'host' | 'isNamed' | 'generation'>): Target {
+  return { ...place, reuse: new TlsReuse(), expiresMs: 0, responseTimesMs: [], hasStraggler: false }
+}
+
+/** The hairpin device carries a connection only during its check. */
+function mayReuse({ reuse }: CheckSpec, { last, way }: Target): boolean {
+  return reuse === true && last?.isSteady === true && way.address === way.localAddress
 }
 
 /** Records a response, and returns the length of its streak. The first response is not a change. */
@@ -235,10 +248,10 @@ interface Page {
 }
 
 /** Returns the redirect target; undefined for another site, scheme or port, which this server may not serve. */
-function redirectWithinSite(head: IncomingMessage, scheme: Scheme, from: Page, port: number): Page | undefined {
-  const { statusCode = 0, headers } = head
-  if (statusCode < 300 || statusCode >= 400 || headers.location === undefined) return undefined
-  const url = URL.parse(Buffer.from(headers.location, 'latin1').toString(), `${scheme}://${from.host}${from.path}`)
+function redirectWithinSite(head: Head, scheme: Scheme, from: Page, port: number): Page | undefined {
+  const location = head.fields.get('location')
+  if (head.status < 300 || head.status >= 400 || location === undefined) return undefined
+  const url = URL.parse(Buffer.from(location, 'latin1').toString(), `${scheme}://${from.host}${from.path}`)
   if (url === null || url.protocol !== `${scheme}:`) return undefined
   const isSamePort = url.host === from.host || url.host === hostHeader(nameIn(url.hostname), port, scheme)
   const isSameSite = siteOf(url.host) === siteOf(from.host)

@@ -60,6 +60,8 @@ export interface HealthChecksOptions {
   /** Per-node seed for the jitter, such as the node id, so that nodes do not check in lockstep. */
   seed: string
   onChange: (change: HealthChange) => void
+  /** Whether a service has no clients, so that `reuse` applies to its check. */
+  isIdle?: (service: string, nowMs: number) => boolean
   /** Returns the state of a new check before its first result, if it is not the usual one. */
   initial?: (service: string, isIpv6: boolean) => Pick<CheckState, 'health' | 'isInherited'> | undefined
 }
@@ -90,6 +92,7 @@ export class HealthChecks {
   readonly #seed: string
   readonly #onChange: (change: HealthChange) => void
   readonly #initial: HealthChecksOptions['initial']
+  readonly #isIdle: HealthChecksOptions['isIdle']
   #services: readonly CheckedService[]
   /** Checks by service and address. */
   #checks = new Map<string, Check>()
@@ -102,7 +105,8 @@ export class HealthChecks {
   #health: [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] | undefined
   #results = { passed: 0, failed: 0, refused: 0, unknown: 0 }
 
-  constructor({ services, run, seed, onChange, initial }: HealthChecksOptions) {
+  constructor({ services, run, seed, onChange, initial, isIdle }: HealthChecksOptions) {
+    this.#isIdle = isIdle
     this.#initial = initial
     this.#services = services
     this.#run = run
@@ -192,6 +196,17 @@ export class HealthChecks {
     return [...this.#checks.values()]
       .filter(({ spec, target }) => reachesServicePort(spec, target))
       .map(({ service, address, state: { health } }) => ({ service, address, health }))
+  }
+
+  /** Returns the addresses at which a TCP port's check has just passed, and would fail within three of these intervals. */
+  passingAt({ name, port }: OwnService, intervalMs: number): string[] {
+    const addresses = []
+    for (const { target, spec, latest, address } of this.#checks.size <= BATCHED_MAX ? this.#checks.values() : []) {
+      if (target.name !== name || target.port !== port || target.protocol !== 'tcp') continue
+      const isFast = spec.intervalMs * spec.fall <= 3 * intervalMs
+      if (isFast && latest?.outcome === 'passed' && reachesServicePort(spec, target)) addresses.push(address)
+    }
+    return addresses
   }
 
   /** Maps each service with failing checks to whether all of those timed out in their latest run. */
@@ -285,7 +300,10 @@ export class HealthChecks {
   }
 
   async #finish(check: Check, signal: AbortSignal): Promise<void> {
-    const result = await this.#run({ ...check.spec, generation: check.generation }, check.address, check.target, signal)
+    const { spec, generation, service, state, latest } = check
+    const isPassing = state.health === 'healthy' && latest?.outcome === 'passed'
+    const reuse = spec.reuse && this.#isIdle?.(service, this.#nowMs) === true && isPassing
+    const result = await this.#run({ ...spec, generation, reuse }, check.address, check.target, signal)
     check.running = undefined
     if (signal.aborted) return
     this.#applyResult(check, result)

@@ -31,6 +31,7 @@ import {
 import { HealthChecks, type HealthChange, type RunServiceCheck } from './health-checks.ts'
 import { HungServers } from './hung-servers.ts'
 import { HungUdpServers, type UdpTraffic } from './hung-udp-servers.ts'
+import { IdleServices } from './idle-services.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
 import { followingRedirects } from './redirected-check.ts'
@@ -88,6 +89,8 @@ export interface HealthWatchOptions {
   nodeIpv6?: () => string | undefined
   /** Returns the verdict from which a new check of a service with a gate continues. */
   lastVerdict?: (service: Service, isIpv6: boolean) => Health | undefined
+  /** See `IdleServices`. */
+  activityOf?: (service: string) => number | undefined
   hasHealthyPeer?: (service: string) => boolean
   /** Absent if the responses of UDP servers cannot be observed. */
   udpTraffic?: UdpTraffic | undefined
@@ -131,6 +134,7 @@ export class HealthWatch {
   readonly #checkScope = new Memo<CheckScope>(isDeepStrictEqual)
   readonly #observed = new Memo<Serving>()
   readonly #listeners: ListenerWatch
+  readonly #idle: IdleServices
   readonly #hung: HungServers
   readonly #hungUdp: HungUdpServers | undefined
   readonly #containers: ContainerWatch
@@ -233,10 +237,12 @@ export class HealthWatch {
         destinationsOf: this.#destinationsOf,
       }),
     )
+    this.#idle = new IdleServices((service) => options.activityOf?.(service))
     this.#checks = new HealthChecks({
       services: checkedServices(this.#host.files, config, services),
       run: options.responses?.judging(run, () => this.#checks.states()) ?? run,
       seed: id,
+      isIdle: (service, nowMs) => this.#idle.isIdle(service, nowMs),
       onChange: (change) => {
         this.#reportChange(change)
         // Results that arrive together make one update. Before the first tick, `first` advertises them.
@@ -388,10 +394,19 @@ export class HealthWatch {
     return { health, isTested: this.#checks.isTested(name), latest: this.#checks.latestOf(name, isIpv6) }
   }
 
+  /** With an anchor, the checks themselves depend on the listener scan. */
+  readonly #isCovered = (intervalMs: number): boolean =>
+    this.#usesAnchor === undefined &&
+    this.#ports.every((port) => {
+      const destinationOf = (address: string): string => this.#destinationsOf(port, address)[0]
+      const checked = this.#checks.passingAt(port, intervalMs).map(destinationOf)
+      return this.#addressesOf.accepted(port).every((address) => checked.includes(destinationOf(address)))
+    })
+
   /** Scans for listeners on the addresses that no health check covers. */
   #listen(): void {
     const nowMs = this.#nowMs()
-    if (!this.#listeners.isDue(nowMs)) return
+    if (!this.#listeners.isDue(nowMs, this.#isCovered)) return
     const checks = Map.groupBy(this.#checks.servicePortStates(), ({ service }) => service)
     const table = this.#table
     const isChecked = (service: OwnService, address: string): boolean => {
@@ -431,6 +446,7 @@ export class HealthWatch {
     this.#services = localServices(config, services)
     this.#ports = listeningPorts(this.#services)
     this.#accept(this.#accepted)
+    this.#idle.reset()
     this.#checks.update(checked, this.#addressesOf.accepted)
     this.#containers.update(this.#services, config.docker?.socket)
     for (const { name, transition } of this.#services) if (transition) this.#rescan(name, transition.aliases)

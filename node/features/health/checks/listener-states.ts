@@ -106,6 +106,8 @@ interface Port {
 }
 
 export class ListenerStates {
+  /** Whether the last scan found a wildcard listener and no earlier fault for every port. */
+  hasOnlyWildcards = false
   /** By `portKey`, with one entry per address family. */
   #ports = new Map<string, Port[]>()
   #portsByService = new Map<string, Port[]>()
@@ -134,6 +136,7 @@ export class ListenerStates {
         this.#seenBy.set(port.key, 'socket')
       }
     }
+    this.hasOnlyWildcards = uncertain.length === 0
     const share = Math.max(SAMPLE_MIN, TRACKED_MAX / uncertain.length)
     for (const port of uncertain) {
       track(port, share, scan, nowMs)

@@ -14,6 +14,8 @@ import { probeAll, type Endpoint } from './port-probe.ts'
 import { PublishedPorts } from './published-ports.ts'
 
 const SCAN_MS = 1_000
+/** Applies while the health checks would notice any change as soon as a scan. */
+const COVERED_SCAN_MS = 10_000
 
 export interface ListenerWatchOptions {
   probes: ServerProbes
@@ -37,6 +39,8 @@ export class ListenerWatch {
   readonly #toRestart: string[] = []
   #restarted: string[] = []
   #dueMs = -Infinity
+  /** Time of the last scan, if it found only wildcard listeners of the host itself. */
+  #plainMs = -Infinity
   #running: Promise<void> | undefined
   /** Set while check results wait for the next scan. */
   #releaseChecks: (() => void) | undefined
@@ -51,9 +55,15 @@ export class ListenerWatch {
     this.#rules = new NatRules(options.probes, options.nowMs)
   }
 
-  /** Whether the last scan has ended, and a second has passed since it began. */
-  isDue(nowMs: number): boolean {
-    return this.#running === undefined && nowMs >= this.#dueMs && !this.#isClosed
+  /**
+   * Whether the last scan has ended, and the next one is due.
+   * @param isCovered whether passing checks with at most this interval reach every port at every destination
+   */
+  isDue(nowMs: number, isCovered: (intervalMs: number) => boolean): boolean {
+    if (this.#running !== undefined || nowMs < this.#dueMs || this.#isClosed) return false
+    if (nowMs - this.#plainMs >= COVERED_SCAN_MS || this.#toRestart.length > 0 || !isCovered(SCAN_MS)) return true
+    this.#dueMs = nowMs + SCAN_MS - TICK_ALLOWANCE_MS
+    return false
   }
 
   /** Starts a scan. Call it only if `isDue` is true. */
@@ -132,6 +142,7 @@ export class ListenerWatch {
     for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], this.#options.nowMs())
     if (this.#isClosed) return
     this.#options.report(this.published.explain(this.#states.faults()))
+    this.#plainMs = this.published.hasNoContainers && this.#states.hasOnlyWildcards ? this.#options.nowMs() : -Infinity
     const subject = this.#options.subject?.()
     if (subject)
       this.conditions = await nodeIpServers(subject, listeners, (endpoint) => this.#rules.mayTranslate(endpoint))

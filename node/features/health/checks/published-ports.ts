@@ -109,6 +109,11 @@ export class PublishedPorts {
       if (target === undefined && serviceName(endpoint) === name) this.#entries.delete(key)
   }
 
+  /** Whether the last scan found that no container can publish a port. */
+  get hasNoContainers(): boolean {
+    return this.#hadNoContainers && this.#probes !== undefined
+  }
+
   isClosed(endpoint: Endpoint): boolean {
     return this.#closed.has(keyOf(endpoint))
   }

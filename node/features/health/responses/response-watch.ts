@@ -133,6 +133,8 @@ export class ResponseWatch {
     this.#startedMs ??= nowMs
     const [service, port] = [serviceName(target), spec.port ?? target.port]
     const page = crc32(`${spec.host} ${port} ${spec.path}`)
+    if (!this.#latest.has(service))
+      for (const name of this.#latest.keys()) if (this.#service(name) === undefined) this.#latest.delete(name)
     const byAddress = this.#latest.get(service) ?? new Map<string, Latest>()
     this.#latest.set(service, byAddress)
     if (byAddress.get(address)?.page !== page) byAddress.delete(address)
@@ -178,7 +180,7 @@ export class ResponseWatch {
     const deploy = this.#deployOf(service)
     if (deploy?.phase === 'running') return
     const before = this.#baselines.get(latest)
-    const others = [...this.#latest.get(service)!.values()].filter((other) => other.page === page)
+    const others = [...(this.#latest.get(service)?.values() ?? [])].filter((other) => other.page === page)
     // A VIP that arrives at a broken server must not learn the error as normal.
     const isKnownChange = (other: Latest): boolean => this.#isChanged(other) && isSame(other.response, response)
     const after = afterResponse(before, {

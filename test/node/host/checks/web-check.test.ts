@@ -4,14 +4,14 @@ import { getEventListeners, once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createServer as createHttp, type RequestListener, type ServerResponse } from 'node:http'
 import { createServer as createHttps } from 'node:https'
-import { createServer, type AddressInfo, type Server, type Socket } from 'node:net'
+import { createServer, type AddressInfo, Server, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createSecureContext, type TLSSocket } from 'node:tls'
 import { beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
-import type { CheckSpec } from '../../../../node/host/checks/check-basics.ts'
+import { HANDSHAKE_EVERY_MS, type CheckSpec } from '../../../../node/host/checks/check-basics.ts'
 import { WebCheck } from '../../../../node/host/checks/web-check.ts'
-import { issue } from '../../../certificates.ts'
+import { DAY_MS, issue } from '../../../certificates.ts'
 import { temporaryDirectory } from '../../../temporary.ts'
 
 const WAY = { address: '127.0.0.1', localAddress: '127.0.0.1' }
@@ -86,6 +86,24 @@ it.each<[string, (socket: Socket) => void, string | number]>([
   ['sends headers and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n'), 200],
 ])('a server that %s passes', async (_, speak, status) => {
   expect(await check(await listening(createServer(speak)))).toMatchObject({ outcome: 'passed', response: { status } })
+  expect(await check(await onceFast(speak)), 'polled').toMatchObject({ outcome: 'passed', response: { status } })
+})
+
+/** Starts a server that has answered one check at once, so that the next check polls for its response. */
+async function onceFast(later: (socket: Socket) => void): Promise<number> {
+  let speak = (socket: Socket): void => void socket.resume().end('HTTP/1.0 204 OK\r\n\r\n')
+  const port = await listening(createServer((socket) => speak(socket)))
+  await check(port)
+  speak = later
+  return port
+}
+
+it('a fast server that starts to hang fails, and a stop closes the request', async () => {
+  const closed = Promise.withResolvers<unknown>()
+  const port = await onceFast((socket) => socket.resume().on('close', closed.resolve))
+  expect(await check(port, SHORT)).toMatchObject({ outcome: 'failed', isTimeout: true })
+  stopped.abort()
+  await closed.promise
 })
 
 it('follows redirects within the site to the application, and no others', async () => {
@@ -228,6 +246,71 @@ it('addresses that share a target use one Host header, but a name has its own ta
   for (const host of ['192.0.2.1', '192.0.2.2']) await check(port, { host })
   await checkNow(port, { host: SITE })
   expect(seen).toEqual(['192.0.2.1', '192.0.2.1', SITE])
+})
+
+it('forgets the name from a port that is no longer checked', async () => {
+  const site: RequestListener = (_, response) => response.end()
+  const plain = await http(site)
+  await check(await https(identity, site))
+  expect(await check(plain)).toMatchObject({ response: { guessedName: SITE } })
+  nowMs += 300_000
+  expect(await check(plain)).toMatchObject({ response: { guessedName: undefined } })
+})
+
+/** Starts a TLS server that names itself, and checks it until the next check may reuse a handshake. */
+async function reusedServer(headers: Record<string, string>) {
+  const seen = { handshakes: [] as string[], socket: undefined as Socket | undefined, status: 200, drops: 0 }
+  const server = createHttps({ ...identity, keepAliveTimeout: 0 }, ({ socket }, response) =>
+    seen.drops-- > 0 ? socket.destroy() : response.writeHead(seen.status, headers).end('page'),
+  )
+  server.on('secureConnection', (socket) => {
+    seen.handshakes.push(socket.isSessionReused() ? 'resumed' : 'full')
+    seen.socket = socket
+  })
+  const port = await listening(server)
+  tlsPorts.add(port)
+  /** Returns the result and the handshakes of one check. */
+  const run = async (spec: Partial<CheckSpec> = {}) => {
+    const result = await check(port, { host: SITE, reuse: true, ...spec })
+    if (result.outcome === 'passed') expect(result.certificate?.defects).toContain('untrusted')
+    return [result.outcome === 'passed' ? result.answer : result.why, ...seen.handshakes.splice(0)].join(' ')
+  }
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'Date'] })
+  onTestFinished(() => void vi.useRealTimers())
+  expect([await run(), await run()]).toEqual(['status 200 full', 'status 200 full'])
+  return { seen, server, run }
+}
+
+it.each([
+  [{ server: 'nginx/1.26' }, 'status 200'],
+  [{ server: 'nginx', 'keep-alive': 'timeout=5, max=100' }, 'status 200 resumed'],
+  [{ server: 'BaseHTTP/0.6' }, 'status 200 resumed'],
+])('reuses a handshake of %j for a limited time', async (headers, reused) => {
+  const { run } = await reusedServer(headers)
+  expect([await run(), await run()]).toEqual([reused, reused])
+  vi.advanceTimersByTime(HANDSHAKE_EVERY_MS)
+  expect([await run(), await run()]).toEqual(['status 200 full', reused])
+  vi.setSystemTime(Date.now() + 3 * DAY_MS)
+  expect(await run(), 'the certificate has expired').toBe('status 200 full')
+})
+
+it.each([{ reuse: false }, { generation: 1 }])('closes a kept connection at a check with %j', async (spec) => {
+  const { run, seen } = await reusedServer({ server: 'nginx' })
+  const closed = new Promise((resolve) => seen.socket!.once('close', resolve))
+  expect(await run(spec)).toBe('status 200 full')
+  await closed
+})
+
+it('a kept connection that closes is no failure, and hides neither an error nor a closed listener', async () => {
+  const { run, seen, server } = await reusedServer({ server: 'nginx' })
+  seen.drops = 1
+  expect(await run()).toBe('status 200 full')
+  seen.status = 502
+  expect([await run(), await run()]).toEqual(['status 502', 'status 502 full'])
+  seen.status = 200
+  expect([await run(), await run(), await run()].at(-1)).toBe('status 200')
+  Server.prototype.close.call(server)
+  expect(await run()).toBe('connection refused')
 })
 
 it('a restarted check uses neither a cached result nor an earlier request', async () => {

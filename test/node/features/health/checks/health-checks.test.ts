@@ -11,6 +11,7 @@ import {
   type CheckState,
   type HealthChange,
 } from '../../../../../node/features/health/checks/health-checks.ts'
+import { IdleServices } from '../../../../../node/features/health/checks/idle-services.ts'
 import type { CheckSpec, CheckResult } from '../../../../../node/host/checks/check-basics.ts'
 import type { AddressesOf } from '../../../../../node/features/health/checks/service-addresses.ts'
 
@@ -143,6 +144,53 @@ describe('checks', () => {
     expect(new Set(gaps).size).toBeGreaterThan(1)
     expect(one.runs.length).toBeGreaterThan(85)
     expect(one.runs.map(({ atMs }) => atMs)).not.toEqual(other.runs.map(({ atMs }) => atMs))
+  })
+
+  it.each<[Partial<CheckSpec>, string[]]>([
+    [{}, [P1]],
+    [{ intervalMs: 2_000 }, []],
+    [{ port: 81 }, []],
+  ])('with %j can stand in for listener scans at %j', async (spec, addresses) => {
+    const host = new Host([{ ...WEB, check: { ...SPEC, ...spec } }])
+    host.accepted = [P1, P2]
+    host.unserved = [P2]
+    await host.pass(TICK_MS)
+    expect(host.checks.passingAt({ ...WEB, name: 'tcp/80' }, 1_000)).toEqual(addresses)
+  })
+
+  it('that begin at different times soon run together', async () => {
+    const host = new Host([WEB])
+    await host.pass(300)
+    host.checks.update([WEB, TLS])
+    await host.pass(120_000)
+    expect(new Set(host.runs.slice(-20).map(({ atMs }) => atMs)).size).toBe(10)
+  })
+
+  it('may reuse a handshake only while they pass and the service has had no clients for a while', async () => {
+    let [nowMs, activity]: [number, number | undefined] = [0, 0]
+    let result: CheckResult = { outcome: 'passed' }
+    const idle = new IdleServices(() => activity)
+    const reused: number[] = []
+    const checks = new HealthChecks({
+      services: [{ ...WEB, check: { ...SPEC, reuse: true } }],
+      seed: 'h1',
+      run: ({ reuse }) => (reused.push(Number(reuse)), Promise.resolve(result)),
+      onChange: () => undefined,
+      isIdle: idle.isIdle.bind(idle),
+    })
+    const runs = async (count: number) => {
+      for (let i = 0; i < count; i++) await Promise.resolve(checks.tick((nowMs += 5_000), [P1], () => [P1]))
+      return reused.splice(0).join('')
+    }
+    expect(await runs(5)).toBe('00011')
+    activity = 1
+    expect(await runs(4)).toBe('0001')
+    result = { outcome: 'failed', why: 'status 502' }
+    expect(await runs(3)).toBe('100')
+    result = { outcome: 'passed' }
+    expect(await runs(3)).toBe('001')
+    activity = undefined
+    expect(await runs(5)).toBe('00000')
   })
 
   it('have the same timing for the same seed', async () => {
