@@ -84,6 +84,7 @@ ${floatingIpsText(config)}
 # host: www.example.org to reach a virtual host, and path: /healthz requests another page. A service can also have a
 # name, port ranges, its own vips, nodes and policy, affinity: client, allow and deny lists (docs/services.md), and
 # containers (docs/docker.md). Check type dns accepts any DNS response; with host, that name must resolve.
+# With reuse, a web check makes fewer TLS handshakes while the service has no clients.
 # After the first dpr config apply, the shared services replace this list; dpr config show prints them.
 services: ${flow(serviceTableOf(config).all.map((service) => checked(service, host)))}
 
@@ -171,7 +172,8 @@ function floatingIpsText({ floatingIps }: ConfigFile): string {
 /** Adds a health check. UDP services other than DNS get none, because their request depends on the application. */
 function checked({ protocol, port }: OwnService, host: string | undefined): object {
   if (port === 53) return { protocol, port, check: { type: 'dns' } }
-  const web = { type: 'web', ...(host !== undefined && { host }), learn: true, timeoutMs: WEB_TIMEOUT_MS }
+  const reuse = WEB_PORTS.get(port) === 'https' && { reuse: true }
+  const web = { type: 'web', ...(host !== undefined && { host }), learn: true, ...reuse, timeoutMs: WEB_TIMEOUT_MS }
   const check = WEB_PORTS.has(port) ? web : { type: 'tcp', halfOpen: true }
   return { protocol, port, ...(protocol === 'tcp' && { check }) }
 }

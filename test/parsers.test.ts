@@ -57,6 +57,7 @@ import {
   encodeFlows,
   LOOKUP_FLOWS_MAX,
 } from '../node/features/flows/sync/flow-lookup.ts'
+import { ResponseReader } from '../node/host/checks/response-reader.ts'
 import { parseIpBlock } from '../node/base/config/ip.ts'
 import { readEntries } from '../node/base/config/service-entries.ts'
 import { readPolicyState } from '../node/features/members/cluster-policy.ts'
@@ -784,6 +785,16 @@ const QUESTIONS: Readonly<Record<string, (words: Record<string, string>) => unkn
   'follow duration': ({ limit = '' }) => expect(followSeconds(limit)).toBeGreaterThan(0),
   'policy change': (words) => expect(policyFrom(policyBytes(changedPolicy(POLICY, words)))).toBeDefined(),
 }
+
+test('responses to a web check: at most a three-digit status', () => {
+  const random = mulberry32(SEED)
+  const valid = Buffer.from('HTTP/1.1 103 A\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok')
+  for (let i = 0; i < COUNT; i++) {
+    const reader = new ResponseReader()
+    reader.read(Buffer.from(damaged(valid, random)).toString('latin1'))
+    expect(reader.head?.status ?? 0).toBeLessThan(1_000)
+  }
+})
 
 describe('control socket parameters', () => {
   const right: Record<string, string> = {

@@ -135,7 +135,7 @@ describe('dpr init', () => {
   test('web ports get a web check, other TCP ports a half-open check', async () => {
     await init(...ADDRESS, '--services', 'tcp/443,udp/443,tcp/25')
     expect(readFileSync(config, 'utf8')).toContain(
-      '\nservices: [{ protocol: "tcp", port: 443, check: { type: "web", learn: true, timeoutMs: 2000 } }, ' +
+      '\nservices: [{ protocol: "tcp", port: 443, check: { type: "web", learn: true, reuse: true, timeoutMs: 2000 } }, ' +
         '{ protocol: "udp", port: 443 }, { protocol: "tcp", port: 25, check: { type: "tcp", halfOpen: true } }]\n',
     )
   })

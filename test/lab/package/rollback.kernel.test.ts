@@ -32,6 +32,9 @@ const FOR_0_2_0 = {
   '`keepStickyClients`': '/^keepStickyClients:/d',
   '`probeAddresses`': '/^probeAddresses:/d',
   '`localClients`': '/^localClients:/d',
+  '`learn`': 's/, learn: true//',
+  '`reuse`': 's/, reuse: true//',
+  '`operatorKeys`': '/^operatorKeys:/d',
   '`check.halfOpen`': 's/, halfOpen: true//',
 }
 const FOR_501E46E = {
