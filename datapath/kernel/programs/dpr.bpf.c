@@ -22,6 +22,7 @@
  *
  * Only outer headers and the fields needed for parsing are validated. The backend node's stack validates the rest.
  */
+#include "include/early-exit.h"
 #include "include/load-push.h"
 #include "include/local-clients.h"
 #include "include/requests.h"
@@ -66,7 +67,9 @@ inline_always enum verdict find_service_of(struct __sk_buff *skb, const struct c
 	if (packet->is_tunnelled)
 		return classify_tunnelled(skb, config, per_cpu, packet);
 	address = find_address(config, packet->server);
-	ethernet = address ? linear_at(skb, TC, 0, sizeof(*ethernet)) : NULL;
+	/* No peer redirects to the node IP, so the sender matters there only for a new flow. */
+	ethernet = address && !((address->flags & ADDRESS_HAS_ALIAS) && (packet->tcp_flags & ACK)) ?
+			   linear_at(skb, TC, 0, sizeof(*ethernet)) : NULL;
 	packet->from_member = ethernet && is_sender(config, mac_of(ethernet->h_source));
 	return classify(config, per_cpu, address, packet);
 }
@@ -186,15 +189,17 @@ inline_always int is_martian_reply(const struct config *config, const struct pac
 SEC("tc")
 int dpr_tc(struct __sk_buff *skb)
 {
-	struct packet *packet = this_packet();
-	struct per_cpu *per_cpu = this_cpu();
 	const struct config *config;
-	int action = TC_ACT_UNSPEC;
+	struct per_cpu *per_cpu;
+	struct packet *packet;
 	enum verdict verdict;
+	int action;
 
 	if (skb->mark & JUDGED_MARK)
 		return accept_delivered(skb);
-	if (!packet || !per_cpu)
+	if ((action = exit_early(skb, REQUEST)) != TO_PIPELINE)
+		return action;
+	if (!(packet = this_packet()) || !(per_cpu = this_cpu()))
 		return TC_ACT_UNSPEC;
 	config = select_config(packet);
 
@@ -270,7 +275,7 @@ int dpr_tc(struct __sk_buff *skb)
 }
 
 /*
- * Runs for all packets that leave the host. It never hides a packet from later tc filters unless it tunnels or drops it.
+ * Runs for all packets that leave the host. It never hides a packet from others' filters unless it tunnels or drops it.
  * Marked packets have passed the pipeline already: they are forwarded, relayed or tunneled.
  */
 SEC("tc")
@@ -280,14 +285,17 @@ int dpr_egress(struct __sk_buff *skb)
 	const struct config *config;
 	struct packet *packet;
 	struct delivery *d;
+	int action;
 
 	if (skb->mark & JUDGED_MARK)
 		return TC_ACT_UNSPEC;
+	if ((action = exit_early(skb, REPLY)) != TO_PIPELINE)
+		return action;
 
 	/* 1. Parse. */
 	if (!(packet = this_packet()) || !parse_frame(skb, packet, REPLY))
 		return TC_ACT_UNSPEC;
-	if (skb->ingress_ifindex > LOOPBACK_IFINDEX && is_routed_client(skb, packet))
+	if (skb->ingress_ifindex > LOOPBACK_IFINDEX && is_routed_client(skb, packet->key.client))
 		return divert_routed_client(skb, packet);
 	config = select_config(packet);
 	address = find_address(config, packet->server);
@@ -321,7 +329,7 @@ int dpr_egress(struct __sk_buff *skb)
 	if (packet->alias != 0)
 		address = find_address(config, packet->alias);
 	else if (!is_alias(packet, SERVER) && !(address && (address->flags & ADDRESS_FLOATING_IP)))
-		return TC_ACT_UNSPEC;
+		return address && (address->flags & ADDRESS_HAS_ALIAS) ? leave_reply_alone(skb, packet) : TC_ACT_UNSPEC;
 	else if (clamp_at_alias(skb, packet) != 0)
 		return TC_ACT_SHOT;
 	return tunnel_reply(skb, config, packet, address);

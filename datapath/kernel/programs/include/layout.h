@@ -318,7 +318,7 @@ struct event {
 	__u8 tcp_flags;
 	__u16 is_apart; /* EVENT_OPENED: the flow is in the overflow map `flows` */
 	__u32 stamp; /* event number + 1; written last to publish the event */
-	__u32 unused_too;
+	__u32 hash; /* the upper half of the flow hash. Only a hint, because older programs do not write it. */
 };
 
 /* Size of the event ring, a power of two. */
@@ -352,6 +352,16 @@ struct shared {
 	__u32 counted[COUNTED];
 	struct event events[EVENTS];
 	struct config images[2];
+};
+
+#define EXIT_LINKS 64
+
+/* See early-exit.h. No successor adopts this structure, so it may change freely. */
+struct early_exit {
+	__u32 renewed; /* when the worker last confirmed the other fields, in ticks; 0 if never */
+	__u32 last[EXIT_LINKS][2]; /* by index, for ingress and egress: the index if only DPR's filters follow the program */
+	__u8 addresses[ADDRESSES / 8]; /* a bit for the hash of each address that is or was ADDRESS_PUBLISHED */
+	__u8 ports[2 * 65536 / 8]; /* a TCP and a UDP bit for each port that has or had a service at any address */
 };
 
 enum counter {

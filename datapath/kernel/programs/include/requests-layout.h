@@ -216,9 +216,10 @@ struct meter {
 	__u32 unused_too[13];
 	struct score_set sets[SCORE_SETS];
 	__u8 slot_sets[SERVICE_SLOTS]; /* score sets by slot */
+	/* Every packet reads this, so it starts in the first page. */
+	__u16 numbers[SERVICE_SLOTS]; /* service numbers by slot; 0 if the slot is not metered */
 	struct terms terms[METER_TERMS];
 	struct meter_bucket buckets[1 << METER_BUCKET_BITS];
-	__u16 numbers[SERVICE_SLOTS]; /* service numbers by slot; 0 if the slot is not metered */
 	struct service_times services[METER_SERVICES];
 	__s32 connections[SERVICE_SLOTS]; /* open local connections by slot; written by the packet threads */
 	struct load_push push;

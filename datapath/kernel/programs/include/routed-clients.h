@@ -9,14 +9,15 @@
 #include "filters-layout.h"
 #include "local-flows.h"
 
-/* True if a forwarded frame, which was parsed as a reply, is a routed client's request. */
-inline_always int is_routed_client(struct __sk_buff *skb, const struct packet *packet)
+/* True if a forwarded frame is a routed client's request. `destination` is an address number. */
+inline_always int is_routed_client(struct __sk_buff *skb, __be32 destination)
 {
 	const __be32 *mac = linear_at(skb, TC, 0, sizeof(*mac));
 	const struct delivery *d = delivery_state();
 
 	/* A VPN device has no next hop, but its only service address is the node IP. */
-	return (mac && *mac == bpf_htonl(ROUTED_MAC_WORD)) || (d && d->serves_own && packet->key.client == family_of(d, packet)->own_number);
+	return (mac && *mac == bpf_htonl(ROUTED_MAC_WORD)) ||
+	       (d && d->serves_own && destination == d->families[skb->protocol != bpf_htons(ETH_P_IP)].own_number);
 }
 
 /* Moves the frame to `lo`, with a destination MAC that keeps the stack from accepting it. Returns the tc action. */
