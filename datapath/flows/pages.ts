@@ -24,6 +24,8 @@ export interface FlowFilter {
   active?: true
   /** With `active`, also matches the local flows that still have a socket after the client's FIN. */
   withHalfClosed?: true
+  /** Closed local TCP flows may be left out, which is faster. */
+  withoutShort?: true
   /** Matches only entries that were created in this interval, in CLOCK_BOOTTIME ms. */
   created?: { fromMs: number; toMs: number }
   /** Adds `FlowPage.sequences`. With the eBPF datapath, that costs two system calls per redirected flow. */

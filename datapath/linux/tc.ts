@@ -66,6 +66,11 @@ const EGRESS_FILTERS = {
   ip: { preference: 48_104, source: `ip src ${ALIAS_RANGE}` },
   ipv6: { preference: 48_114, source: `ip6 src ${ALIAS_RANGE_IPV6}` },
 } as const
+/** Priorities of all u32 filters. */
+export const STEERING_PREFERENCES = {
+  ingress: [...PREFERENCES, ...IPV6_PREFERENCES],
+  egress: Object.values(EGRESS_FILTERS).map(({ preference }) => preference),
+}
 /** Address family of an alias address egress filter. */
 export type EgressFamily = keyof typeof EGRESS_FILTERS
 /** Class ID that marks DPR's non-redirecting filters. */

@@ -197,6 +197,10 @@ export class ActiveFlows implements FlowListener {
     }
   }
 
+  missed(client: number, published: number, ports: number, protocol: number): number {
+    return this.#kernel?.restoreShort(client, published, ports, protocol) ?? -1
+  }
+
   #countConnection(entry: number, isOpen: number): void {
     if (this.#connections === undefined || this.#isConnection[entry] === isOpen) return
     this.#isConnection[entry] = isOpen

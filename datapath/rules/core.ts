@@ -31,7 +31,7 @@ import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
 import { DeadFlows } from './dead-flows.ts'
 import { Decapsulation } from './decapsulation.ts'
 import type { FlowNotificationQueue } from './ended-flows.ts'
-import { exportFlows } from './flow-query.ts'
+import { exportFlows, mayMatchShortFlows } from './flow-query.ts'
 import { ENDED, FIN, type FlowTable } from './flow-table.ts'
 import { FlowTracer, FlowWatch } from './flow-trace.ts'
 import { Fragments } from './fragments.ts'
@@ -288,10 +288,11 @@ export class ForwardingCore {
     })
     const sequencesOf = (entry: number) => this.dead.sequencesOf(entry)
     const isHalfClosed = (entry: number) => this.#active.local.isHalfClosed(entry)
-    return exportFlows(
-      { table: flows, addresses, self: routing.self, isActive, isHalfClosed, udpTimesOf, sequencesOf },
-      query,
-    )
+    const queried = { table: flows, addresses, self: routing.self, isActive, isHalfClosed, udpTimesOf, sequencesOf }
+    // The pages are empty until all short flows are in the table.
+    if (query.from === 0 && mayMatchShortFlows(query.filter, routing.self) && this.#kernel?.restoreSomeShort() === true)
+      return { ...exportFlows(queried, { ...query, from: flows.highWater }), next: 0 }
+    return exportFlows(queried, query)
   }
 
   /** Returns the time of a flow's last packet, including packets that the eBPF datapath handled. */
@@ -356,7 +357,10 @@ export class ForwardingCore {
     this.watch.expire(nowMs)
     const limit = this.routing.tables[0]?.localLimit ?? Infinity
     this.#values[COUNTER.activeFlows] = this.#active.count(limit)
-    this.#values[COUNTER.flowEntries] = this.flows.entries
+    this.#values[COUNTER.flowEntries] = Math.min(
+      this.flows.capacity,
+      this.flows.entries + (this.#kernel?.shortFlows ?? 0),
+    )
     this.#values[COUNTER.flowCapacity] = this.flows.capacity
     this.#values[COUNTER.protectedEntries] = this.flows.protected
     this.#values[COUNTER.unprovenEntries] = this.flows.unproven

@@ -8,6 +8,7 @@
  * appears in at most one. No state is kept between pages, as with `BPF_MAP_LOOKUP_BATCH`. Pages use typed-array columns
  * instead of objects so that they can be transferred between threads without copying.
  */
+import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { FLOW_STATES } from '../flows/flow.ts'
 import { type FlowFilter, type FlowQuery, type FlowPage, IPV6_BYTES } from '../flows/pages.ts'
 import { ID_WORDS, TIME_WORDS } from '../flows/transfer.ts'
@@ -81,6 +82,13 @@ export function exportFlows(queried: QueriedFlows, query: FlowQuery): FlowPage {
       if (table.destination[one] !== flow.LOCAL) page.sequences.set(queried.sequencesOf(one), 2 * i)
   }
   return page
+}
+
+/** True if the filter admits closed local TCP flows. */
+export function mayMatchShortFlows(filter: FlowFilter, self: number): boolean {
+  const { active, withoutShort, protocol, states, destination } = filter
+  if (active || withoutShort || protocol === PROTOCOL_UDP) return false
+  return (states?.includes('fin') ?? true) && (destination?.index ?? self) === self
 }
 
 /** Returns the next used entry, or `end`. This is a separate tight loop because most entries are free. */

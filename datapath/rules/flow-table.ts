@@ -70,6 +70,8 @@ export interface FlowListener {
    * fields are still readable. If `from` equals `to`, a UDP flow no longer needs QUIC inspection (`QuicIds.isSettled`).
    */
   moved(entry: number, from: number, to: number): void
+  /** Called if a lookup finds no entry. May insert the flow. @returns its entry, or −1 */
+  missed?(client: number, published: number, ports: number, protocol: number): number
 }
 
 export class FlowTable {
@@ -222,7 +224,7 @@ export class FlowTable {
     const mask = this.#mask
     for (let slot = hash & mask; ; slot = (slot + 1) & mask) {
       const entry = index[slot]! - 1
-      if (entry < 0) return NONE
+      if (entry < 0) return this.#listener.missed?.(client, published, ports, protocol) ?? NONE
       if (
         this.#hash[entry] === hash &&
         this.client[entry] === client &&

@@ -60,6 +60,12 @@ export interface KernelFlowTable {
   has(entry: number): boolean
   /** Propagates a state change to the eBPF map. `FREE` as `from` or `to` means creation or removal. */
   moved(flows: FlowTable, entry: number, from: number, to: number): void
+  /** Number of short flows: closed local flows that are only in the eBPF map. */
+  readonly shortFlows: number
+  /** Moves a flow to the flow table if it is a short flow. @returns its entry, or −1 */
+  restoreShort(client: number, published: number, ports: number, protocol: number): number
+  /** Moves a batch of short flows to the flow table. @returns true if more are left */
+  restoreSomeShort(): boolean
   /** Looks up the flow in the eBPF datapath's half-open table. */
   findHalfOpen(client: number, published: number, ports: number, protocol: number): KernelHalfOpenFlow | undefined
   /** The client's last ACK number, or 0 if unknown. */

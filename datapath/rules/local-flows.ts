@@ -185,14 +185,14 @@ export class LocalFlows {
 
   /** Scans the flow table for entries without a socket. Runs after all sockets have been visited. */
   #sweep(budget: number): void {
-    const { state, destination, capacity } = this.#flows
-    const end = Math.min(capacity, this.#nextEntry + Math.max(0, budget))
+    const { state, destination, capacity, highWater } = this.#flows
+    const end = Math.min(highWater, this.#nextEntry + Math.max(0, budget))
     let entry = this.#nextEntry
     for (; entry < end; entry++) {
       const isOpen = state[entry] === ESTABLISHED || state[entry] === OPENED
       if (isOpen && destination[entry] === LOCAL) this.#evaluate(entry)
     }
-    this.#nextEntry = this.#flows.entries === 0 ? capacity : entry
+    this.#nextEntry = this.#flows.entries === 0 || entry >= highWater ? capacity : entry
   }
 
   #evaluate(entry: number): void {

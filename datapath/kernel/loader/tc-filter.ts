@@ -15,9 +15,11 @@ import {
   encodeRequest,
   nestedAttribute,
   NLM_F_ACK,
+  NLM_F_DUMP,
   NLMSG_ERROR,
   NLMSG_HEADER_BYTES,
   query,
+  readMessages,
   textAttribute,
   u32Attribute,
   withSocket,
@@ -51,6 +53,8 @@ const ACK_ATTRIBUTES_AT = 2 * NLMSG_HEADER_BYTES + 4
 
 const KIND = 'bpf'
 const HANDLE = 1
+/** Limits a listing to about 500 filters, or a few milliseconds. */
+const LISTED_DATAGRAMS_MAX = 8
 
 export interface FilterPosition {
   ifindex: number
@@ -112,7 +116,33 @@ export function filterProgram(place: FilterPosition): number | undefined {
 
 /** Returns the name of the eBPF filter at a position, even a third-party one, or undefined if there is none. */
 export function filterName(place: FilterPosition): string | undefined {
-  return filterOption(place, TCA_BPF_NAME)?.toString('latin1').replace(/\0.*$/su, '')
+  return textOf(filterOption(place, TCA_BPF_NAME))
+}
+
+function textOf(value: Buffer | undefined): string | undefined {
+  return value?.toString('latin1').replace(/\0.*$/su, '')
+}
+
+/** Lists the filters of a hook. Only eBPF filters have a name. Returns undefined if the list would be incomplete. */
+export function listFilters(ifindex: number, isEgress: boolean) {
+  const filters: { priority: number; kind: string | undefined; name: string }[] = []
+  const tcmsg = Buffer.alloc(TCMSG_BYTES)
+  tcmsg.writeInt32LE(ifindex, 4)
+  tcmsg.writeUInt32LE(isEgress ? TC_H_CLSACT_EGRESS : TC_H_CLSACT_INGRESS, 12)
+  const makeRequest = (sequence: number) => encodeRequest(RTM_GETTFILTER, NLM_F_DUMP, sequence, tcmsg)
+  const result = withSocket(libc.NETLINK_ROUTE, [], (fd) =>
+    query(fd, makeRequest, LISTED_DATAGRAMS_MAX, (datagram, bytes, dump) =>
+      readMessages(datagram, bytes, dump, (_, body, end) => {
+        const attributes = Buffer.from(datagram.buffer).subarray(body + TCMSG_BYTES, end)
+        const kind = textOf(attributeAt(attributes, TCA_KIND))
+        // Each priority begins with a message that has no handle.
+        if (kind === KIND && datagram.getUint32(body + 8, true) === 0) return
+        const name = kind === KIND ? textOf(attributeAt(attributes, TCA_OPTIONS, TCA_BPF_NAME)) : undefined
+        filters.push({ priority: datagram.getUint16(body + 18, true), kind, name: name ?? '' })
+      }),
+    ),
+  )
+  return result?.done === true && result.errno === 0 && !result.interrupted ? filters : undefined
 }
 
 function filterOption(place: FilterPosition, type: number): Buffer | undefined {

@@ -64,6 +64,7 @@ inline_always int is_from(void *senders, const struct iphdr *outer)
 
 inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 {
+	const struct iphdr *linear = linear_at(skb, TC, ETH_HLEN, sizeof(*linear));
 	struct iphdr outer;
 	union {
 		struct iphdr ipv4;
@@ -74,6 +75,9 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 	__u32 carried, bytes;
 	__u8 tos;
 
+	/* Most traffic needs no helper call. */
+	if (linear && linear->protocol != IPPROTO_IPIP && linear->protocol != IPPROTO_IPV6)
+		return TC_ACT_UNSPEC;
 	if (!is_ipv4_for_us(skb) || copy_packet(skb, &outer, sizeof(outer)) != 0)
 		return TC_ACT_UNSPEC;
 	is_ipv6 = outer.protocol == IPPROTO_IPV6;

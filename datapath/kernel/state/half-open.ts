@@ -65,9 +65,15 @@ export class HalfOpenFlows {
   /** Sets the presence bit of a flow that is, or is about to be, in the eBPF flow maps. */
   notePresent(client: number, published: number, ports: number, protocol: number): void {
     this.#hash.of(client, published, ports, protocol)
-    const place = this.#hash.high >>> PLACE_SHIFT
-    const word = (this.#bucket(this.#hash.high) + BUCKET.present) / 4 + (place >>> 5)
-    Atomics.or(this.#halfOpenFlows.words, word, 1 << (place & 31))
+    this.noteHashPresent(this.#hash.high)
+  }
+
+  /** Like `notePresent`, given the upper half of the flow hash. */
+  noteHashPresent(high: number): void {
+    const { words } = this.#halfOpenFlows
+    const place = high >>> PLACE_SHIFT
+    const word = (this.#bucket(high) + BUCKET.present) / 4 + (place >>> 5)
+    if ((words[word]! & (1 << (place & 31))) === 0) Atomics.or(words, word, 1 << (place & 31))
   }
 
   /**
@@ -140,10 +146,10 @@ export class FlowHash {
 
 /** Returns the upper 32 bits of the product of two 32-bit numbers. */
 function upperHalf(a: number, b: number): number {
-  const low = (a & 0xffff) * (b & 0xffff)
-  const middle = (a >>> 16) * (b & 0xffff) + Math.floor(low / 0x1_0000)
-  const other = (a & 0xffff) * (b >>> 16) + (middle % 0x1_0000)
-  return ((a >>> 16) * (b >>> 16) + Math.floor(middle / 0x1_0000) + Math.floor(other / 0x1_0000)) >>> 0
+  const low = Math.imul(a & 0xffff, b & 0xffff)
+  const middle = (Math.imul(a >>> 16, b & 0xffff) + (low >>> 16)) | 0
+  const other = (Math.imul(a & 0xffff, b >>> 16) + (middle & 0xffff)) | 0
+  return (Math.imul(a >>> 16, b >>> 16) + (middle >>> 16) + (other >>> 16)) | 0
 }
 
 /** Swaps the bytes of each port. */

@@ -8,11 +8,13 @@
 import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
 import { Entries, HashMap } from '../loader/bpf-maps.ts'
 import {
+  ENDED,
   ESTABLISHED,
   FIN,
   FLOW_TIMEOUT_MS,
   FREE,
   HALF_OPEN,
+  LOCAL,
   OPENED,
   RST,
   STRAYED,
@@ -40,7 +42,9 @@ import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './la
 import type { KernelMemory } from './kernel-channel.ts'
 import type { HandshakeMemory } from '../../rules/handshakes.ts'
 import { FlowHash, HalfOpenFlows } from './half-open.ts'
-import type { KernelFlowTable, KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
+import { ShortFlows } from './short-flows.ts'
+import { TCP_FIN } from '../../packet/ip-view.ts'
+import type { KernelFlowEvent, KernelFlowTable, KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 
 const WALK_ENTRIES = 4_096
 /**
@@ -57,6 +61,8 @@ const TIDY_AFTER = 65_536
  * processing for milliseconds. A stale bit only costs a SYN one extra lookup.
  */
 const TIDY_ENTRIES_MAX = 65_536
+/** Short flows that are expired or moved to the flow table in one step. */
+const SHORT_AT_ONCE = 1_024
 /** Maps `enum state` to flow table states. */
 const FLOW_STATES = [HALF_OPEN, OPENED, ESTABLISHED, FIN, RST] as const
 
@@ -74,6 +80,9 @@ export class KernelFlows implements KernelFlowTable {
   /** Overflow map for flows whose bucket in `#known` is full. */
   readonly #overflow: FlowMirror
   readonly #flows: HashMap
+  readonly #short: ShortFlows
+  /** Set once there are short flows. */
+  #rules: Rules | undefined
   readonly #halfOpenFlows: HalfOpenFlows
   readonly #memory: Pick<KernelMemory, 'predecessor' | 'forgetPredecessor'>
   readonly #nowMs: () => number
@@ -127,6 +136,7 @@ export class KernelFlows implements KernelFlowTable {
     }
     this.#known = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
     this.#overflow = new FlowMirror(maps.flows, shape, capacity)
+    this.#short = new ShortFlows(known.view)
     this.#flows = new HashMap(maps.flows)
     this.#halfOpenFlows = new HalfOpenFlows(halfOpenFlows, shared)
     this.#memory = memory
@@ -204,6 +214,80 @@ export class KernelFlows implements KernelFlowTable {
     this.#isApplyingEvent = false
   }
 
+  get shortFlows(): number {
+    return this.#short.count
+  }
+
+  /** Returns true if an event belongs to a short flow (short-flows.ts), and must not reach the flow table. */
+  absorb(event: KernelFlowEvent, hashHint: number, core: ForwardingCore, nowMs: number): boolean {
+    const { kind, client, published, ports, protocol, initialSequence } = event
+    if (event.destination !== LOCAL || protocol !== PROTOCOL_TCP || core.newFlows.isWatching) return false
+    const known = this.#known
+    const at = known.findHashed(hashHint, event)
+    if (at < 0 || !known.hasEndedHere(at) || known.view.getUint32(at + KNOWN.initial, true) !== initialSequence)
+      return false
+    const isShort = this.#short.has(at)
+    if (kind !== 'opened') return isShort && (kind === 'syn' || (event.flags & TCP_FIN) !== 0)
+    const { flows } = core
+    const hash = flows.hashOf(client, published, ports, protocol)
+    if (!isShort && (flows.entries === flows.capacity || flows.find(hash, client, published, ports, protocol) >= 0))
+      return false
+    core.flowMisses.asked.answered(hash, client, published, ports)
+    this.#halfOpenFlows.noteHashPresent(hashHint)
+    this.#rules = core
+    this.#short.add(at, initialSequence, core.addresses, nowMs)
+    if (flows.entries + this.#short.queued > flows.capacity) this.#expireShort(flows, nowMs)
+    return true
+  }
+
+  restoreShort(client: number, published: number, ports: number, protocol: number): number {
+    const at = this.#short.count === 0 ? -1 : this.#known.find(client, published, ports, protocol)
+    return at >= 0 && this.#short.has(at) ? this.#restore(at) : -1
+  }
+
+  restoreSomeShort(): boolean {
+    for (let i = 0; i < SHORT_AT_ONCE && this.#short.queued > 0; i++) {
+      const at = this.#short.shift()
+      if (at >= 0) this.#restore(at)
+    }
+    return this.#short.queued > 0
+  }
+
+  /** Gives a short flow an entry. Events that have changed the flow since are applied afterwards. */
+  #restore(at: number): number {
+    const nowMs = this.#nowMs()
+    const found = this.#known.read(at, nowMs)
+    const { client, published, ports, protocol } = found
+    const state = stateOf(found, nowMs)
+    // An event looks up only its own flow.
+    const isInEvent = this.#isApplyingEvent
+    this.#short.delete(at)
+    this.beginEvent(client, published, ports, protocol, false)
+    const entry = insert(this.#rules!, found, timeOf(found.seen, nowMs), state === FIN ? ENDED : state)
+    this.#isApplyingEvent = isInEvent
+    if (entry < 0) this.forget(client, published, ports, protocol)
+    return entry
+  }
+
+  /** Short flows have the timeout of closed entries, and share the flow table's capacity. */
+  #expireShort(flows: FlowTable, nowMs: number): void {
+    const short = this.#short
+    for (let i = 0; i < SHORT_AT_ONCE; i++) {
+      const isDue = short.oldestMs + FLOW_TIMEOUT_MS[ENDED]! <= nowMs
+      if (!isDue && flows.entries + short.queued <= flows.capacity) return
+      const at = short.shift()
+      if (at < 0) continue
+      if (!this.#known.hasEndedHere(at)) {
+        this.#restore(at)
+        continue
+      }
+      short.delete(at)
+      this.#known.removeAt(at)
+      this.#gone++
+      if (!isDue) flows.endedEvicted++
+    }
+  }
+
   moved(flows: FlowTable, entry: number, from: number, to: number): void {
     if (to === FREE) this.#gone++
     const isFromEvent =
@@ -247,13 +331,16 @@ export class KernelFlows implements KernelFlowTable {
 
   /** Frees the slots and presence bits of removed flows, so that SYNs can skip the lookup. Call periodically. */
   tidy(flows: FlowTable): void {
-    this.#known.free(this.#nowMs())
-    if (this.#gone < TIDY_AFTER || flows.entries > TIDY_ENTRIES_MAX) return
+    const nowMs = this.#nowMs()
+    this.#known.free(nowMs)
+    this.#expireShort(flows, nowMs)
+    if (this.#gone < TIDY_AFTER || flows.entries + this.#short.queued > TIDY_ENTRIES_MAX) return
     this.#gone = 0
     this.#halfOpenFlows.beginRebuild()
     for (const entry of flows.used()) {
       if (this.has(entry)) this.#halfOpenFlows.keepPresent(...tupleOf(flows, entry))
     }
+    this.#short.forEach((at) => this.#halfOpenFlows.keepPresent(...tcpTupleAt(this.#known.view, at)))
     this.#halfOpenFlows.endRebuild()
   }
 
@@ -325,7 +412,7 @@ export class KernelFlows implements KernelFlowTable {
     this.beginEvent(client, published, ports, protocol, isApart)
     // An event that waited for this daemon makes a UDP session look new. The map knows its true age.
     if (entry >= 0) rules.flows.remove(entry)
-    const isInserted = insert(rules, found, nowMs)
+    const isInserted = insert(rules, found, nowMs) >= 0
     this.endEvent()
     if (!isInserted) this.forget(client, published, ports, protocol)
   }
@@ -403,22 +490,26 @@ function entryOf(flows: FlowTable, { client, published, ports, protocol }: Found
   return flows.find(flows.hashOf(client, published, ports, protocol), client, published, ports, protocol)
 }
 
-/** Inserts a flow from an eBPF map into the flow table. Returns false if the table is full. */
-function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boolean {
+/** Inserts a flow from an eBPF map into the flow table. Returns its entry, or −1 if the table is full. */
+function insert(
+  { flows, routing }: Rules,
+  found: FoundFlow,
+  nowMs: number,
+  state = flows.importedState(stateOf(found, nowMs)),
+): number {
   const { client, published, ports, protocol, destination } = found
   const hash = flows.hashOf(client, published, ports, protocol)
   const generation = wholeGeneration(found.generation, routing.generation[destination] ?? 0)
   const seenMs = timeOf(found.seen, nowMs)
-  const state = flows.importedState(stateOf(found, nowMs))
   const entry = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
-  if (entry < 0) return false
+  if (entry < 0) return entry
   if (protocol === PROTOCOL_TCP) {
     flows.initialSequence[entry] = found.initialSequence
     flows.nextSequence[entry] = found.next
     flows.lastAck[entry] = found.acknowledged
   } else restoreUdp(flows, entry, found, nowMs)
   flows.setSeen(entry, seenMs)
-  return true
+  return entry
 }
 
 /** Returns the flow table state for a flow from an eBPF map. */
@@ -436,6 +527,15 @@ type Tuple = [client: number, published: number, ports: number, protocol: number
 
 function tupleOf(flows: FlowTable, entry: number): Tuple {
   return [flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, flows.protocol[entry]!]
+}
+
+function tcpTupleAt(view: DataView, at: number): Tuple {
+  return [
+    view.getUint32(at + KNOWN.client),
+    view.getUint32(at + KNOWN.published),
+    view.getUint32(at + KNOWN.clientPort),
+    PROTOCOL_TCP,
+  ]
 }
 
 function writeKey({ keys }: Entries, index: number, [client, published, ports, protocol]: Tuple): void {

@@ -19,7 +19,7 @@ import {
   type FlowTable,
 } from '../../rules/flow-table.ts'
 import { ASSUMED_DURATION_MS, firstPacketMs } from '../../rules/udp-session-times.ts'
-import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
+import type { KernelFlowEvent, KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import {
   DESTINATION_SHIFT,
@@ -98,6 +98,11 @@ export class KnownFlows {
     return this.#find(this.#bucket(client, published, ports, protocol), client, published, ports, protocol)
   }
 
+  /** Like `find`, given the upper half of the flow hash. */
+  findHashed(high: number, { client, published, ports, protocol }: KernelFlowEvent): number {
+    return this.#find((high >>> this.#shift) * this.#bucketBytes, client, published, ports, protocol)
+  }
+
   /**
    * Writes a flow table entry to the map, replacing any existing entry for the flow.
    * @returns false if the bucket is full
@@ -119,7 +124,17 @@ export class KnownFlows {
 
   /** Removes a flow. Returns true if it was in the map. */
   remove(client: number, published: number, ports: number, protocol: number): boolean {
-    const bucket = this.#bucket(client, published, ports, protocol)
+    return this.#remove(this.#bucket(client, published, ports, protocol), client, published, ports, protocol)
+  }
+
+  /** Removes the TCP flow at a byte offset. */
+  removeAt(at: number): void {
+    const { view } = this
+    const [client, ports] = [view.getUint32(at + KNOWN.client), view.getUint32(at + KNOWN.clientPort)]
+    this.#remove(at - (at % this.#bucketBytes), client, view.getUint32(at + KNOWN.published), ports, PROTOCOL_TCP)
+  }
+
+  #remove(bucket: number, client: number, published: number, ports: number, protocol: number): boolean {
     let isHere = false
     // Two CPUs may have added the flow concurrently, so remove all copies.
     for (let at; (at = this.#find(bucket, client, published, ports, protocol)) >= 0; isHere = true) {
@@ -127,6 +142,12 @@ export class KnownFlows {
       this.#leaving.push(at)
     }
     return isHere
+  }
+
+  /** True if the flow at a byte offset is local, and its client has sent a FIN. */
+  hasEndedHere(at: number): boolean {
+    const what = this.view.getInt32(at + KNOWN.what, true)
+    return what >> DESTINATION_SHIFT === -1 && (what & KNOWN_STATE) === STATE_ENDED + 1
   }
 
   /** Starts or stops punting all packets of the flow at offset `at`. */
@@ -139,7 +160,7 @@ export class KnownFlows {
   /** Frees a batch of slots whose grace period has ended. */
   free(nowMs: number): void {
     if (nowMs - this.#turnedMs < KEPT_BACK_MS) return
-    const { words, bytes } = this.#memory
+    const { words } = this.#memory
     for (let i = 0; i < FREED_AT_ONCE; i++) {
       const at = this.#left.pop()
       if (at === undefined) {
@@ -150,7 +171,7 @@ export class KnownFlows {
       // Skip a slot that is no longer `TAKEN`. At startup it looked like a removed flow, but an eBPF program had only
       // reserved it and has since filled it.
       if (words[at / 4] !== (TAKEN | 0)) continue
-      bytes.fill(0, at + 4, at + KNOWN.bytes)
+      for (let word = 1; word < KNOWN.bytes / 4; word++) words[at / 4 + word] = 0
       Atomics.store(words, at / 4, 0)
     }
   }

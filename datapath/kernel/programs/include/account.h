@@ -169,6 +169,7 @@ inline_always void emit_event(const struct packet *packet, const struct flow *fl
 	event->destination = flow->destination;
 	event->payload = packet->payload;
 	event->tcp_flags = packet->tcp_flags;
+	event->hash = packet->hash >> 32;
 	event->is_apart = flow->is_apart;
 	publish(event, stamp);
 }

@@ -118,7 +118,7 @@ inline_always void count_handshake(const struct packet *packet, __u32 member, en
 		sample->published = bpf_ntohl(packet->key.published);
 		sample->ports = (__u32)bpf_ntohs(packet->key.client_port) << 16 | bpf_ntohs(packet->key.published_port);
 	}
-	if (event != HANDSHAKES_REPLIED)
+	if (event != HANDSHAKES_REPLIED && !(row->clients[clients_of(event)] & client_bit(packet)))
 		__sync_fetch_and_or(&row->clients[clients_of(event)], client_bit(packet));
 	__sync_fetch_and_add(&row->counts[event], 1);
 }

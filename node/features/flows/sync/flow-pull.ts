@@ -267,7 +267,7 @@ export class FlowLists {
     const { datapath, members, now } = this.#options
     const destination = { index: members().self.index, generation: 0 }
     const filter: FlowFilter = list.rewritten
-      ? { published: list.address }
+      ? { published: list.address, withoutShort: true }
       : { published: list.address, protocol: 17, destination }
     const untilMs = now() + READ_MS
     const flows: HandedFlow[] = []
