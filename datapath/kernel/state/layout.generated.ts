@@ -245,7 +245,7 @@ export const EVENT = {
   tcpFlags: 37,
   isApart: 38,
   stamp: 40,
-  unusedToo: 44,
+  hash: 44,
   bytes: 48,
 } as const
 export const EVENTS = 16384
@@ -273,6 +273,14 @@ export const SHARED = {
   events: 78048,
   images: 864480,
   bytes: 1634608,
+} as const
+export const EXIT_LINKS = 64
+export const EARLY_EXIT = {
+  renewed: 0,
+  last: 4,
+  addresses: 516,
+  ports: 1540,
+  bytes: 17924,
 } as const
 export const COUNT_HERE = 0
 export const COUNT_MAC = 1
