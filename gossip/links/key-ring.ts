@@ -18,6 +18,7 @@ import { Socket } from 'node:net'
 import xsalsa20 from 'xsalsa20'
 import { KEYS_MAX, parseClusterKey } from './cluster-key.ts'
 import { enableFastPath } from './direct-streams.ts'
+import { bytesOf } from './small-messages.ts'
 import { GossipError } from '../errors.ts'
 import type { DialStage } from '../network.ts'
 
@@ -202,7 +203,7 @@ class Enciphered extends AbstractMultiaddrConnection {
     this.#outgoing = xsalsa20(localNonce, key)
     this.#attempt = attempt
     const { socket } = below as { socket?: unknown }
-    enableFastPath(below, socket instanceof Socket ? (data) => socket.write(data.subarray()) : undefined)
+    enableFastPath(below, socket instanceof Socket ? (data) => socket.write(bytesOf(data)) : undefined)
     enableFastPath(this, (data) => this.sendData(data).canSendMore)
     if (received !== undefined) this.#take(received)
     below.addEventListener('message', ({ data }) => {
@@ -221,7 +222,10 @@ class Enciphered extends AbstractMultiaddrConnection {
   override sendData(data: { subarray(): Uint8Array; byteLength: number }): SendResult {
     const sentBytes = data.byteLength
     if (this.#over) return { sentBytes, canSendMore: false }
-    return { sentBytes, canSendMore: this.#below.send(this.#outgoing.update(data.subarray())) }
+    return {
+      sentBytes,
+      canSendMore: this.#below.send(this.#outgoing.update(bytesOf(data), Buffer.allocUnsafe(sentBytes))),
+    }
   }
 
   override async sendClose(options?: { signal?: AbortSignal }): Promise<void> {

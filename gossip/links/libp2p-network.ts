@@ -8,7 +8,7 @@
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import type { Connection, PrivateKey, Stream, StreamMessageEvent } from '@libp2p/interface'
 import { enableFastPath } from './direct-streams.ts'
-import { u32 } from './small-messages.ts'
+import { bytesOf, shortcutYamuxStream, u32 } from './small-messages.ts'
 import { hostOf, type Endpoint } from '../endpoint.ts'
 import { KeyRing } from './key-ring.ts'
 import { addressOfPeer, createNode, startNode, type ClusterNode } from './libp2p-node.ts'
@@ -313,10 +313,10 @@ class Libp2pConnection implements PeerConnection {
 
   read(channel: Channel, stream: Stream): void {
     const decoder = new FrameDecoder(this.#shared.options.frameBytesMax)
-    enableFastPath(stream)
+    enableFastPath(stream, shortcutYamuxStream(stream))
     stream.addEventListener('message', ({ data }: StreamMessageEvent) => {
       if (this.#over) return
-      const frames = decoder.push(data.subarray())
+      const frames = decoder.push(bytesOf(data))
       if (frames === undefined) {
         this.#shared.handlers?.unknownPeer(hostOf(this.address), 'frame too large')
         this.abort('frame too large')
@@ -349,7 +349,7 @@ class Libp2pConnection implements PeerConnection {
     try {
       const signal = AbortSignal.timeout(this.#shared.options.handshakeMs)
       const stream = await this.#below.newStream(STREAM_PROTOCOLS[channel], { signal })
-      enableFastPath(stream)
+      enableFastPath(stream, shortcutYamuxStream(stream))
       this.#streams[channel] = stream
       // Close the connection if a channel loses a frame or cannot be opened.
       stream.addEventListener('close', () => this.abort(`the ${channel} stream closed`))

@@ -1,11 +1,11 @@
 /**
- * Yamux tuned for low overhead: no keepalive pings (gossip has its own probes), batched window updates, and a Noise
- * reader that avoids exceptions.
+ * Yamux tuned for low overhead: no keepalive pings (gossip has its own probes), shortcuts for small messages, and a
+ * Noise reader that avoids exceptions.
  */
 import { yamux } from '@libp2p/yamux'
-import type { MessageStream, StreamMuxerFactory } from '@libp2p/interface'
+import type { StreamMuxerFactory } from '@libp2p/interface'
 import { enableFastPath } from './direct-streams.ts'
-import { shortcutNoise, shortcutYamux, u16, u32, YAMUX } from './small-messages.ts'
+import { shortcutNoise, shortcutYamux } from './small-messages.ts'
 
 export function muxers(): StreamMuxerFactory {
   const inner = yamux({ enableKeepAlive: false })()
@@ -14,60 +14,10 @@ export function muxers(): StreamMuxerFactory {
     createStreamMuxer: (connection) => {
       readWithoutThrowing(connection)
       enableFastPath(connection, shortcutNoise(connection))
-      holdWindowUpdates(connection)
       const muxer = inner.createStreamMuxer(connection)
       shortcutYamux(muxer)
       return muxer
     },
-  }
-}
-
-const TYPE_WINDOW_UPDATE = 1
-/** The FIN and RST flags, which close a stream. */
-const ENDS = 4 | 8
-const WINDOW_BYTES_MIN = 256 * 1024
-/** A stream's window update is sent once this many bytes of window credit have accumulated. */
-export const HELD_BYTES_MAX = WINDOW_BYTES_MIN / 4
-/** Maximum streams per connection with batched updates. Further streams send updates immediately. Gossip uses four. */
-export const HELD_STREAMS_MAX = 16
-
-/**
- * Batches Yamux window updates. The library sends an update after every frame that it reads, which adds 96 bytes on the
- * wire and a TCP ACK to each message of about 60 bytes. Updates are additive (Yamux specification, "Flow Control"), so
- * they are accumulated until they justify a TCP segment.
- *
- * The withheld credit is less than a quarter of the minimum window, so a sender never blocks on it.
- *
- * This function intercepts all later writes to `below`. The muxer must write each frame in a single call.
- */
-export function holdWindowUpdates(below: Pick<MessageStream, 'send'>): void {
-  const send = below.send.bind(below)
-  const held = new Map<number, number>()
-  below.send = (data) => {
-    if (
-      !(data instanceof Uint8Array) ||
-      data.length !== YAMUX.headerBytes ||
-      data[YAMUX.typeAt] !== TYPE_WINDOW_UPDATE
-    ) {
-      return send(data)
-    }
-    const stream = u32(data, YAMUX.streamAt)
-    const flags = u16(data, YAMUX.flagsAt)
-    if (flags !== 0) {
-      if ((flags & ENDS) !== 0) held.delete(stream)
-      return send(data)
-    }
-    const before = held.get(stream)
-    if (before === undefined && held.size >= HELD_STREAMS_MAX) return send(data)
-    const bytes = (before ?? 0) + u32(data, YAMUX.lengthAt)
-    if (bytes < HELD_BYTES_MAX) {
-      held.set(stream, bytes)
-      return true
-    }
-    held.set(stream, 0)
-    const update = data.slice()
-    new DataView(update.buffer).setUint32(YAMUX.lengthAt, bytes)
-    return send(update)
   }
 }
 

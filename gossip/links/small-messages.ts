@@ -11,8 +11,13 @@ import type { Data, DirectWriter } from './direct-streams.ts'
 const LENGTH_BYTES = 2
 const TAG_BYTES = 16
 const PLAIN_BYTES_MAX = 0xffff - TAG_BYTES
-export const YAMUX = { headerBytes: 12, typeAt: 1, flagsAt: 2, streamAt: 4, lengthAt: 8 } as const
+const YAMUX = { headerBytes: 12, typeAt: 1, flagsAt: 2, streamAt: 4, lengthAt: 8 } as const
 const TYPE_DATA = 0
+const STATE_ESTABLISHED = 3
+/** Window credit that justifies an update. It is a quarter of the minimum window, so a sender never blocks on it. */
+export const HELD_BYTES_MAX = 65_536
+
+type YamuxHeader = Record<'type' | 'flag' | 'streamID' | 'length', number>
 
 /** The internals of libp2p's Noise stream that the shortcuts use. */
 interface NoiseInternals {
@@ -26,10 +31,19 @@ interface NoiseInternals {
 interface YamuxInternals {
   decoder: { buffer: Data }
   onData: (data: Data) => void
-  handleFrame: (frame: { header: Record<'type' | 'flag' | 'streamID' | 'length', number>; data: Data }) => void
+  handleFrame: (frame: { header: YamuxHeader; data: Data }) => void
+  sendFrame: (header: YamuxHeader, data?: Data) => boolean
+  send: (data: Data) => boolean
 }
 
-export function u16(bytes: Uint8Array, at: number): number {
+/** The internals of libp2p's Yamux stream that the shortcuts use. */
+const STREAM_NUMBERS = ['state', 'streamId', 'sendWindowCapacity', 'recvWindow', 'recvWindowCapacity'] as const
+interface YamuxStreamInternals extends Record<(typeof STREAM_NUMBERS)[number], number> {
+  sendFrame: YamuxInternals['sendFrame']
+  sendWindowUpdate: () => void
+}
+
+function u16(bytes: Uint8Array, at: number): number {
   return (bytes[at]! << 8) | bytes[at + 1]!
 }
 
@@ -59,7 +73,7 @@ export function shortcutNoise(connection: object): DirectWriter | undefined {
       : decrypt.call(noise, message)
   return (data) => {
     if (data.byteLength > PLAIN_BYTES_MAX) return undefined
-    const sealed = handshake.encrypt(data.subarray()).subarray()
+    const sealed = bytesOf(handshake.encrypt(bytesOf(data)))
     const message = Buffer.allocUnsafe(LENGTH_BYTES + sealed.length)
     message[0] = sealed.length >> 8
     message[1] = sealed.length
@@ -68,10 +82,10 @@ export function shortcutNoise(connection: object): DirectWriter | undefined {
   }
 }
 
-/** Adds the receive shortcut to a Yamux muxer. @returns false if the library's internals have changed */
+/** Adds the shortcuts to a Yamux muxer. @returns false if the library's internals have changed */
 export function shortcutYamux(muxer: object): boolean {
-  const { decoder, onData, handleFrame } = muxer as Partial<YamuxInternals>
-  if (!decoder?.buffer || !onData || !handleFrame) return false
+  const { decoder, onData, handleFrame, sendFrame, send } = muxer as Partial<YamuxInternals>
+  if (!decoder?.buffer || !onData || !handleFrame || !sendFrame || !send) return false
   const yamux = muxer as YamuxInternals
   yamux.onData = (data) => {
     const length = data.byteLength - YAMUX.headerBytes
@@ -82,5 +96,42 @@ export function shortcutYamux(muxer: object): boolean {
     const header = { type: TYPE_DATA, flag: u16(data, YAMUX.flagsAt), streamID: u32(data, YAMUX.streamAt), length }
     yamux.handleFrame({ header, data: data.subarray(YAMUX.headerBytes) })
   }
+  yamux.sendFrame = (header, data) => {
+    // The library's streams pass lists, so an array is data without flags from `shortcutYamuxStream`.
+    if (!(data instanceof Uint8Array)) return sendFrame.call(yamux, header, data)
+    const frame = Buffer.allocUnsafe(YAMUX.headerBytes + data.length)
+    frame.writeUInt32BE(0, 0)
+    frame.writeUInt32BE(header.streamID, YAMUX.streamAt)
+    frame.writeUInt32BE(data.length, YAMUX.lengthAt)
+    frame.set(data, YAMUX.headerBytes)
+    return yamux.send(frame)
+  }
   return true
+}
+
+/**
+ * Batches the window updates of a Yamux stream. The library sends one after every frame that it reads, which adds 96
+ * bytes and a TCP ACK to each message of about 60 bytes. Updates are additive (Yamux specification, "Flow Control").
+ * @returns the send shortcut; undefined if the library's internals have changed, and the stream is left as it is
+ */
+export function shortcutYamuxStream(stream: object): DirectWriter | undefined {
+  const { sendFrame, sendWindowUpdate } = stream as Partial<YamuxStreamInternals>
+  const yamux = stream as YamuxStreamInternals
+  if (!sendFrame || !sendWindowUpdate || !STREAM_NUMBERS.every((name) => Number.isInteger(yamux[name])))
+    return undefined
+  yamux.sendWindowUpdate = () => {
+    const isHeld = yamux.state === STATE_ESTABLISHED && yamux.recvWindow - yamux.recvWindowCapacity < HELD_BYTES_MAX
+    if (!isHeld) sendWindowUpdate.call(yamux)
+  }
+  return (data) => {
+    const length = data.byteLength
+    if (yamux.state !== STATE_ESTABLISHED || length > yamux.sendWindowCapacity) return undefined
+    yamux.sendWindowCapacity -= length
+    return sendFrame({ type: TYPE_DATA, flag: 0, streamID: yamux.streamId, length }, data)
+  }
+}
+
+/** Like `subarray()`, but without a new view of an array. */
+export function bytesOf(data: Pick<Data, 'subarray'>): Uint8Array {
+  return data instanceof Uint8Array ? data : data.subarray()
 }

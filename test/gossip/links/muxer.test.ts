@@ -1,25 +1,27 @@
 /**
- * Batching of Yamux window updates, the patched Noise reader and the shortcuts for small messages. The tests of the last two
- * use real libp2p connections, so they fail if the library's internals change.
+ * Batching of Yamux window updates, the patched Noise reader and the shortcuts for small messages. The tests use
+ * real libp2p connections, so they fail if the library's internals change.
  */
+import { once } from 'node:events'
 import { describe, expect, it, afterEach, vi } from 'vitest'
+import { readWithoutThrowing } from '../../../gossip/links/muxer.ts'
+import { enableFastPath } from '../../../gossip/links/direct-streams.ts'
 import {
   HELD_BYTES_MAX,
-  HELD_STREAMS_MAX,
-  holdWindowUpdates,
-  readWithoutThrowing,
-} from '../../../gossip/links/muxer.ts'
-import { shortcutNoise, shortcutYamux } from '../../../gossip/links/small-messages.ts'
+  shortcutNoise,
+  shortcutYamux,
+  shortcutYamuxStream,
+} from '../../../gossip/links/small-messages.ts'
 import { generateKeyPair } from '@libp2p/crypto/keys'
-import { type MessageStream, StreamMessageEvent } from '@libp2p/interface'
+import { type MessageStream, type Stream, StreamMessageEvent } from '@libp2p/interface'
 import { noise } from '@libp2p/noise'
 import { multiaddrConnectionPair } from '@libp2p/utils'
 import { yamux } from '@libp2p/yamux'
 import { untilPasses } from '../../patience.ts'
 import { silent } from './silent-logger.ts'
 
-const [DATA, WINDOW_UPDATE, PING, GO_AWAY] = [0, 1, 2, 3]
-const [NONE, SYN, FIN, RST] = [0, 1, 4, 8]
+const [DATA, WINDOW_UPDATE] = [0, 1]
+const [NONE, FIN] = [0, 4]
 
 function frame(type: number, flags: number, stream: number, length: number): Uint8Array {
   const bytes = new Uint8Array(12)
@@ -31,94 +33,53 @@ function frame(type: number, flags: number, stream: number, length: number): Uin
   return bytes
 }
 
-/** Frames that leave of these, as [type, flags, stream, length]. */
-function passing(frames: readonly Uint8Array[]): number[][] {
-  const left: number[][] = []
-  const below = {
-    send: (data: Uint8Array): boolean => {
-      const view = new DataView(data.buffer, data.byteOffset)
-      left.push([view.getUint8(1), view.getUint16(2), view.getUint32(4), view.getUint32(8)])
-      return false
-    },
+describe('a Yamux stream', () => {
+  /** Opens a stream between an end with the shortcuts and the plain library. */
+  async function streams() {
+    const below = multiaddrConnectionPair({ delay: 0 })
+    const [near, far] = below.map((end) => yamux({ enableKeepAlive: false })().createStreamMuxer(end))
+    shortcutYamux(near!)
+    const accepted = once(far!, 'stream') as Promise<[CustomEvent<Stream>]>
+    const fast = await near!.createStream()
+    const write = shortcutYamuxStream(fast)!
+    enableFastPath(fast, write)
+    const [{ detail: plain }] = await accepted
+    const [atFast, atPlain] = [collect(fast), collect(plain)]
+    plain.send(Buffer.from('hello'))
+    await untilPasses(() => expect(atFast()).toHaveLength(5))
+    const wire: Buffer[] = []
+    const send = below[0].send.bind(below[0])
+    below[0].send = (data) => (wire.push(Buffer.from(data.subarray())), send(data))
+    return { fast, plain, write, wire, atFast, atPlain }
   }
-  holdWindowUpdates(below)
-  for (const bytes of frames) below.send(bytes)
-  return left
-}
 
-describe('yamux window updates', () => {
-  const many = Array.from({ length: HELD_STREAMS_MAX + 1 }, (_, i) => frame(WINDOW_UPDATE, NONE, 2 * i + 1, 50))
-  const enough = frame(WINDOW_UPDATE, NONE, 1, HELD_BYTES_MAX - 100)
-  const few = frame(WINDOW_UPDATE, NONE, 1, 100)
-  it.each([
-    { what: 'small ones are held back', frames: [few, few, few], left: [] },
-    {
-      what: 'their sum is sent at a quarter of a window',
-      frames: [enough, few, few],
-      left: [[1, 0, 1, HELD_BYTES_MAX]],
-    },
-    {
-      what: 'the sum then restarts',
-      frames: [enough, few, enough, few],
-      left: [
-        [1, 0, 1, HELD_BYTES_MAX],
-        [1, 0, 1, HELD_BYTES_MAX],
-      ],
-    },
-    { what: 'each stream has its own sum', frames: [enough, frame(WINDOW_UPDATE, NONE, 3, 100)], left: [] },
-    {
-      what: 'stream SYN and ACK are sent immediately',
-      frames: [frame(WINDOW_UPDATE, SYN, 1, 0), frame(WINDOW_UPDATE, 2, 2, 0)],
-      left: [
-        [1, 1, 1, 0],
-        [1, 2, 2, 0],
-      ],
-    },
-    {
-      what: 'closing a stream discards its sum',
-      frames: [enough, frame(WINDOW_UPDATE, FIN, 1, 0), few, frame(WINDOW_UPDATE, RST, 1, 0)],
-      left: [
-        [1, 4, 1, 0],
-        [1, 8, 1, 0],
-      ],
-    },
-    {
-      what: 'other frames pass unchanged',
-      frames: [frame(PING, SYN, 0, 7), frame(GO_AWAY, NONE, 0, 0), frame(DATA, NONE, 1, 0)],
-      left: [
-        [2, 1, 0, 7],
-        [3, 0, 0, 0],
-        [0, 0, 1, 0],
-      ],
-    },
-    {
-      what: 'updates of streams over the limit are sent immediately',
-      frames: many,
-      left: [[1, 0, 2 * HELD_STREAMS_MAX + 1, 50]],
-    },
-  ])('$what', ({ frames, left }) => {
-    expect(passing(frames)).toEqual(left)
+  function collect(stream: Stream): () => Buffer {
+    const parts: Uint8Array[] = []
+    stream.addEventListener('message', ({ data }) => parts.push(data.subarray()))
+    return () => Buffer.concat(parts)
+  }
+
+  it('sends one window update for a quarter of a window', async () => {
+    const { plain, wire, atFast } = await streams()
+    plain.send(new Uint8Array(100))
+    await untilPasses(() => expect(atFast()).toHaveLength(105))
+    plain.send(new Uint8Array(HELD_BYTES_MAX - 105))
+    await untilPasses(() => expect(atFast()).toHaveLength(HELD_BYTES_MAX))
+    expect(wire).toEqual([Buffer.from(frame(WINDOW_UPDATE, NONE, 1, HELD_BYTES_MAX))])
   })
 
-  it('a sender never runs out of window, however its data is split', () => {
-    let seed = 1
-    const random = (): number => (seed = (seed * 48_271) % 0x7fffffff) / 0x7fffffff
-    let window = 256 * 1_024
-    let least = window
-    const below = {
-      send: (data: Uint8Array): boolean => {
-        window += new DataView(data.buffer, data.byteOffset).getUint32(8)
-        return true
-      },
-    }
-    holdWindowUpdates(below)
-    for (let i = 0; i < 10_000; i++) {
-      const bytes = Math.ceil(random() * 65_535)
-      window -= bytes
-      below.send(frame(WINDOW_UPDATE, NONE, 1, bytes))
-      least = Math.min(least, window)
-    }
-    expect(least).toBeGreaterThan(192 * 1_024)
+  it('takes the send shortcut only within its window', async () => {
+    const { write, wire } = await streams()
+    expect([write(Uint8Array.of(7)), write(new Uint8Array(4 * HELD_BYTES_MAX))]).toEqual([true, undefined])
+    expect(wire).toEqual([Buffer.concat([frame(DATA, NONE, 1, 1), Uint8Array.of(7)])])
+  })
+
+  it('carries several windows of data in both directions', async () => {
+    const { fast, plain, atFast, atPlain } = await streams()
+    const parts = Array.from({ length: 40 }, (_, i) => Buffer.alloc(1 + 1_000 * i, i))
+    for (const part of parts) for (const stream of [fast, plain]) stream.send(part)
+    const all = Buffer.concat(parts)
+    await untilPasses(() => expect([atPlain().equals(all), atFast().subarray(5).equals(all)]).toEqual([true, true]))
   })
 })
 
