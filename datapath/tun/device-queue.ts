@@ -62,6 +62,8 @@ export class DeviceQueue {
     const { device, shedding, shared, index } = this.#options
     const isPressed = this.#isBusy || shedding.isActive
     if (nowMs - this.#askedMs < (isPressed ? SHEDDING_WINDOW_MS : DEVICE_DROPS_MS)) return
+    // A single queue cannot have overflowed without a full batch, so path probes rarely cause a read.
+    if (shared.length === 1 && !isPressed && this.#framesRead < BATCH_FRAMES) return
     const isLead = index === 0
     if (!isLead && !isPressed) {
       // Drops counted so far belong to other queues. Exclude them in case this queue overflows later.

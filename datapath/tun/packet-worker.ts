@@ -42,6 +42,8 @@ const LIGHT_ACTIVE_FLOWS = 8
 const TICK_MS = 5
 /** Interval between two reports of handshake counts. */
 const HANDSHAKES_EVERY_MS = 100
+/** The same without client packets, when only a server's late reply can add a count. Each report scans 4,096 rows. */
+const IDLE_HANDSHAKES_EVERY_MS = 1_000
 /** Maximum ICMP errors per second for all workers together. */
 const ICMP_PER_SECOND = 100
 /** Number of polled descriptors before the lead's: the TAP queue and the eventfd. */
@@ -99,6 +101,7 @@ export class PacketWorker {
   #links: readonly DatapathLink[]
   #tickedMs = 0
   #reportedMs = 0
+  #scannedMs = 0
   /**
    * Whether the last handshake report was non-empty. If so, the worker keeps the short poll timeout even with an empty
    * flow table. Half-open flows exist only in the eBPF maps, and their counts must be reported promptly.
@@ -107,6 +110,7 @@ export class PacketWorker {
   /** Whether the eBPF programs handle so few new flows, and those so well, that their events can wait. */
   #isLight = false
   #flowsStarted = 0
+  #packetsReported = 0
   /** Whether a received message takes effect only in the next housekeeping run, which must therefore come soon. */
   #isTickDue = false
 
@@ -276,8 +280,13 @@ export class PacketWorker {
   #reportHandshakes(nowMs: number): void {
     const values = this.#values
     const core = this.#core
-    const counts = core.handshakes.takeCounts()
     const started = FLOW_STARTS.reduce((sum, counter) => sum + values[counter]!, 0)
+    const packets = started + values[COUNTER.packetsBypassed]! + values[COUNTER.framesRead]!
+    const isIdle = this.#isLight && !this.#hasHandshakes && packets === this.#packetsReported
+    const isSkipped = isIdle && nowMs - this.#scannedMs < IDLE_HANDSHAKES_EVERY_MS
+    const counts = isSkipped ? [] : core.handshakes.takeCounts()
+    if (!isSkipped) this.#scannedMs = nowMs
+    this.#packetsReported = packets
     this.#isLight =
       this.#kernel !== undefined &&
       !core.routing.hasAnycast &&

@@ -525,8 +525,9 @@ export class KernelChannel {
 
   #nextHops(nowMs: number): (address: number) => NextHop | undefined {
     this.#hopsMs = nowMs
-    const { address } = this.#options.core.routing
-    const tunnels = this.#tunnels().map((index) => address[index]!)
+    const { address, encrypted } = this.#options.core.routing
+    // WireGuard finds the next hop of an encrypted tunnel.
+    const tunnels = this.#tunnels().flatMap((index) => (encrypted[index] === 1 ? [] : address[index]!))
     this.#hops.follow(tunnels, this.#links, nowMs)
     return (member) => this.#hops.to(member)
   }

@@ -70,6 +70,24 @@ describe('queue overflow drops', () => {
     expect(w.asked).toBe(0)
   })
 
+  it('are not polled for a few frames in a single queue, but after a full batch', () => {
+    const shared = sharedCounters(sharedCountersBuffer())
+    const queue = new DeviceQueue({
+      device: 'd',
+      shedding: new Shedding(),
+      shared: [shared],
+      index: 0,
+      dropped: () => 7,
+    })
+    const counted = [2, 2, BATCH_FRAMES].map((frames, second) => {
+      shared.values[COUNTER.batches]!++
+      queue.read(frames)
+      queue.tick(1_000 * (second + 1))
+      return shared.values[DROP['device-queue-full']]
+    })
+    expect(counted).toEqual([0, 0, 7])
+  })
+
   it('from before an overload do not count for any window', () => {
     const w = new Workers()
     w.lost = 500
