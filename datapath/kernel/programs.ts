@@ -39,8 +39,8 @@ export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
 const ALWAYS = ['dpr_tc', 'dpr_egress', 'dpr_loopback', 'dpr_push'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss', 'cells'] as const
 type MapName = (typeof MAPS)[number]
-/** All loaded maps. Each daemon creates its own `handshakes` (the counters) and `local_routes`, and can inherit the others. */
-type LoadedMap = MapName | 'handshakes' | 'local_routes'
+/** All loaded maps. A daemon can inherit those of `MAPS`, and creates the others. */
+type LoadedMap = MapName | 'handshakes' | 'exits' | 'local_routes'
 /** Map names as the kernel reports them. libbpf prefixes `.bss` with the object name. */
 const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
   flows: 'flows',
@@ -135,7 +135,7 @@ export class Programs extends Classifier {
         loadObject({
           path: OBJECT,
           programs,
-          maps: [...MAPS, 'handshakes', 'local_routes'],
+          maps: [...MAPS, 'handshakes', 'exits', 'local_routes'],
           since: sinceAtomics(),
           ...(kept === undefined && { entries: sized }),
           reused: { ...kept, ...this.#options.deliveryMaps },

@@ -273,7 +273,8 @@ export class PacketWorker {
     if (nowMs - this.#reportedMs >= HANDSHAKES_EVERY_MS) this.#reportHandshakes(nowMs)
     this.#queue.tick(nowMs)
     if (lead?.tick(nowMs) === true) this.#watch()
-    const mayIdle = ((core.flows.entries === 0 && !this.#hasHandshakes) || this.#isLight) && (lead?.mayAnnounce ?? true)
+    const mayIdle =
+      ((values[COUNTER.flowEntries] === 0 && !this.#hasHandshakes) || this.#isLight) && (lead?.mayAnnounce ?? true)
     return loop.isKeeping ? TICK_MS : mayIdle ? idleMs(lead, nowMs) : POLL_MS
   }
 

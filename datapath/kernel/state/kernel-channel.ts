@@ -15,10 +15,14 @@ import type { DatapathLink } from '../../datapath.ts'
 import { MODE_IPIP } from '../../rules/routing.ts'
 import type { Snapshot } from '../../snapshot.ts'
 import { ConfigWriter, uplinkOf } from './config-writer.ts'
+import { EarlyExit } from './early-exit.ts'
+import type { LastFilters } from './last-filters.ts'
 import { wholeGeneration } from './known.ts'
 import { CLOCK_LAG } from './half-open.ts'
 import type { KernelFlows } from './kernel-flows.ts'
 import {
+  ADDRESS_PUBLISHED,
+  EARLY_EXIT,
   EVENT,
   EVENTS,
   KERNEL_COUNTERS,
@@ -122,6 +126,7 @@ export interface KernelMaps {
   lanes: number
   shared: number
   handshakes: number
+  exits: number
   cells: number
   /** Size of the `cells` map. */
   cellCount: number
@@ -146,6 +151,7 @@ export class KernelMemory {
   readonly halfOpenFlows: Mapping
   readonly known: Mapping
   readonly handshakes: Mapping
+  readonly exits: Mapping
   readonly cells: Mapping
   /** True if these maps were inherited from the previous daemon and may already contain flows. */
   readonly isContinued: boolean
@@ -160,6 +166,7 @@ export class KernelMemory {
     this.halfOpenFlows = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
     this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
     this.handshakes = new Mapping(maps.handshakes, ROWS_BYTES)
+    this.exits = new Mapping(maps.exits, EARLY_EXIT.bytes)
     this.cells = new Mapping(maps.cells, CELL.bytes * maps.cellCount)
     const { view } = this.shared
     this.setKey(key)
@@ -185,8 +192,8 @@ export class KernelMemory {
   /** Unmaps the memory. Any later access crashes the process, so call this last. */
   close(): void {
     this.forgetPredecessor()
-    const { shared, perCpu, halfOpenFlows, known, handshakes, cells } = this
-    for (const mapping of [shared, perCpu, halfOpenFlows, known, handshakes, cells]) mapping.close()
+    const { shared, perCpu, halfOpenFlows, known, handshakes, exits, cells } = this
+    for (const mapping of [shared, perCpu, halfOpenFlows, known, handshakes, exits, cells]) mapping.close()
   }
 
   forgetPredecessor(): void {
@@ -208,6 +215,7 @@ export interface KernelChannelOptions {
   tunnelMtu: Int32Array
   /** Returns CLOCK_BOOTTIME in ms. */
   now: () => number
+  lastFilters?: Pick<LastFilters, 'tick'> | undefined
   /** Next hop resolver. Defaults to the kernel's routing table, and tests can override it. */
   hops?: Pick<NextHops, 'follow' | 'to'>
   /** Reads an interface's tunnel offload setting. Tests can override it. */
@@ -218,6 +226,7 @@ export class KernelChannel {
   readonly #options: KernelChannelOptions
   readonly #shared: Mapping
   readonly #perCpu: Mapping
+  readonly #earlyExit: EarlyExit
   readonly #configWriter: ConfigWriter
   readonly #hops: Pick<NextHops, 'follow' | 'to'>
   readonly #counted: Float64Array
@@ -260,6 +269,7 @@ export class KernelChannel {
     this.#links = options.links
     this.#shared = memory.shared
     this.#perCpu = memory.perCpu
+    this.#earlyExit = new EarlyExit(memory.exits)
     this.#configWriter = new ConfigWriter(memory.shared, memory.cells, memory.maps.cellCount)
     this.#hops = options.hops ?? new NextHops(options.nodeAddress)
     this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
@@ -293,6 +303,7 @@ export class KernelChannel {
       if (memory.isContinued) flows.recover(core, nowMs)
       flows.inherit(core, nowMs)
     }
+    this.#earlyExit.addPorts(core.routing.services)
     if (isFirst) this.#renew(nowMs)
     if (this.#configWriter.needsCluster(core.routing)) this.#write(nowMs)
     else this.#options.values[COUNTER.puntedServices] = this.#configWriter.publishServices(core.routing)
@@ -358,6 +369,8 @@ export class KernelChannel {
     }
     this.#crowded = view.getUint32(SHARED.crowded, true)
     if (this.#snapshot === undefined) return
+    this.#options.lastFilters?.tick(this.#links, nowMs)
+    this.#earlyExit.renew(nowMs)
     const isOld =
       nowMs - this.#publishedMs > CONFIG_AGE_MS_MAX ||
       (nowMs >= this.#keepMembersUntilMs && this.#publishedMs < this.#keepMembersUntilMs)
@@ -395,6 +408,7 @@ export class KernelChannel {
     event.destination = view.getUint16(at + EVENT.destination, true)
     const generation = core.routing.generation[event.destination] ?? 0
     event.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
+    if (flows.absorb(event, view.getInt32(at + EVENT.hash, true), core, nowMs)) return
     flows.beginEvent(
       event.client,
       event.published,
@@ -466,6 +480,8 @@ export class KernelChannel {
     this.#isOffloading = this.#offloadsTunnels()
     const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop, offloadsTunnels: this.#isOffloading }
     const kept = nowMs < this.#keepMembersUntilMs ? this.#kept : undefined
+    this.#earlyExit.addAddresses(snapshot.addresses)
+    if (kept) this.#earlyExit.addAddresses(kept.addresses.filter(({ flags }) => flags & ADDRESS_PUBLISHED))
     this.#options.values[COUNTER.puntedServices] = this.#configWriter.publish(source, nowMs, kept)
     this.#publishedMs = nowMs
     this.#tunnelPaths = this.#currentTunnelPaths(nextHop)
