@@ -45,8 +45,8 @@ export function loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached 
   return loaded
 }
 
-function empty({ maps, shared, perCpu, halfOpenFlows, known, handshakes }: KernelMemory): void {
-  for (const { bytes } of [shared, perCpu, halfOpenFlows, known, handshakes]) bytes.fill(0)
+function empty({ maps, shared, perCpu, halfOpenFlows, known, handshakes, exits }: KernelMemory): void {
+  for (const { bytes } of [shared, perCpu, halfOpenFlows, known, handshakes, exits]) bytes.fill(0)
   const overflow = new HashMap(maps.flows)
   const entries = new Entries(WALK_ENTRIES, KEY.bytes, KNOWN.bytes)
   for (let more = true; more;) {
