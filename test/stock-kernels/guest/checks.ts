@@ -10,6 +10,7 @@ import { join } from 'node:path'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { untilPasses } from '../../patience.ts'
 import { publishIpv6 } from './ipv6.ts'
+import { pushesArrive, PUSHING } from './load-push.ts'
 import type { Wiring } from './nics.ts'
 import { programsIn } from './programs.ts'
 import { Stage, type AddressKind } from './stage.ts'
@@ -118,6 +119,16 @@ export const CLUSTER_CHECKS: readonly Check[] = [
     run: ({ stage }) => shared(stage),
   },
   { name: 'node-IP mode balances UDP', run: ({ stage }) => sharedInUdp(stage) },
+  {
+    name: 'nodes push their load',
+    on: WITH_DATAPATH,
+    run: async ({ stage }) => {
+      await stage.stop()
+      await stage.start(['h1', 'h2'], PUSHING)
+      const { published, published6 } = stage.lab.host('h1')
+      await pushesArrive(stage, [...published, ...published6])
+    },
+  },
   { name: 'a stop reverts all host changes', run: ({ stage }) => stage.stopAndCompare() },
 ]
 

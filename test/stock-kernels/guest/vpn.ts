@@ -26,7 +26,7 @@ const EXCHANGED_BYTES = 300_000
 const DATAGRAM_BYTES = [100, 1_200, 1_232, 1_252, 5_000]
 const PATIENCE_MS = 30_000
 
-const addressesOf = (peer: Peer) => [`100.64.0.${NUMBERS[peer]}`, `fd7a:115c:a1e0::${NUMBERS[peer]}`] as const
+export const addressesOf = (peer: Peer) => [`100.64.0.${NUMBERS[peer]}`, `fd7a:115c:a1e0::${NUMBERS[peer]}`] as const
 const deviceOf = ({ lab }: Stage, peer: Peer): string => `${wireguardPrefix(lab.spec.name)}v${NUMBERS[peer]}`
 const keyOf = (peer: Peer): string => Buffer.alloc(32, NUMBERS[peer]).toString('base64')
 const WAYS = HOSTS.flatMap((entry, i) => addressesOf(entry).map((address) => ({ address, backend: HOSTS[1 - i]! })))
@@ -116,7 +116,7 @@ export const VPN_CHECKS: readonly { name: string; run: (stage: Stage) => Promise
   },
 ]
 
-function settings({ lab }: Stage, host: Peer): Record<string, unknown> {
+export function settings({ lab }: Stage, host: Peer): Record<string, unknown> {
   const [nodeAddress, nodeAddressIpv6] = addressesOf(host)
   return {
     nodeAddress,
@@ -135,7 +135,7 @@ function settings({ lab }: Stage, host: Peer): Record<string, unknown> {
 }
 
 /** Creates a peer's VPN interface, with the kernel's WireGuard if there is one. */
-async function connect(stage: Stage, peer: Peer): Promise<void> {
+export async function connect(stage: Stage, peer: Peer): Promise<void> {
   const { lab } = stage
   const device = deviceOf(stage, peer)
   const [ipv4, ipv6] = addressesOf(peer)
