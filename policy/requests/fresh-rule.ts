@@ -6,7 +6,7 @@
  *     reports       the usual score with load reports
  */
 import type { LearnedNode } from './learned-capacity.ts'
-import { LASTING } from './open-connections.ts'
+import { MOSTLY_LONG_LIVED } from './open-connections.ts'
 import type { ServiceLoad } from './service-load.ts'
 
 export type FreshRule = 'connections' | 'requests' | 'reports'
@@ -75,7 +75,7 @@ function connectionsPredictLoad({ nodes, hasDistantNodes, isHeavy, arrivals }: R
   const [inFlight, persistence] = [meanOf(nodes, 'inFlight'), leastPersistence(nodes)]
   if (inFlight < IDLE_IN_FLIGHT) return persistence >= PERSISTENCE_MIN
   // Only the usual score lets a busy region overflow into another.
-  if (hasDistantNodes || persistence < LASTING) return false
+  if (hasDistantNodes || persistence < MOSTLY_LONG_LIVED) return false
   return isHeavy || meanOf(nodes, 'rate') >= POOLED_REQUESTS * arrivals
 }
 
@@ -96,7 +96,12 @@ function areAlike(nodes: readonly RuleNode[]): boolean {
 function hasFewShortRequests({ nodes, hasDistantNodes }: RuleFacts): boolean {
   const inFlight = meanOf(nodes, 'inFlight')
   const isFew = inFlight >= IDLE_IN_FLIGHT && inFlight <= IN_FLIGHT_MAX && meanOf(nodes, 'rate') <= RATE_MAX
-  return isFew && !hasDistantNodes && leastPersistence(nodes) < LASTING && nodes.every(({ isPushing }) => isPushing)
+  return (
+    isFew &&
+    !hasDistantNodes &&
+    leastPersistence(nodes) < MOSTLY_LONG_LIVED &&
+    nodes.every(({ isPushing }) => isPushing)
+  )
 }
 
 function leastPersistence(nodes: readonly RuleNode[]): number {

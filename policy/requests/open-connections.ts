@@ -27,8 +27,8 @@ const QUIET_SLACK_MS = 50
 /** From this value of `quiet` on, distances within a region are ignored. Beside a ping's time, any looks long. */
 const QUIET_IGNORES_DISTANCE = 0.25
 /** From this persistence on, most connections last. */
-export const LASTING = 0.6
-/** Lasting connections are heavy from this many requests in flight, or per second, on each. Browsers stay below both. */
+export const MOSTLY_LONG_LIVED = 0.6
+/** Long-lived connections are heavy from this many requests in flight, or per second, on each. Browsers stay below both. */
 const HEAVY_IN_FLIGHT = 0.25
 const HEAVY_RATE = 10
 /** `openMax` of an idle cluster. It is below 1, the weight of one waiting client. */
@@ -48,7 +48,7 @@ export function connectionOutlook(reporting: readonly ReportingNode[], persisten
   }
   const isBusy = inFlight >= HEAVY_IN_FLIGHT * connections || rate >= HEAVY_RATE * connections
   // A single connection cannot be spread.
-  const isHeavy = persistence >= LASTING && connections > 1 && isBusy
+  const isHeavy = persistence >= MOSTLY_LONG_LIVED && connections > 1 && isBusy
   return { persistence, isHeavy, quiet: persistence * Math.max(0, 1 - inFlight / Math.max(1, count) / BUSY_IN_FLIGHT) }
 }
 

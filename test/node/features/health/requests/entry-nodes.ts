@@ -1,4 +1,4 @@
-/** Several entry nodes that place lasting connections with the product's scores, late reports and optional pushes. */
+/** Several entry nodes that place long-lived connections with the product's scores, late reports and optional pushes. */
 import { METER } from '../../../../../datapath/requests/layout.generated.ts'
 import { LiveChoice } from '../../../../../datapath/requests/live-choice.ts'
 import { OwnService } from '../../../../../node/features/health/requests/own-service.ts'

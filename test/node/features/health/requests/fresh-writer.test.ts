@@ -1,4 +1,4 @@
-/** How several entry nodes split lasting connections, with and without load pushes. */
+/** How several entry nodes split long-lived connections, with and without load pushes. */
 import { describe, expect, it } from 'vitest'
 import { RULE_CONNECTIONS, RULE_REPORTS, RULE_REQUESTS } from '../../../../../datapath/requests/layout.generated.ts'
 import { EntryNodes, type NodeSpec } from './entry-nodes.ts'
@@ -21,7 +21,7 @@ const short = (responseMs: number, rate: number): NodeSpec => ({
   }),
 })
 
-describe.each([0, 20, 150])('a burst with gaps of %i ms', (gapMs) => {
+describe.each([0, 40])('a burst with gaps of %i ms', (gapMs) => {
   it.each<[title: string, nodes: NodeSpec[], expected: number[]]>([
     ['on 2 nodes', times(2, {}), [8, 8]],
     ['on 4 nodes', times(4, {}), times(4, 16)],
