@@ -1,40 +1,25 @@
-/** The V8 flags with which cli/dpr starts the daemon. */
-import { execFileSync, spawnSync } from 'node:child_process'
-import { readFileSync } from 'node:fs'
-import { expect, it } from 'vitest'
-import { DPR } from './run-dpr.ts'
+import { cpSync, mkdirSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { expect, test } from 'vitest'
+import { scratchDirectory } from '../scratch.ts'
+import { runScript } from './run-dpr.ts'
 
-const FLAGS = [...readFileSync(DPR, 'utf8').matchAll(/options="\$options (.*)"/gu)].flatMap(([, flags]) =>
-  flags!.split(' '),
-)
+/** Keeps many new objects alive, for which V8 would enlarge the young generation. */
+const PROGRAM = `
+globalThis.kept = Array.from({ length: 200_000 }, (_, i) => ({ i }))
+const [fs, v8] = ['fs', 'v8'].map((name) => process.getBuiltinModule(name))
+const names = fs.readdirSync('/proc/self/task').map((id) => fs.readFileSync('/proc/self/task/' + id + '/comm', 'utf8'))
+const young = v8.getHeapSpaceStatistics().find((space) => space.space_name === 'new_space')
+console.log(JSON.stringify([names.filter((name) => name.includes('V8Worker')).length, young.space_size / 2 ** 20]))`
 
-/** Prints the growth of the C heap during about a thousand minor garbage collections. */
-const SCRIPT = `
-  const koffi = require('koffi')
-  const fields = ['arena', 'ordblks', 'smblks', 'hblks', 'hblkhd', 'usmblks', 'fsmblks', 'uordblks', 'fordblks', 'keepcost']
-  const info = koffi.struct(Object.fromEntries(fields.map((name) => [name, 'size_t'])))
-  const mallinfo = koffi.load('libc.so.6').func('mallinfo2', info, [])
-  function allocate(count) {
-    for (let i = 0; i < count; i++) globalThis.garbage = new Array(1_000)
-    return mallinfo().uordblks
-  }
-  const used = Array.from({ length: 12 }, () => allocate(20_000))
-  // The lowest values leave out the temporary memory of the JIT compiler.
-  console.log(Math.min(...used.slice(-3)) - Math.min(...used.slice(1, 4)))`
-
-it(
-  'a thread that never returns to its event loop, like a packet thread, does not leak memory',
-  { tags: 'long' },
-  () => {
-    const grown = execFileSync(process.execPath, [...FLAGS, '-e', SCRIPT], { encoding: 'utf8' })
-    expect(Number(grown)).toBeLessThan(30_000)
-  },
-)
-
-it('garbage is collected before an explicit exit, which could otherwise deadlock with a compiler thread', () => {
-  const spy = encodeURIComponent("if (globalThis.gc) globalThis.gc = () => console.log('collected')")
-  const env = { ...process.env, NODE_OPTIONS: `--import=data:text/javascript,${spy}` }
-  const run = (word: string) => spawnSync(DPR, [word], { env, encoding: 'utf8' })
-  expect(run('no-such-command')).toMatchObject({ status: 2, stdout: 'collected\n' })
-  expect(run('--version').stdout).toMatch(/^dpr .*\n$/u)
+test('the daemon runs with one V8 background thread and a small young generation', { tags: 'long' }, async () => {
+  const root = scratchDirectory('flags')
+  cpSync(join(import.meta.dirname, '../../cli/dpr'), join(root, 'cli/dpr'))
+  mkdirSync(join(root, 'dist/cli'), { recursive: true })
+  writeFileSync(join(root, 'dist/cli/main.js'), PROGRAM)
+  const { stdout, stderr } = await runScript(`PATH='${dirname(process.execPath)}':$PATH '${root}/cli/dpr' node start`)
+  expect(stderr).toEqual([])
+  const [threads, youngMib] = JSON.parse(stdout) as number[]
+  expect(threads).toBe(1)
+  expect(youngMib).toBeLessThanOrEqual(2)
 })
