@@ -24,7 +24,7 @@ it.each<[string, Setup, (cluster: Cluster) => unknown, number, number]>([
   ['no fault', NODE_IP, () => undefined, 70, 1_900],
   ['a dead host', NODE_IP, (cluster) => cluster.powerOff('h3'), 70, 1_900],
   ['a dead host, floating VIP', {}, (cluster) => cluster.powerOff('h3'), 70, 1_900],
-  ['a dead anycast host, which is still probed', { mode: 'anycast' }, (cluster) => cluster.powerOff('h3'), 240, 2_450],
+  ['a dead anycast host, which is still probed', { mode: 'anycast' }, (cluster) => cluster.powerOff('h3'), 130, 2_450],
   ['a dead daemon', NODE_IP, (cluster) => cluster.crash('h3'), 95, 1_900],
   ['the only peer is dead', { nodes: 2 }, (cluster) => cluster.powerOff('h2'), 70, 1_500],
   ['a member has left', NODE_IP, (cluster) => cluster.terminate('h3'), 95, 1_900],
@@ -40,3 +40,25 @@ it.each<[string, Setup, (cluster: Cluster) => unknown, number, number]>([
     expect(events).toBeLessThanOrEqual(eventsMax)
   }),
 )
+
+it('a quiet daemon sees a lost carrier within 100 ms, and a stall of 0.85 s but none of 0.55 s', () =>
+  inCluster({ nodes: 2 }, async (cluster) => {
+    const { entries } = cluster.site.world.timeline
+    const changes = () => entries.filter(({ text }) => text.includes('network interfaces changed')).length
+    for (let phase = 0; phase < 4; phase++) {
+      await cluster.pass(20_080)
+      const before = changes()
+      const plug = cluster.unplug('h2')
+      await cluster.pass(105)
+      expect(changes()).toBe(before + 1)
+      plug()
+    }
+    await cluster.pass(20_000)
+    for (const stallMs of [550, 550, 550, 550, 850]) {
+      const resume = cluster.stall('h1')
+      await cluster.pass(stallMs)
+      resume()
+      await cluster.pass(20_050)
+      expect(await cluster.events('unsure', ['h1'])).toHaveLength(stallMs > 600 ? 2 : 0)
+    }
+  }))

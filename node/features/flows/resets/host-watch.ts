@@ -151,6 +151,7 @@ export class HostWatch {
   readonly #byId = new Map<string, Watched>()
   /** The last time at which no flow miss was unresolved. */
   #noMissesMs = -Infinity
+  #hadMisses = false
   /** Incremented whenever the result of `existing` changes for any node. */
   version = 0
   /** When `update` must run again for a probe or a verdict, if its input stays the same. */
@@ -185,7 +186,9 @@ export class HostWatch {
    * @returns ids of the peers whose hosts must be probed now
    */
   update(input: HostWatchInput): string[] {
-    if (!input.flowMissesWait) this.#noMissesMs = input.nowMs
+    // The previous update may be a second old, but the first flow miss triggers one.
+    if (!input.flowMissesWait || !this.#hadMisses) this.#noMissesMs = input.nowMs
+    this.#hadMisses = input.flowMissesWait
     const ids = new Set<string>()
     for (const member of input.members) {
       if (member.self || member.status === 'left') continue
@@ -205,9 +208,12 @@ export class HostWatch {
         (watched.hasNodeIp || input.hasLocalClients === true || input.hasStickyClients === true) && !watched.isGone
       const isWanted = input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0 || isOfInterest(id, watched, input)
       const probeMs = isWanted ? watched.askedMs + probeIntervalMs(watched) : Infinity
-      if (input.nowMs >= probeMs && watched.asked < ASKED_MAX_PER_HOST) due.push([id, watched])
-      this.dueMs = Math.min(this.dueMs, probeMs, verdictDueMs(watched, input.nowMs))
+      const isDue = input.nowMs >= probeMs && watched.asked < ASKED_MAX_PER_HOST
+      if (isDue) due.push([id, watched])
+      const nextMs = isDue ? input.nowMs + probeIntervalMs(watched) : probeMs
+      this.dueMs = Math.min(this.dueMs, nextMs, verdictDueMs(watched, input.nowMs))
     }
+    if (due.length > free) this.dueMs = input.nowMs
     // Probe the least recently probed hosts first, so that none starves.
     if (due.length > free) due.sort(([, a], [, b]) => a.askedMs - b.askedMs)
     return due.slice(0, Math.max(0, free)).map(([id, watched]) => {

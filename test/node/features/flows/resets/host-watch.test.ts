@@ -26,6 +26,8 @@ class Scene {
   readonly names: string[]
   nowMs = 100_000
   unsure = false
+  /** Whether the watch is updated only when it is due. */
+  isLazy = false
   flowMissesWait = false
   failoverMs = -Infinity
   restarting = new Set<string>()
@@ -65,7 +67,7 @@ class Scene {
   run(ms: number): void {
     for (const endMs = this.nowMs + ms; this.nowMs < endMs;) {
       this.nowMs += 100
-      for (const id of this.look()) {
+      for (const id of this.isLazy && this.nowMs < this.watch.dueMs ? [] : this.look()) {
         this.asked.push({ id, atMs: this.nowMs })
         const finding = this.findings.has(id) ? this.findings.get(id) : 'answers'
         const dueMs = this.nowMs + (finding === 'silent' ? this.silenceMs : 0)
@@ -110,6 +112,24 @@ class Scene {
     return undefined
   }
 }
+
+it('probes and decides at the same times if it is updated only when due', () => {
+  const [lazy, eager] = [true, false].map((isLazy) => {
+    const scene = new Scene(2)
+    scene.cut('h2')
+    Object.assign(scene, { isLazy, silenceMs: 700 })
+    const verdicts = (['answers', 'unknown', 'silent', 'answers'] as const).flatMap((finding) => {
+      scene.findings.set('id-h2', finding)
+      return Array.from({ length: 70 }, () => {
+        scene.run(100)
+        return scene.existing('h2')
+      })
+    })
+    return { verdicts, asked: scene.asked }
+  })
+  expect(new Set(eager!.verdicts).size).toBe(3)
+  expect(lazy).toEqual(eager)
+})
 
 describe('flow misses that may belong to a dead node', () => {
   it('trigger host probes and are held until the host is confirmed down', () => {
