@@ -1,5 +1,7 @@
 /** Finds the services that have no clients on this node. Only their checks may skip TLS handshakes. Pure. */
-import { HANDSHAKE_EVERY_MS } from '../../../host/checks/check-basics.ts'
+
+/** Rarer clients would seldom find a fault before the next full handshake does. */
+const IDLE_MS = 15_000
 
 export class IdleServices {
   readonly #activityOf: (service: string) => number | undefined
@@ -12,7 +14,7 @@ export class IdleServices {
 
   isIdle(service: string, nowMs: number): boolean {
     const [activity, seen] = [this.#activityOf(service), this.#seen.get(service)]
-    if (activity !== undefined && activity === seen?.activity) return nowMs - seen.sinceMs >= HANDSHAKE_EVERY_MS
+    if (activity !== undefined && activity === seen?.activity) return nowMs - seen.sinceMs >= IDLE_MS
     this.#seen.set(service, { activity, sinceMs: nowMs })
     return false
   }
