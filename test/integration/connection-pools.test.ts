@@ -16,6 +16,7 @@ const HOSTS = ['h1', 'h2', 'h3']
 const SECTIONS = { ...INIT_SECTIONS, policy: { slowStartMs: 0 } }
 const RELEASED = {
   ...SECTIONS,
+  services: [{ protocol: 'tcp', port: 80, check: { type: 'web', timeoutMs: 2_000 } }],
   keepStickyClients: undefined,
   probeAddresses: undefined,
   localClients: undefined,
