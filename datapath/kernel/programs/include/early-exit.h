@@ -1,6 +1,6 @@
 /*
  * Recognizes TCP and UDP packets that no stage of the pipeline would act on, before they are parsed
- * (docs/design/ebpf.md). Any doubt leads to the pipeline.
+ * (docs/design/ebpf.md). All other packets enter the pipeline.
  */
 #ifndef DPR_EARLY_EXIT_H
 #define DPR_EARLY_EXIT_H
