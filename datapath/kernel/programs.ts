@@ -72,11 +72,15 @@ const PLACES_MEMORY_SHARE = 1 / 64
  */
 const CELLS_MIB_MAX = 11
 const CELLS_MEMORY_SHARE = 1 / 128
+/** Space for the largest lists and 64 Maglev tables. */
+const CELLS_MIB_SMALL = 4
 
 export interface ProgramsOptions {
   flowTableEntries: number
   /** Maximum fraction of half-open and unconfirmed flows. See flow-table.ts. */
   unprovenShare?: number | undefined
+  /** Whether to save memory with a small `cells` map. */
+  hasFewTables?: boolean
   /** The hook to attach to. See `wantsXdp`. */
   hook?: XdpHook
   /** How long to keep the previous daemon's peers (see `KernelMaps`). Default: 10 s. */
@@ -124,7 +128,7 @@ export class Programs extends Classifier {
     const knownBuckets = knownBucketsOf(flowTableEntries, totalmem())
     const flowsApart = Math.ceil(flowTableEntries * OVERFLOW_SHARE)
     const processors = processorsOf(readPossible())
-    const cells = cellsOf(totalmem())
+    const cells = cellsOf(totalmem(), this.#options.hasFewTables ? CELLS_MIB_SMALL : CELLS_MIB_MAX)
     const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1, cells }
     const { kept, predecessor } = mapsBefore(interfaces, entries)
     this.isContinued = kept !== undefined || predecessor !== undefined
@@ -332,8 +336,8 @@ export function knownBucketsOf(flowTableEntries: number, memoryBytes: number): n
 }
 
 /** Returns the size of the `cells` map. `memoryBytes` is the host's total memory. */
-function cellsOf(memoryBytes: number): number {
-  return (Math.min(CELLS_MIB_MAX, Math.ceil((memoryBytes * CELLS_MEMORY_SHARE) / 2 ** 20)) * 2 ** 20) / CELL.bytes
+function cellsOf(memoryBytes: number, mibMax: number): number {
+  return (Math.min(mibMax, Math.ceil((memoryBytes * CELLS_MEMORY_SHARE) / 2 ** 20)) * 2 ** 20) / CELL.bytes
 }
 
 /** Returns the highest CPU number plus 1. For example, `0-3,8-11` gives 12. */

@@ -6,6 +6,12 @@ import type { EarlyStart } from '../../../node/daemon/early-start.ts'
 import type { EarlyHost } from '../../../node/host/host.ts'
 import { overrideFlags, overrideValues } from '../../override-flags.ts'
 
+/**
+ * Size of the slabs from which Node.js cuts small buffers. Each long-lived buffer keeps its whole slab, and slabs of the
+ * default 64 KiB are in use for so long that only a full garbage collection frees them.
+ */
+const BUFFER_POOL_BYTES = 4_096
+
 export default class NodeStart extends Command {
   static override summary = 'Run the daemon in the foreground.'
   static override description =
@@ -39,6 +45,7 @@ export default class NodeStart extends Command {
     // Raise the scheduling priority first, because loading the other modules takes seconds on a busy host.
     const { raisePriority } = await import('../../../node/host/process/priority.ts')
     raisePriority()
+    Buffer.poolSize = BUFFER_POOL_BYTES
     const { configFileOf, loadConfig, loadValidSections } = await import('../../../node/base/config/config.ts')
     const [file, overrides] = [flags.config ?? configFileOf(process.env), overrideValues('start', flags)]
     const read = () => loadConfig({ file, env: process.env, flags: overrides })

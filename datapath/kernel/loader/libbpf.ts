@@ -156,7 +156,7 @@ export function loadObject<Program extends string, Map extends string>({
     if (isOpen) lib.close(object)
     isOpen = false
   }
-  const log = Buffer.alloc(LOG_BYTES)
+  let log = Buffer.alloc(LOG_BYTES)
   const check = (what: string, result: number): void => {
     if (result < 0) throw bpfError({ what: `cannot ${what}`, errno: -result, words: lastLines(log), since })
   }
@@ -178,6 +178,8 @@ export function loadObject<Program extends string, Map extends string>({
       check('set the eBPF verifier log buffer', lib.setLog(program, Number(koffi.address(log)), log.length))
     }
     check(`load ${programs.join(', ')} into the kernel`, lib.load(object))
+    // libbpf writes the log only while it loads, but `close` would keep the buffer alive.
+    log = Buffer.alloc(0)
     return {
       programs: record(programs, (name) => lib.programFd(lib.program(object, name))),
       maps: record(maps, (name) => lib.mapFd(lib.map(object, name))),

@@ -26,6 +26,7 @@ import { LinkTable, readIpv6Addresses } from '../../../system/linux/links.ts'
 import { defaultInterface, ipv6GatewaysOf } from '../../../system/linux/routes.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { tunRequirement } from '../../base/config/tun-requirement.ts'
+import { SMALL_FLOW_TABLE } from '../../base/constants.ts'
 import { sentenceOf } from '../../base/errors.ts'
 import type { Logger } from '../../base/log.ts'
 import type { DatapathChoice, Forwarding, DatapathRequest } from '../forwarding.ts'
@@ -137,6 +138,8 @@ function chooseClassifier(
   }
   const programs = new Programs({
     flowTableEntries,
+    // Each Kubernetes Service can have its own set of backend nodes.
+    hasFewTables: flowTableEntries <= SMALL_FLOW_TABLE && config.kubernetes === undefined,
     unprovenShare,
     hook,
     awaitsMembersMs,

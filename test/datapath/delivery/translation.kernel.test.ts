@@ -94,7 +94,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(departs(reply(OWN, data))).toEqual(reply(ALIAS, data))
   })
 
-  it('counts only open redirected connections as the usage of the table', () => {
+  it('counts only open redirected connections as the usage of the table', { tags: 'long' }, () => {
     const usedAfter = (address: string, flags: string): number => {
       const [send, firstPort] = address === OWN ? [direct, 10_000] : [redirected, 20_000]
       for (let port = firstPort; port < firstPort + 1_000; port++) {
