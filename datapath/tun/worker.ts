@@ -20,6 +20,7 @@ import { JUDGED_MARK } from '../kernel/filters-layout.generated.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { KernelChannel, KernelMemory } from '../kernel/state/kernel-channel.ts'
 import { KernelFlows } from '../kernel/state/kernel-flows.ts'
+import { LastFilters } from '../kernel/state/last-filters.ts'
 import { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
 import { socketError } from '../linux/arp-socket.ts'
 import {
@@ -48,8 +49,10 @@ flushCompileCache()
 
 const setup = workerData as ThreadSetup
 const nodeAddress = setup.links[0]!.address
-const pollFds = new libc.NativeMemory(POLLFD_BYTES * (OWN_FDS + LEAD_FDS + LINKS_MAX))
+const pollFds = new libc.NativeMemory(POLLFD_BYTES * (OWN_FDS + LEAD_FDS + LINKS_MAX + 1))
 let watched = 0
+/** Its descriptor is the last one that is polled. */
+let lastFilters: LastFilters | undefined
 
 /** What to close when the thread exits. */
 const descriptors: number[] = []
@@ -114,6 +117,7 @@ function openIo(): WorkerIo {
   const memory =
     setup.kernel && keep(new KernelMemory(setup.kernel, sipKey(setup.placementKey ?? setup.hashKey), libc.boottimeMs()))
   const flows = memory && new KernelFlows(memory, setup.flowTableEntries, libc.boottimeMs)
+  lastFilters = memory && keep(new LastFilters(memory.exits))
   const meter = setup.meter === undefined ? undefined : keep(new Mapping(setup.meter, METER.bytes))
   return {
     now: libc.boottimeMs,
@@ -129,12 +133,12 @@ function openIo(): WorkerIo {
     bypass,
     kernelFlows: flows,
     mirror: bypass ?? flows,
-    openChannel: memory && flows && ((parts) => new KernelChannel({ ...parts, memory, flows })),
+    openChannel: memory && flows && ((parts) => new KernelChannel({ ...parts, memory, flows, lastFilters })),
   }
 }
 
 function watch(leadFds: readonly number[]): void {
-  const fds = [setup.tapFd, setup.wakeFd, ...leadFds]
+  const fds = [setup.tapFd, setup.wakeFd, ...leadFds, lastFilters?.fd ?? -1]
   for (const [i, fd] of fds.entries()) {
     pollFds.view.setInt32(i * POLLFD_BYTES, fd, true)
     pollFds.view.setInt16(i * POLLFD_BYTES + 4, libc.POLLIN, true)
@@ -159,6 +163,7 @@ function runUntilClosed(worker: PacketWorker): void {
     libc.poll(pollFds.address, watched, sleepMs)
     if (isReady(1)) libc.read(setup.wakeFd, wakeCount.address, 8)
     const nowMs = libc.boottimeMs()
+    if (isReady(watched - 1)) lastFilters?.notified(nowMs)
     sleepMs = worker.turn(nowMs)
     // cli/dpr exposes `gc` in the daemon.
     if (collection.isDue(values[COUNTER.framesRead]!, nowMs)) globalThis.gc?.()
