@@ -129,7 +129,7 @@ inline_always int is_sender(const struct config *config, __u64 mac)
 		c += b; b = ROTATE(b, 17); b ^= c; c = ROTATE(c, 32); \
 	} while (0)
 
-/* SipHash-2-4. Must match siphash.ts. */
+/* SipHash-2-4 of up to seven words. Must match siphash.ts. */
 inline_always __u64 sip_hash_words(const __u64 *key, const __u64 *words, __u64 count)
 {
 	__u64 a = key[0] ^ 0x736f6d6570736575ULL;
@@ -137,10 +137,13 @@ inline_always __u64 sip_hash_words(const __u64 *key, const __u64 *words, __u64 c
 	__u64 c = key[0] ^ 0x6c7967656e657261ULL;
 	__u64 d = key[1] ^ 0x7465646279746573ULL;
 
+	/* clang unrolls before it inlines, so the bound must be a constant. Linux 6.1 rejects the loop. */
 #pragma unroll
-	for (__u64 i = 0; i <= count; i++) {
+	for (__u64 i = 0; i < 8; i++) {
 		__u64 word = i < count ? words[i] : 8 * count << 56;
 
+		if (i > count)
+			continue;
 		d ^= word;
 		SIP_ROUND(a, b, c, d);
 		SIP_ROUND(a, b, c, d);

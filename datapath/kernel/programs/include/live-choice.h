@@ -72,23 +72,37 @@ verified_once __u32 ring_member(__u32 number)
 }
 
 /*
+ * The loops over the ring keep their state in one word: a score, and a count or a node in the low bits. Only global
+ * functions change it, because the verifiers of Linux 6.1 and 6.12 would follow every combination of their branches.
+ */
+#define PAIR_SHIFT 24
+#define PAIR_MASK ((1 << PAIR_SHIFT) - 1)
+
+verified_once __u64 add_score(__u64 total, __s32 score)
+{
+	return score < SCORE_MAX ? total + (at_least_zero(score) << PAIR_SHIFT) + 1 : total;
+}
+
+verified_once __s64 lower_score(__s64 pair, __s32 score, __u32 member)
+{
+	return score < pair >> PAIR_SHIFT ? (__s64)score * (PAIR_MASK + 1) | member : pair;
+}
+
+/*
  * Returns the mean score of the nearby peers. The ring weights them by capacity. A node that is above this mean is also
  * above the mean that includes itself.
  */
 inline_always __s64 mean_score(__u32 slots)
 {
-	__u64 sum = 0, count = 0;
+	__u64 total = 0;
 
-#pragma nounroll
-	for (__u32 i = 0; i < FRESH_CANDIDATES && i < slots; i++) {
-		__u64 score = at_least_zero(score_of(ring_member(i)));
-		/* 1 below SCORE_MAX. With a branch, the verifier would follow every possible count. */
-		__u64 is_near = (__u32)opaque(score - SCORE_MAX, i) >> 31;
-
-		sum += is_near * score;
-		count += is_near;
+#pragma unroll
+	for (__u32 i = 0; i < FRESH_CANDIDATES; i++) {
+		if (i >= (__u32)opaque(slots, total))
+			break;
+		total = add_score(total, score_of(ring_member(i)));
 	}
-	return count != 0 ? sum / count : SCORE_MAX;
+	return total != 0 ? (total >> PAIR_SHIFT) / (total & PAIR_MASK) : SCORE_MAX;
 }
 
 verified_once int live_standing(__u32 self)
@@ -138,7 +152,7 @@ verified_once __u32 choose_live(void)
 	const struct config *config;
 	const struct table *table;
 	__u32 best, count = METER_CANDIDATES, *cursor;
-	__s64 lowest;
+	__s64 lowest, pair;
 
 	if (!m || !packet)
 		return HERE;
@@ -151,16 +165,18 @@ verified_once __u32 choose_live(void)
 	lowest = table->limit != 0 && !is_remote(table) ? score_of(best) : SCORE_MAX + 1LL;
 	if (rule_of(m, score_set_of(m, packet)) != RULE_REPORTS)
 		count = table->ring.count;
-#pragma nounroll
-	for (__u32 i = 0; i < FRESH_CANDIDATES && i < count; i++) {
-		__u32 member = ring_member(*cursor + i);
-		__s64 score = score_of(member);
+	pair = lowest * (PAIR_MASK + 1) | best;
+#pragma unroll
+	for (__u32 i = 0; i < FRESH_CANDIDATES; i++) {
+		__u32 member;
 
-		if (score < lowest) {
-			best = member;
-			lowest = score;
-		}
+		if (i >= (__u32)opaque(count, pair))
+			break;
+		member = ring_member(*cursor + i);
+		pair = lower_score(pair, score_of(member), member);
 	}
+	lowest = pair >> PAIR_SHIFT;
+	best = pair & PAIR_MASK;
 	if ((!is_udp(packet) && lowest > m->refuse_above) || (best != config->self && !takes_new(config, best)))
 		return UNPLACED;
 	__sync_fetch_and_add(cursor, 1);
