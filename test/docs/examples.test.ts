@@ -33,10 +33,11 @@ function configOf(name: string, allow?: string[], inventory = hosts): string {
     published,
     seeds,
     allow,
+    flow_table_entries: 131_072,
     operator_keys: [`ed25519:${'A'.repeat(43)}`],
   }
   const text = textOf('ansible/config.yaml.j2')
-    .replace(/\{% if operator_keys is defined %\}\n([^%]*)\{% endif %\}\n/u, '$1')
+    .replaceAll(/\{% if (?:operator_keys|flow_table_entries) is defined %\}\n([^%]*)\{% endif %\}\n/gu, '$1')
     .replace(/\{% if allow is defined %\}\n([^%]*)\{% endif %\}\n/u, allow === undefined ? '' : '$1')
     .replace(/\{% if published is defined %\}\n([^%]*)\{% else %\}\n([^%]*)\{% endif %\}\n/u, published ? '$1' : '$2')
     .replace(/\{\{ other_keys\.files .*? \}\}/u, '[]')

@@ -394,7 +394,8 @@ export const configSchema = a.section({
         is: 'maximum number of flow table entries. `dpr init` and `dpr join` write a value that suits the host',
       }),
       translationEntries: key(a.integer(8_192, TABLE_ENTRIES_MAX).optional(), {
-        is: 'size of the translation table, rounded to a power of two. By default, it follows `flowTableEntries`',
+        otherwise: 'follows `flowTableEntries`',
+        is: 'size of the translation table, rounded to a power of two',
       }),
       unprovenShare: key(a.real(0.01, 0.9).default(0.25), {
         is: 'maximum fraction of the flow table for half-open flows, which have sent only one packet',
