@@ -113,9 +113,9 @@ export class RequestMeter {
     if (services.size === 0) {
       this.#words[METER.isOn / 4] = 0
       this.sets[0]!.setPlacing(false)
-    } else if (before.size === 0) this.#bytes.fill(0, METER.sets, METER.numbers)
+    } else if (before.size === 0) this.#bytes.fill(0, METER.sets, METER.services)
     this.#services = new Map()
-    const numbers = new Uint16Array((METER.services - METER.numbers) / 2)
+    const numbers = new Uint16Array((METER.terms - METER.numbers) / 2)
     for (const [name, slots] of services) {
       const number = slots[0]!
       const known = before.get(number)

@@ -45,3 +45,20 @@ it('a count that changes during a scan is corrected only by a later scan', () =>
   meter.read(100, () => Infinity)
   expect(choice.live(0)).toBe(1)
 })
+
+it('a reload keeps the counts and scores, and turning the meter off clears them', () => {
+  const words = new Int32Array(METER.bytes / 4)
+  const meter = new RequestMeter(words, 1)
+  const services = new Map([['web', [1]]])
+  const choice = meter.sets[1]!
+  const state = () => [choice.opened(0), choice.score(0), words[METER.buckets / 4]]
+  meter.configure(services)
+  choice.addOpened(0, 5)
+  choice.setTerms(0, { base: 2, capacity: 1, penalty: 0 })
+  words[METER.buckets / 4] = 1
+  meter.configure(services.set('mail', [2]))
+  expect(state()).toEqual([5, 3, 1])
+  meter.configure(new Map())
+  meter.configure(services)
+  expect(state()).toEqual([0, 0, 0])
+})
