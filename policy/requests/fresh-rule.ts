@@ -48,6 +48,8 @@ const SETTLING_MS = 1_000
 /** Per node. With more requests in flight a report is accurate enough, and more responses would use up the push rate. */
 const IN_FLIGHT_MAX = 6
 const RATE_MAX = 60
+/** Smoothed response rates that differ by less than this may be the remains of earlier traffic. */
+const RATE_NOISE = 0.2
 
 export class RuleSelector {
   #unsuitedSinceMs: number | undefined = -Infinity
@@ -56,7 +58,8 @@ export class RuleSelector {
     if (facts.nodes.length === 0) return 'reports'
     if (connectionsPredictLoad(facts) && areAlike(facts.nodes)) this.#unsuitedSinceMs = undefined
     else this.#unsuitedSinceMs ??= nowMs
-    const isSuited = facts.countsConnections && nowMs - (this.#unsuitedSinceMs ?? nowMs) < SETTLING_MS
+    const unsuitedMs = nowMs - (this.#unsuitedSinceMs ?? nowMs)
+    const isSuited = facts.countsConnections && unsuitedMs < SETTLING_MS && !hasHungNode(facts.nodes)
     const levels = facts.nodes.map(({ connections, learned }) => connections / learned.configured)
     if (isSuited && Math.max(...levels) - Math.min(...levels) <= SPREAD_MAX) return 'connections'
     return hasFewShortRequests(facts) ? 'requests' : 'reports'
@@ -81,16 +84,30 @@ function connectionsPredictLoad({ nodes, hasDistantNodes, isHeavy, arrivals }: R
 
 function areAlike(nodes: readonly RuleNode[]): boolean {
   const fastest = Math.max(...nodes.map(({ learned }) => learned.capacity / learned.configured))
-  const [inFlight, connections] = [
-    nodes.length * meanOf(nodes, 'inFlight'),
-    nodes.length * meanOf(nodes, 'connections'),
-  ]
-  return nodes.every(({ learned, reported, penalty }) => {
-    // A hung server has no response times, but far more waiting clients per connection than the others.
+  return (
+    queueingNodes(nodes).length === 0 &&
+    nodes.every(
+      ({ learned, penalty }) =>
+        penalty <= PENALTY_MAX && (SLOWNESS_MAX * learned.capacity) / learned.configured >= fastest,
+    )
+  )
+}
+
+/** Returns the nodes with far more waiting clients per connection than the others. */
+function queueingNodes(nodes: readonly RuleNode[]): RuleNode[] {
+  const inFlight = nodes.length * meanOf(nodes, 'inFlight')
+  const connections = nodes.length * meanOf(nodes, 'connections')
+  return nodes.filter(({ learned, reported }) => {
     const busyShare = (inFlight - reported.inFlight) / Math.max(1, connections - reported.connections)
-    const isQueueing = learned.load > 0.5 + 2 * busyShare * Math.max(1, reported.connections)
-    return !isQueueing && penalty <= PENALTY_MAX && (SLOWNESS_MAX * learned.capacity) / learned.configured >= fastest
+    return learned.load > 0.5 + 2 * busyShare * Math.max(1, reported.connections)
   })
+}
+
+/** During a burst, the newest report has the most waiting clients, but not also the fewest responses. */
+function hasHungNode(nodes: readonly RuleNode[]): boolean {
+  const rateMax = meanOf(nodes, 'rate') / 2 - RATE_NOISE
+  // With fewer responses per second than waiting clients, the mean wait is over a second.
+  return queueingNodes(nodes).some(({ reported }) => reported.rate < Math.min(rateMax, reported.inFlight))
 }
 
 function hasFewShortRequests({ nodes, hasDistantNodes }: RuleFacts): boolean {

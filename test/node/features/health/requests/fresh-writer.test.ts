@@ -27,6 +27,7 @@ describe.each([0, 40])('a burst with gaps of %i ms', (gapMs) => {
     ['on 4 nodes', times(4, {}), times(4, 16)],
     ['on 16 nodes', times(16, {}), times(16, 1)],
     ['of busy channels', times(4, { isBusy: true, load: calls(75, 20) }), times(4, 4)],
+    ['with slow first responses', times(4, { isBusy: true }), times(4, 4)],
     ['beside short connections', times(4, short(0.5, 5)), times(4, 4)],
     ['follows the capacities', [1, 3, 2, 7].map((capacity) => ({ capacity })), [2, 6, 4, 14]],
     ['ignores noise', [ping(0.2), ping(9), { ...ping(1), rttMs: 3 }, {}], times(4, 4)],
@@ -54,6 +55,11 @@ it('a node at the average keeps a connection, although a peer has fewer', () => 
   const cluster = new EntryNodes(times(3, {}))
   for (const [member, count] of [2, 4, 0].entries()) cluster.add(member, count)
   expect(cluster.burst(2, 0, [0])).toEqual([3, 4, 1])
+})
+
+it.each([0, 1])('a pool avoids a hung server as soon as the load reports show it (entry node %i)', (entry) => {
+  const cluster = new EntryNodes([{ isBusy: true }, ping(1), ping(1)])
+  expect(cluster.burst(24, 60, [entry])[0]).toBeLessThanOrEqual(3)
 })
 
 it('load reports repair a lost push', () => {
