@@ -408,14 +408,9 @@ export class KernelChannel {
     event.destination = view.getUint16(at + EVENT.destination, true)
     const generation = core.routing.generation[event.destination] ?? 0
     event.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
-    if (flows.absorb(event, view.getInt32(at + EVENT.hash, true), core, nowMs)) return
-    flows.beginEvent(
-      event.client,
-      event.published,
-      event.ports,
-      event.protocol,
-      view.getUint16(at + EVENT.isApart, true) === 1,
-    )
+    const isApart = view.getUint16(at + EVENT.isApart, true) === 1
+    if (!isApart && flows.absorb(event, view.getInt32(at + EVENT.hash, true), core, nowMs)) return
+    flows.beginEvent(event.client, event.published, event.ports, event.protocol, isApart)
     core.follow(event, nowMs)
     flows.endEvent()
   }

@@ -262,7 +262,7 @@ export class KernelFlows implements KernelFlowTable {
     // An event looks up only its own flow.
     const isInEvent = this.#isApplyingEvent
     this.#short.delete(at)
-    this.beginEvent(client, published, ports, protocol, false)
+    if (!isInEvent) this.beginEvent(client, published, ports, protocol, false)
     const entry = insert(this.#rules!, found, timeOf(found.seen, nowMs), state === FIN ? ENDED : state)
     this.#isApplyingEvent = isInEvent
     if (entry < 0) this.forget(client, published, ports, protocol)

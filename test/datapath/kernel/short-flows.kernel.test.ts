@@ -2,6 +2,8 @@
 import { afterEach, describe, expect, it } from 'vitest'
 import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
 import type { FlowFilter } from '../../../datapath/flows/pages.ts'
+import { Entries, HashMap } from '../../../datapath/kernel/loader/bpf-maps.ts'
+import { EVENT, KEY, KNOWN, SHARED } from '../../../datapath/kernel/state/layout.ts'
 import { ENDED, OPENED, RST } from '../../../datapath/rules/flow-table.ts'
 import { B, P1, vip } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
@@ -92,6 +94,23 @@ describe('a short local flow', () => {
     expect(h.count('flowEntries')).toBe(2)
     pass(h, 2_000)
     expect([h.sendUnread(segment(1, 'A', 7_001)), h.sendUnread(segment(2, 'A', 1_002))]).toEqual(['mac b', 'punted'])
+  })
+
+  it('leaves no copy in the overflow map if two CPUs have added it', () => {
+    const h = withShortFlows(0)
+    connect(h, 1)
+    // The second CPU found the bucket full. Its event takes the place of the FIN's.
+    const { bytes } = h.memory.shared
+    const [first, second] = [SHARED.events, SHARED.events + EVENT.bytes]
+    bytes.copyWithin(second, first, first + EVENT.stamp)
+    bytes[second + EVENT.isApart] = 1
+    const [overflow, copy] = [new HashMap(h.memory.maps.flows), new Entries(1, KEY.bytes, KNOWN.bytes)]
+    copy.keys.bytes.set(bytes.subarray(first + EVENT.key, first + EVENT.key + KEY.bytes))
+    overflow.addOne(copy, 0)
+    pass(h, 0)
+    expect(overflow.find(copy, 0)).toBe(true)
+    for (const ms of [8_200_000, 0]) pass(h, ms)
+    expect([h.count('flowEntries'), overflow.find(copy, 0)]).toEqual([0, false])
   })
 
   it('is inherited by the next daemon', () => {
