@@ -1,13 +1,26 @@
-/** In node-IP mode, the eBPF datapath clamps the MSS of redirected connections without an nftables rule. */
+/**
+ * In node-IP mode, the eBPF datapath clamps the MSS of redirected connections without an nftables rule, and lets other
+ * traffic skip the later tc filters.
+ */
 import { once } from 'node:events'
-import { expect, it } from 'vitest'
+import { expect, it, onTestFinished } from 'vitest'
+import { Mapping } from '../../datapath/kernel/loader/bpf-maps.ts'
+import { mapsOf } from '../../datapath/kernel/loader/program-info.ts'
+import { EARLY_EXIT, EXIT_LINKS } from '../../datapath/kernel/state/layout.ts'
+import type { Lab } from '../../lab/lab.ts'
+import { close } from '../../system/linux/libc.ts'
 import { aliasAddressOf } from '../../system/ip/alias-address.ts'
 import { bareLab } from '../lab/labs.ts'
+import { olderDaemon } from '../older-version.ts'
 import { untilPasses } from '../patience.ts'
+import { temporaryDirectory } from '../temporary.ts'
 import { untilBackends } from './backends.ts'
 import { sh, SUPERVISED, untilConverged } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2']
+/** A version that clamps with nftables. */
+const OLDER = '158457e6'
+const directory = temporaryDirectory('clamp')
 /** The outer IPv4 and UDP headers. */
 const TUNNEL_BYTES = 28
 /** Answers with its address and its MSS. */
@@ -23,7 +36,28 @@ const CLIENT = `import socket as s, sys
 for _ in range(12):
     with s.create_connection((sys.argv[1], 80)) as c: print(c.recv(99).decode(), c.getsockopt(6, s.TCP_MAXSEG))`
 
-it('clamps untranslated connections both ways, also after a repair and a crash', async () => {
+/** Adds a tc filter behind DPR's while traffic skips those. It must see gossip's TCP packets. */
+async function expectLaterFiltersRun(lab: Lab): Promise<void> {
+  const run = (command: string) => sh(lab, 'h2', command)
+  const ifindex = Number.parseInt(await run('ip -o link show eth0'))
+  const maps = mapsOf(Number(/ id (\d+)/u.exec(await run('tc filter show dev eth0 ingress pref 48100'))![1]))
+  const exits = new Mapping(maps.find(({ name }) => name === 'exits')!.fd, EARLY_EXIT.bytes)
+  onTestFinished(() => exits.close())
+  for (const { fd } of maps) close(fd)
+  const word = EARLY_EXIT.last / 4 + 2 * (ifindex % EXIT_LINKS)
+  const untilSkips = (...expected: boolean[]) =>
+    untilPasses(async () => expect([0, 1].map((i) => exits.words[word + i] === ifindex)).toEqual(expected))
+  for (const hook of ['ingress', 'egress']) {
+    const filter = `dev eth0 ${hook} protocol ip pref 50000`
+    await untilSkips(true, true)
+    await run(`tc filter add ${filter} u32 match ip protocol 6 0xff action mirred egress mirror dev lo`)
+    await untilSkips(hook !== 'ingress', hook !== 'egress')
+    await untilPasses(async () => expect(await run(`tc -s filter show ${filter}`)).toMatch(/Sent [1-9]/u))
+    await run(`tc filter del ${filter}`)
+  }
+}
+
+it('clamps untranslated connections both ways, also after tc changes, a crash, a rollback and an upgrade', async () => {
   const settings = { services: [{ protocol: 'tcp', port: 80 }], exits: { restartLeaseMs: 300_000 } }
   const shape = { network: 'provider', family: 'both', segments: 1, hostsPerSegment: 2, encryption: 'none' } as const
   const overrides = { h1: settings, h2: settings }
@@ -38,9 +72,9 @@ it('clamps untranslated connections both ways, also after a repair and a crash',
     await lab.startDaemon(host, SUPERVISED)
   }
 
-  async function expectClamped(): Promise<void> {
+  async function expectClamped(isInNftables = false): Promise<void> {
     await untilConverged(lab, HOSTS)
-    expect(await sh(lab, 'h2', 'nft list ruleset')).not.toContain('maxseg')
+    expect((await sh(lab, 'h2', 'nft list ruleset')).includes('maxseg')).toBe(isInNftables)
     for (const [i, address] of ipsOf('h1').entries()) {
       await untilBackends(lab, { address }, HOSTS)
       const { stdout, stderr } = await lab.exec('client', ['python3', '-c', CLIENT, address])
@@ -53,10 +87,15 @@ it('clamps untranslated connections both ways, also after a repair and a crash',
   }
 
   await expectClamped()
+  await expectLaterFiltersRun(lab)
   await sh(lab, 'h2', 'tc qdisc del dev eth0 clsact')
   await untilPasses(() => sh(lab, 'h2', 'tc filter show dev eth0 egress | grep "ipv6.*dpr_egress"'))
   await expectClamped()
   await lab.killDaemon('h2')
   await lab.startDaemon('h2', SUPERVISED)
+  await expectClamped()
+  await lab.restartDaemon('h2', [...SUPERVISED, ...olderDaemon(directory, OLDER)])
+  await expectClamped(true)
+  await lab.restartDaemon('h2', SUPERVISED)
   await expectClamped()
 })

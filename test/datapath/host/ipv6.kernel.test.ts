@@ -220,6 +220,36 @@ it('a rejection is sent only if the packet has passed the datapath', async () =>
   await program.kill()
 })
 
+const DESTINATION_OPTIONS = 's.setsockopt(IPPROTO_IPV6, IPV6_DSTOPTS, bytes(8))'
+const IP_OPTIONS = 's.setsockopt(IPPROTO_IP, IP_OPTIONS, bytes([1] * 4))'
+
+it.each([
+  ['a SYN with an extension header to a VIP', P6, false, DESTINATION_OPTIONS],
+  ['a SYN with an extension header to the node IP', P6, true, DESTINATION_OPTIONS],
+  ['a SYN with IP options to the node IP', P4, true, IP_OPTIONS],
+  ['a fragmented IPv6 datagram', P6, false, undefined],
+  ['a fragmented IPv4 datagram', P4, false, undefined],
+])('the rejection of %s is suppressed, also by a restored ruleset', { tags: 'long' }, async (_, to, isOwn, option) => {
+  const six = to === P6 ? '6' : ''
+  await settledState()
+  host.run(`ip -6 route add 2001:db8:77::/64 dev eth0; ip address add ${to} dev lo`)
+  host.runInClient(`ip neigh replace ${to} lladdr ${HOST_MAC} dev eth0 nud permanent`)
+  const nodePorts = [{ protocol: 'tcp', port: 81 }] as const
+  const own = { vips: ['10.77.0.109', ELSEWHERE6], clamps: [], ownAddresses: [to], nodePorts }
+  const program = host.program()
+  await program.must({ do: 'prepare', plan: { ...plan, ...(isOwn && own) } })
+  host.run('saved=$(nft list ruleset); nft flush ruleset; echo "$saved" | nft -f -')
+  const script = `from socket import *
+s = socket(AF_INET${six}, ${option === undefined ? 'SOCK_DGRAM' : 'SOCK_STREAM'})
+${option ?? ''}
+s.connect(('${to}', 81))
+s.send(bytes(3000))`
+  host.start(['python3', '-c', script], 'client')
+  const held = () => host.run(`nft list chain ip${six} dpr_guard held`)
+  await eventually('the rejection is suppressed', held, (text) => /packets [1-9]/.test(text))
+  await program.kill()
+})
+
 it('the kernel answers NDP for a VIP while no daemon runs, until another host announces it', async () => {
   await settledState()
   host.run(`ip address add ${P6}/128 dev lo`)
