@@ -117,6 +117,8 @@ datapath:
   engine: ${datapath.engine}
   # Size of the flow table, chosen for this host's memory. dpr status warns before it is full (docs/memory.md).
   flowTableEntries: ${datapath.flowTableEntries}
+  # Number of distinct sets of backend nodes with policy hash, affinity or anycast for which memory is reserved.
+  ${datapath.maglevTables === undefined ? '# maglevTables: 64' : `maglevTables: ${datapath.maglevTables}`}
 
 # above-average | ring | hash | router | local
 policy:

@@ -46,14 +46,14 @@ export function joinedConfig(
     ...hostKeys(nodeAddress, { isNodeIpMode, needsIpv4 }, network),
     clusterKeyFile: keyFile,
     privateAddress: guessPrivateAddress(),
-    datapath: { flowTableEntries: flowTableEntriesFor() },
   }
   const ranges = [publishedRanges ?? []].flat().map(String)
   const detected = floating && floatingIpHostKeys(floating, { ...own, publishedRanges: ranges }, flags, network)
   const parse = (settings: Record<string, unknown>): ConfigFile => {
     const gossip = { ...(settings['gossip'] as object | undefined), seeds: token.seeds }
     const floatingIps = detected && { ...(settings['floatingIps'] as object), ...detected.keys.floatingIps }
-    const whole = { ...settings, ...own, ...detected?.keys, floatingIps, gossip }
+    const datapath = { ...(settings['datapath'] as object | undefined), flowTableEntries: flowTableEntriesFor() }
+    const whole = { ...settings, ...own, ...detected?.keys, floatingIps, gossip, datapath }
     return parseConfig(JSON.stringify(whole), 'token', env, detected?.flags ?? flags)
   }
   try {

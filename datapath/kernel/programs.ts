@@ -70,17 +70,17 @@ const PLACES_MEMORY_SHARE = 1 / 64
  * Size of the `cells` map: 256 Maglev tables and their rings take 8.5 MiB, and the largest service list and client
  * filters 1.4 MiB. A host with less than 1.5 GiB of memory gets a smaller map.
  */
-const CELLS_MIB_MAX = 11
+const CELLS_LISTS_MIB = 1.5
+const CELLS_TABLES_MIB = 9.5
+const MAGLEV_TABLES = 256
 const CELLS_MEMORY_SHARE = 1 / 128
-/** Space for the largest lists and 64 Maglev tables. */
-const CELLS_MIB_SMALL = 4
 
 export interface ProgramsOptions {
   flowTableEntries: number
   /** Maximum fraction of half-open and unconfirmed flows. See flow-table.ts. */
   unprovenShare?: number | undefined
-  /** Whether to save memory with a small `cells` map. */
-  hasFewTables?: boolean
+  /** Number of Maglev tables for which the `cells` map has space. */
+  maglevTables?: number | undefined
   /** The hook to attach to. See `wantsXdp`. */
   hook?: XdpHook
   /** How long to keep the previous daemon's peers (see `KernelMaps`). Default: 10 s. */
@@ -128,7 +128,7 @@ export class Programs extends Classifier {
     const knownBuckets = knownBucketsOf(flowTableEntries, totalmem())
     const flowsApart = Math.ceil(flowTableEntries * OVERFLOW_SHARE)
     const processors = processorsOf(readPossible())
-    const cells = cellsOf(totalmem(), this.#options.hasFewTables ? CELLS_MIB_SMALL : CELLS_MIB_MAX)
+    const cells = cellsOf(totalmem(), this.#options.maglevTables)
     const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1, cells }
     const { kept, predecessor } = mapsBefore(interfaces, entries)
     this.isContinued = kept !== undefined || predecessor !== undefined
@@ -336,8 +336,9 @@ export function knownBucketsOf(flowTableEntries: number, memoryBytes: number): n
 }
 
 /** Returns the size of the `cells` map. `memoryBytes` is the host's total memory. */
-function cellsOf(memoryBytes: number, mibMax: number): number {
-  return (Math.min(mibMax, Math.ceil((memoryBytes * CELLS_MEMORY_SHARE) / 2 ** 20)) * 2 ** 20) / CELL.bytes
+function cellsOf(memoryBytes: number, maglevTables = MAGLEV_TABLES): number {
+  const mib = CELLS_LISTS_MIB + (CELLS_TABLES_MIB * maglevTables) / MAGLEV_TABLES
+  return (Math.ceil(Math.min(mib, (memoryBytes * CELLS_MEMORY_SHARE) / 2 ** 20)) * 2 ** 20) / CELL.bytes
 }
 
 /** Returns the highest CPU number plus 1. For example, `0-3,8-11` gives 12. */

@@ -41,5 +41,3 @@ export const SERVICES_NOT_IN_FORCE =
 
 /** Maximum size of the flow table and of the translation table. */
 export const TABLE_ENTRIES_MAX = 16_777_216
-/** A node with at most this many flow table entries also has less space for Maglev tables. */
-export const SMALL_FLOW_TABLE = 131_072

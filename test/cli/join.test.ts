@@ -2,7 +2,7 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import type { NetworkInterfaceInfo } from 'node:os'
 import { join } from 'node:path'
-import { describe, expect, onTestFinished, test } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
 import { flowTableEntriesFor } from '../../cli/table-size.ts'
 import { guessLocalAddress } from '../../cli/host-guesses.ts'
@@ -72,6 +72,7 @@ addressing: ipip
 encryption: cross-segment
 tunnels: udp
 wireguard: { port: 51821 }
+datapath: { maglevTables: 100 }
 resetAfterMs: 9000
 probeAddresses: true
 localClients: true
@@ -103,9 +104,8 @@ services:
   })
 
   test('has a flow table for the memory of this host', () => {
-    const { constrainedMemory } = process
-    onTestFinished(() => void Object.assign(process, { constrainedMemory }))
-    process.constrainedMemory = () => 2 ** 30
+    const limit = vi.spyOn(process, 'constrainedMemory').mockReturnValue(2 ** 30)
+    onTestFinished(() => limit.mockRestore())
     const config = configFrom(contentOf(`${RANGES + WEB}datapath: { flowTableEntries: 4096 }`))
     expect(renderJoinedConfig(config)).toContain('  flowTableEntries: 65536\n')
   })

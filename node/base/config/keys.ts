@@ -397,6 +397,10 @@ export const configSchema = a.section({
         otherwise: 'follows `flowTableEntries`',
         is: 'size of the translation table, rounded to a power of two',
       }),
+      maglevTables: key(a.integer(64, 256).optional(), {
+        otherwise: '`256`; `dpr init` writes `64`',
+        is: 'eBPF datapath: number of Maglev tables for which memory is reserved, one per distinct set of backend nodes',
+      }),
       unprovenShare: key(a.real(0.01, 0.9).default(0.25), {
         is: 'maximum fraction of the flow table for half-open flows, which have sent only one packet',
       }),

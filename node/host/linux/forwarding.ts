@@ -26,7 +26,6 @@ import { LinkTable, readIpv6Addresses } from '../../../system/linux/links.ts'
 import { defaultInterface, ipv6GatewaysOf } from '../../../system/linux/routes.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { tunRequirement } from '../../base/config/tun-requirement.ts'
-import { SMALL_FLOW_TABLE } from '../../base/constants.ts'
 import { sentenceOf } from '../../base/errors.ts'
 import type { Logger } from '../../base/log.ts'
 import type { DatapathChoice, Forwarding, DatapathRequest } from '../forwarding.ts'
@@ -127,7 +126,7 @@ function chooseClassifier(
   { config, interfaces, awaitsMembersMs, log }: DatapathRequest,
   delivery: Delivery | undefined,
 ): ClassifierChoice {
-  const { engine: datapath, hook, flowTableEntries, unprovenShare } = config.datapath
+  const { engine: datapath, hook, flowTableEntries, maglevTables, unprovenShare } = config.datapath
   if (datapath === 'tun') return withBypass(config, delivery, log)
   const requirement = tunRequirement(config)
   if (requirement !== undefined) {
@@ -138,8 +137,7 @@ function chooseClassifier(
   }
   const programs = new Programs({
     flowTableEntries,
-    // Each Kubernetes Service can have its own set of backend nodes.
-    hasFewTables: flowTableEntries <= SMALL_FLOW_TABLE && config.kubernetes === undefined,
+    maglevTables,
     unprovenShare,
     hook,
     awaitsMembersMs,

@@ -2,7 +2,6 @@
  * Formats the cluster state for `dpr status`, `dpr peers`, metrics and the load history. Only formats; all node state
  * is derived in ../state/cluster-state.ts. Pure.
  */
-import { SMALL_FLOW_TABLE } from '../../base/constants.ts'
 import type { DatapathState } from '../../../datapath/datapath.ts'
 import type { SocketCounters } from '../../../system/sockets/socket-reader.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
@@ -282,8 +281,8 @@ function puntedWarnings({ puntedServices = 0 }: DatapathState): string[] {
   if (puntedServices === 0) return []
   return [
     `the eBPF datapath has no space for ${puntedServices} of the services' ports, so their new connections pass through ` +
-      'user space, which is slower and needs a running daemon; use fewer ports, VIPs or distinct sets of nodes, and ' +
-      `a \`datapath.flowTableEntries\` of at least ${2 * SMALL_FLOW_TABLE}`,
+      'user space, which is slower and needs a running daemon; use fewer ports, VIPs or distinct sets of nodes, or ' +
+      'remove `datapath.maglevTables` if it is set',
   ]
 }
 

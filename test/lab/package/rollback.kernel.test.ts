@@ -29,6 +29,7 @@ afterAll(() => rmSync(packages, { recursive: true, force: true }))
 const FOR_0_2_0 = {
   '`load.countConnections`': '/countConnections:/d',
   '`load.push`': '/^  push:/d',
+  '`datapath.maglevTables`': '/^  maglevTables:/d',
   '`keepStickyClients`': '/^keepStickyClients:/d',
   '`probeAddresses`': '/^probeAddresses:/d',
   '`localClients`': '/^localClients:/d',
