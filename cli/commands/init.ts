@@ -86,7 +86,7 @@ export default class Init extends Command {
     const newKeys = {
       load,
       privateAddress,
-      datapath: { ...given.datapath, flowTableEntries: flowTableEntriesFor() },
+      datapath: { ...given.datapath, flowTableEntries: flowTableEntriesFor(), maglevTables: 64 },
       tunnelNetwork: 'auto',
       keepStickyClients: true,
       probeAddresses: true,
