@@ -9,7 +9,8 @@ import { markLocal } from './local-socket.ts'
 import { ResponseReader } from './response-reader.ts'
 import { requestText, type WebReply, type WebRequest } from './web-connection.ts'
 
-const POLL_MS_MAX = 32
+/** No verdict waits for the body, which may be an endless stream. */
+const POLL_MS_MAX = { head: 32, body: 1_000 }
 const BUFFER_BYTES = 16_384
 
 const memory = new libc.NativeMemory(BUFFER_BYTES)
@@ -47,7 +48,8 @@ export function polledGet(request: WebRequest): Promise<WebReply> {
     const code = errnoName()
     if (code !== 'EAGAIN') end('closed', code)
     else if (signal.aborted || performance.now() >= endMs) end('timeout')
-    else setTimeout(poll, pauseMs, Math.min(POLL_MS_MAX, 2 * pauseMs))
+    else if (reader.head) setTimeout(poll, pauseMs, Math.min(POLL_MS_MAX.body, 2 * pauseMs)).unref()
+    else setTimeout(poll, pauseMs, Math.min(POLL_MS_MAX.head, 2 * pauseMs))
   }
   if (fd >= 0) markLocal(fd)
   const isBound = fd >= 0 && libc.bind(fd, socketAddress(way.localAddress, 0), ADDRESS_BYTES) === 0

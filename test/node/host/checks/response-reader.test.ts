@@ -1,4 +1,6 @@
 /** The web check's HTTP parser. */
+import { get } from 'node:http'
+import { duplexPair } from 'node:stream'
 import { expect, it } from 'vitest'
 import { ResponseReader } from '../../../../node/host/checks/response-reader.ts'
 
@@ -25,4 +27,36 @@ it.each<[string, string, string, number?]>([
       progress = reader.read(text.slice(at, at + size))
     expect([progress, reader.head?.status]).toEqual([expected, status])
   }
+})
+
+const LINES = [
+  'HTTP/0.9 200',
+  'HTTP/2.0 200 ',
+  'HTTP/1.2 200',
+  'HTTP/2 200',
+  'RTSP/1.0 400',
+  'ICE/1.0 200',
+  'HTTP/1.1 2000',
+]
+const LENGTHS = ['', '-1', '+1', '1, 1', '01 ', '1\t', '1\r\nContent-Length: 1', '1\r\nTransfer-Encoding: chunked']
+const FIELDS = ['A:', 'A: ü\tb', 'A: \0', 'A: \u007f', 'A: b\rc', 'A: b\r\n c', 'A : b', ': b', 'Transfer-Encoding: a']
+
+it.each([
+  ...LINES.map((line) => `${line}\r\n\r\n`),
+  ...LENGTHS.map((length) => `${OK}Content-Length: ${length}\r\n\r\n`),
+  ...FIELDS.map((field) => `${OK}${field}\r\n\r\n`),
+  `\r\n${OK}\r\n`,
+  `${OK}no empty line\r\n`,
+  `${OK}A: b\r\n`,
+])('agrees with node:http on %j', async (text) => {
+  const [client, server] = duplexPair()
+  const expected = await new Promise((resolve) => {
+    server.once('data', () => server.end(text, 'latin1'))
+    get({ createConnection: () => client }, ({ statusCode }) => resolve(statusCode)).on('error', ({ message }) =>
+      resolve(message.startsWith('Parse Error') ? 'not-http' : 'partial'),
+    )
+  })
+  const reader = new ResponseReader()
+  const progress = reader.read(text)
+  expect(reader.head?.status ?? progress).toBe(expected)
 })

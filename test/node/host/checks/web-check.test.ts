@@ -106,6 +106,19 @@ it('a fast server that starts to hang fails, and a stop closes the request', asy
   await closed.promise
 })
 
+it('polls an endless body rarely', async () => {
+  const port = await onceFast((socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n'))
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'Date'] })
+  onTestFinished(() => void vi.useRealTimers())
+  const result = check(port)
+  await vi.waitFor(() => result, { ...PATIENT, interval: 1 })
+  const startMs = Date.now()
+  for (let polls = 0; polls < 40; polls++) vi.advanceTimersToNextTimer()
+  expect(Date.now() - startMs).toBeGreaterThan(20_000)
+  stopped.abort()
+  vi.advanceTimersToNextTimer()
+})
+
 it('follows redirects within the site to the application, and no others', async () => {
   let location = '/app?a=1'
   const seen: string[] = []
