@@ -1,7 +1,7 @@
 /** A web check with `reuse` against real nginx, in node-IP mode. nginx's log shows how the check connects. */
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { readFileSync, truncateSync } from 'node:fs'
+import { readFileSync, truncateSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
@@ -32,11 +32,19 @@ beforeAll(async () => {
 afterAll(() => labDown(name))
 
 function serve(daysLeft: number): void {
+  server = startProcess(lab, 'h1', configure(daysLeft))
+}
+
+function configure(daysLeft: number): string[] {
   const files = issue(directory, 'www.example', [-90, daysLeft]).directory
   const site = `log_format use '$http_user_agent $http_connection $connection_requests';
     server { listen 443 ssl; ssl_certificate ${files}/cert; ssl_certificate_key ${files}/key;
       access_log ${log} use; return 200; }`
-  server = startProcess(lab, 'h1', nginxCommand(lab.paths('h1').work, 'nginx', [site]))
+  const command = nginxCommand(lab.paths('h1').work, 'nginx', [site])
+  // A reload needs the master process.
+  const file = command.at(-1)!
+  writeFileSync(file, readFileSync(file, 'utf8').replace('master_process off;', ''))
+  return command
 }
 
 async function untilLogged(line: RegExp): Promise<void> {
@@ -60,6 +68,23 @@ it('a kept connection does not hide a firewall rule for new connections', LONG, 
   await sh(lab, 'h1', `nft 'table inet test { ${chain}; }'`)
   await untilStatus(lab, 'h1', ({ checks }) => checks.every(({ health }) => health !== 'healthy'))
   await sh(lab, 'h1', 'nft delete table inet test')
+})
+
+it('a kept connection keeps no old worker after a reload, and does not block a deploy', LONG, async () => {
+  const master = readFileSync(`${configure(70).at(-1)}.pid`, 'utf8').trim()
+  const reload = `old=$(pgrep -P ${master}) && kill -HUP ${master} && while [ -e /proc/$old ]; do sleep 0.1; done`
+  for (const command of [reload, `dpr node deploy --force -- sh -c '${reload}'`]) {
+    await untilKept()
+    await sh(lab, 'h1', command)
+    await untilStatus(lab, 'h1', ({ checks }) => checks.every(({ health }) => health === 'healthy'))
+  }
+})
+
+it('a host that may have containers reuses nothing', LONG, async () => {
+  await untilKept()
+  await sh(lab, 'h1', 'sysctl -qw net.ipv4.ip_forward=1')
+  await untilFresh()
+  await sh(lab, 'h1', 'sysctl -qw net.ipv4.ip_forward=0')
 })
 
 it('a drain ends the reuse, and it resumes after a restart', LONG, async () => {

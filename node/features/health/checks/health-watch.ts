@@ -237,7 +237,9 @@ export class HealthWatch {
         destinationsOf: this.#destinationsOf,
       }),
     )
-    this.#idle = new IdleServices((service) => options.activityOf?.(service))
+    // With `localClients`, containers depend on the verdict, but the request meter does not see their connections.
+    const seesClients = (): boolean => this.#config.localClients !== true || this.#listeners.published.hasNoContainers
+    this.#idle = new IdleServices((service) => (seesClients() ? options.activityOf?.(service) : undefined))
     this.#checks = new HealthChecks({
       services: checkedServices(this.#host.files, config, services),
       run: options.responses?.judging(run, () => this.#checks.states()) ?? run,
@@ -246,7 +248,9 @@ export class HealthWatch {
       onChange: (change) => {
         this.#reportChange(change)
         // Results that arrive together make one update. Before the first tick, `first` advertises them.
-        if (this.#advertisedAccepts !== undefined) setImmediate(() => this.#stopped.signal.aborted || this.#advertise())
+        // A gate and its term change only in a tick, and peers must not act on the health before that.
+        if (this.#advertisedAccepts !== undefined && !this.#table.hasGates)
+          setImmediate(() => this.#stopped.signal.aborted || this.#advertise())
       },
       initial: (name, isIpv6) => {
         const changing = this.#table.all[this.#table.placeOf(name)]
