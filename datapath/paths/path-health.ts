@@ -41,6 +41,8 @@ export class PathHealth {
   lastAnswerMs = 0
   /** Time of the first reply since the last timeout. */
   answeringSinceMs = 0
+  /** When the first probe of the latest series of timeouts was sent. */
+  lostSinceMs = 0
   /** When the next probe is due. */
   nextMs: number
 
@@ -73,7 +75,7 @@ export class PathHealth {
     if (!this.#isWaiting || nowMs - this.#lastSentMs < PROBE_TIMEOUT_MS) return
     this.#isWaiting = false
     this.#answersInRow = 0
-    this.#misses++
+    if (this.#misses++ === 0) this.lostSinceMs = this.#lastSentMs
     if (this.#misses >= MISSES_MAX && this.state !== PATH_DOWN) {
       this.state = PATH_DOWN
       const fellSoon = this.#wasUp && nowMs - this.#upSinceMs < FLAP_MS

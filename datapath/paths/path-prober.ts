@@ -529,6 +529,7 @@ export class PathProber {
     const state = health?.state ?? 0
     // The reader does not lock. In this order, it never pairs a new reply with the start of an earlier series.
     this.#shared.answeringSinceMs[slot] = health?.answeringSinceMs ?? 0
+    this.#shared.lostSinceMs[slot] = health?.lostSinceMs ?? 0
     fence(this.#shared)
     this.#shared.lastAnswerMs[slot] = health?.lastAnswerMs ?? 0
     this.#shared.rttMicros[slot] = (health?.rttMs ?? 0) * 1_000
@@ -553,6 +554,7 @@ export class PathProber {
       this.#shared.state[slot] = 0
       this.#shared.lastAnswerMs[slot] = 0
       this.#shared.answeringSinceMs[slot] = 0
+      this.#shared.lostSinceMs[slot] = 0
       this.#shared.rttMicros[slot] = 0
       this.#shared.leastRttMicros[slot] = 0
     }

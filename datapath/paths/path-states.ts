@@ -53,6 +53,8 @@ export interface PathFigures {
   lastAnswerMs: number
   /** Time of the first reply since the last probe timeout; 0 if there has been no reply. */
   answeringSinceMs: number
+  /** When the first probe of the latest series of timeouts was sent; 0 or absent if there has been none. */
+  lostSinceMs?: number
   /** Smoothed RTT in µs; 0 if not measured yet. */
   rttMicros: number
   /** Minimum RTT in µs, which excludes queueing and scheduling delays; 0 if not measured yet. */
@@ -82,13 +84,14 @@ export interface SharedPaths {
   readonly state: Uint8Array
   readonly lastAnswerMs: Float64Array
   readonly answeringSinceMs: Float64Array
+  readonly lostSinceMs: Float64Array
   readonly rttMicros: Float64Array
   readonly leastRttMicros: Float64Array
   readonly tunnelMtu: Int32Array
 }
 
 const VERSION_BYTES = 8
-const BYTES_PER_MEMBER = PATH_TYPE_COUNT * (8 + 8 + 8 + 8 + 1) + 4 + 4
+const BYTES_PER_MEMBER = PATH_TYPE_COUNT * (5 * 8 + 1) + 4 + 4
 
 export function sharedPathsBuffer(): SharedArrayBuffer {
   return new SharedArrayBuffer(VERSION_BYTES + MEMBERS_MAX * BYTES_PER_MEMBER)
@@ -105,6 +108,7 @@ export function sharedPaths(buffer: SharedArrayBuffer): SharedPaths {
     version: new Uint32Array(buffer, 0, 1),
     lastAnswerMs: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     answeringSinceMs: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
+    lostSinceMs: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     rttMicros: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     leastRttMicros: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     generation: new Uint32Array(buffer, next(4), MEMBERS_MAX),
@@ -127,6 +131,7 @@ export function readPaths(shared: SharedPaths): DatapathPaths {
       state,
       lastAnswerMs,
       answeringSinceMs: shared.answeringSinceMs[slot]!,
+      lostSinceMs: shared.lostSinceMs[slot]!,
       rttMicros: shared.rttMicros[slot]!,
       leastRttMicros: shared.leastRttMicros[slot]!,
     }

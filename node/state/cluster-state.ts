@@ -40,6 +40,7 @@ import {
   carriesIpv6,
   choosePath,
   lastPathReplyMs,
+  workedUntilMs,
   probeOf,
   allowedPathsTo,
   type PathChoice,
@@ -439,7 +440,8 @@ const REOPEN_WITHIN_MS = 5_000
  * daemon gets no probe replies until it has installed its steering filters.
  */
 function mayReopen(path: PathChoice | undefined, isAwaiting: boolean, nowMs: number): boolean {
-  const replyMs = lastPathReplyMs(path)
+  const figures = path?.mode && path.probed?.[path.mode]
+  const replyMs = Math.max(lastPathReplyMs(path), figures ? workedUntilMs(figures) : 0)
   return replyMs === 0 ? isAwaiting : nowMs - replyMs < REOPEN_WITHIN_MS
 }
 

@@ -29,6 +29,8 @@ const PROBED_SINCE_PROTOCOL = 2
  * drops full-size packets.
  */
 const FALLBACK_EVIDENCE_MS = 1_200
+/** The longest time between two probes of a path in use. */
+const PROBE_GAP_MS = 1_100
 
 /** Forwarding modes that are probed: all addressing modes of the datapath except `self`. */
 export type ProbedMode = 'mac' | 'ipip' | 'nat'
@@ -178,6 +180,11 @@ export function lastPathReplyMs(path: PathChoice | undefined): number {
   return Math.max(mac.lastAnswerMs, ipip.lastAnswerMs, nat.lastAnswerMs)
 }
 
+/** Returns the time from which a path's failure counts. The long pause before an idle node's probe shows no failure. */
+export function workedUntilMs({ lastAnswerMs, lostSinceMs = 0 }: PathFigures): number {
+  return lastAnswerMs === 0 ? 0 : Math.max(lastAnswerMs, lostSinceMs - PROBE_GAP_MS)
+}
+
 /**
  * Chooses the forwarding mode to a peer.
  * @param paths probe results; undefined if the datapath sends no probes
@@ -199,7 +206,7 @@ export function choosePath(
   const mayUse = (mode: ProbedMode): boolean => {
     if (last !== 'mac' || kept !== 'mac' || mode === 'mac') return true
     const { lastAnswerMs, answeringSinceMs } = probed[mode]
-    return lastAnswerMs - Math.max(answeringSinceMs, probed.mac.lastAnswerMs) >= FALLBACK_EVIDENCE_MS
+    return lastAnswerMs - Math.max(answeringSinceMs, workedUntilMs(probed.mac)) >= FALLBACK_EVIDENCE_MS
   }
   const up = modes.find((mode) => probed[mode].state === 'up' && mayUse(mode))
   return { mode: up ?? kept, open: up !== undefined, probed }

@@ -1,6 +1,7 @@
 /** What a daemon without traffic does in a minute, also while a fault lasts. */
 import { expect, it } from 'vitest'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
+import { failover, succession } from './vip-observer.ts'
 
 const NODE_IP: Setup = { mode: 'node-ip' }
 const isTunneled = (frame: Uint8Array): boolean => frame[12] === 8 && frame[13] === 0 && frame[23] === 4
@@ -62,3 +63,14 @@ it('a quiet daemon sees a lost carrier within 100 ms, and a stall of 0.85 s but 
       expect(await cluster.events('unsure', ['h1'])).toHaveLength(stallMs > 600 ? 2 : 0)
     }
   }))
+
+it.each(['powerOff', 'isolate'] as const)(
+  '%s moves an idle VIP within 1.6 s, later than any unnoticed stall',
+  (fault) =>
+    inCluster({}, async (cluster) => {
+      await cluster.pass(30_000)
+      cluster[fault]('h1')
+      expect((await succession(cluster, 850)).filter((name) => name !== 'h1')).toEqual([])
+      await failover(cluster, 750)
+    }),
+)

@@ -5,7 +5,8 @@ import { COUNTER } from '../../../datapath/counters.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PROBE_REPLY, PROBE_BYTES, PROBE_SIZE } from '../../../datapath/packet/path-probe.ts'
-import { BY_IPIP, BY_MAC, BY_NAT, DIRECT } from '../../../datapath/paths/path-states.ts'
+import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, readPaths } from '../../../datapath/paths/path-states.ts'
+import { choosePath } from '../../../node/state/path-choice.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import { addressOf, cut, Host, Net, net, type Flight } from './prober-pair.ts'
 
@@ -233,6 +234,24 @@ describe('an idle node', () => {
     n.run(60_000, () => deadlines.add(n.hosts[A]!.prober.nextMs))
     expect(n.sent.slice(before).filter((f) => f.from === A && f.to === B && !isAnswer(f))).toHaveLength(12)
     expect(deadlines.size).toBeLessThanOrEqual(25)
+  })
+
+  it('falls back to the tunnel at once if it works, but not because it answered between two probes', () => {
+    const allowed = { link: undefined, modes: ['mac', 'ipip'], addressing: 'auto', encryption: 'none' } as const
+    for (let phaseMs = 0; phaseMs < 10_000; phaseMs += 1_000) {
+      for (const mode of ['mac', 'ipip']) {
+        const n = net(2)
+        const host = n.hosts[A]!
+        // This shifts the idle probes against those of the standby tunnel.
+        n.run(2_500)
+        host.change(B, {}, n.nowMs)
+        n.run(25_000 + phaseMs)
+        n.loses = mode === 'mac' ? () => true : cut(A, B, BY_MAC)
+        until(n, () => host.sees(B).startsWith('down'))
+        const peer = { index: B, generation: host.members[B]!.generation }
+        expect(choosePath(allowed, readPaths(host.shared), true, peer, 'mac').mode).toBe(mode)
+      }
+    }
   })
 
   it('finds a failed path within 7 s, and its recovery as fast as a busy node', () => {

@@ -88,18 +88,22 @@ it.each<[what: string, before: [PathState, PathState], after: [PathState, PathSt
   expect([await daemon(before), await daemon(after)]).toEqual([mode, mode])
 })
 
-it.each<[what: string, lastAnswerMs: number, isAwaiting: boolean, forwarding: string | undefined]>([
+it.each<
+  [what: string, lastAnswerMs: number, isAwaiting: boolean, forwarding: string | undefined, lostSinceMs?: number]
+>([
   ['it has just failed', STARTED_MS - 2_000, false, 'yes'],
+  ['it has just failed on an idle node', STARTED_MS - 6_500, false, 'yes', STARTED_MS - 1_500],
   ['it failed long ago', STARTED_MS - 6_000, true, undefined],
   ['a starting daemon has had no reply yet', 0, true, 'yes'],
   ['the daemon has had no reply since its start', 0, false, undefined],
-])('a closed path that has worked is a last resort only briefly: %s', (_what, lastAnswerMs, isAwaiting, forwarding) => {
+])('a closed path that has worked is a last resort only briefly: %s', (_what, lastAnswerMs, ...row) => {
+  const [isAwaiting, forwarding, lostSinceMs = 0] = row
   const builder = builderWith(new MemberIndexFile(linuxFiles, scratchDirectory('indices'), 'boot'))
   const record = { homes: [SPREAD], accepts: [SPREAD], protocol: { min: 2, max: 2 } }
   const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
   const peerWith = (state: PathState) => {
     const probed = found(state, 'unknown').member(1, 1)!
-    const member = () => ({ ...probed, mac: { ...probed.mac, lastAnswerMs } })
+    const member = () => ({ ...probed, mac: { ...probed.mac, lastAnswerMs, lostSinceMs } })
     const engine = { ...readDatapathState(sharedCounters(sharedCountersBuffer())), paths: { version: 1, member } }
     return builder.make({ ...factsOf({ members, engine, nowMs: STARTED_MS }), isAwaiting }).known[1]!.policy
   }
