@@ -55,6 +55,12 @@ export class Enforcement {
   }
 }
 
+/** Whether a peer has a gate for every service for which this node has one, and for others too. */
+export function enforcesMore({ roles: theirs = [] }: MemberRecord, { roles: own = [] }: MemberRecord): boolean {
+  const ids = new Set(theirs.map(([id]) => id))
+  return ids.size > own.length && own.every(([id]) => ids.has(id))
+}
+
 function applies({ roles = [], document }: MemberRecord, service: Service): boolean {
   // A peer that follows the shared document is only a moment ahead or behind.
   if ((service.transition || service.isWithdrawn) && (document?.version ?? 0) > 0) return true

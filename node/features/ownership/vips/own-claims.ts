@@ -21,6 +21,7 @@ import {
   type Rendezvous,
 } from '../../../state/claims.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
+import { enforcesMore } from '../../../state/enforcement.ts'
 import { isFitter } from '../../../state/fitness.ts'
 import type { ContestedClaim } from './rivals.ts'
 import type { FailoverActions, FailoverEvent, FailoverInput } from './failover-actions.ts'
@@ -402,10 +403,16 @@ export class OwnClaims {
     const isTheirs = claim.homes.has(from) && !claim.homes.has(this.#self)
     const { record } = this.#members.find(({ self }) => self)!
     const isUnfit = isFitter(asker.record, record, address)
-    if (this.#serving && !isTheirs && !isUnfit)
+    // Such a peer would otherwise take the VIP by force, and both nodes would answer ARP for a moment.
+    const lacksSettings = enforcesMore(asker.record, record)
+    if (this.#serving && !isTheirs && !isUnfit && !lacksSettings)
       return 'the owner is not draining, and the requesting node has no higher priority'
     this.ends.released++
-    const planned = isTheirs ? 'failback to the preferred owner' : 'this node is draining'
+    const planned = isTheirs
+      ? 'failback to the preferred owner'
+      : this.#serving
+        ? 'this node lacks settings that the peer enforces'
+        : 'this node is draining'
     this.#drop(address, claim, asker, 'released', isUnfit ? 'this node cannot serve the VIP' : planned)
     return undefined
   }
