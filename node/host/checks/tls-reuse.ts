@@ -70,7 +70,7 @@ export class TlsReuse {
 
 /**
  * Whether the server needs no worker for an idle connection, and closes it when it reloads or stops. A test of that
- * would already block other servers. Apache passes on its backend's name, but adds `Keep-Alive: max=`.
+ * would already block other servers. Apache forwards its backend's name, but adds `Keep-Alive: max=`.
  */
 function isSafeToKeep({ fields }: Head): boolean {
   const isKnown = /^(?:nginx|openresty|angie|caddy)\b/iu.test(fields.get('server') ?? '')
