@@ -2,7 +2,7 @@
 import { Flags } from '@oclif/core'
 
 export const keepListsFlag = {
-  'keep-access-lists': Flags.boolean({ summary: 'leave the allow and deny lists in force' }),
+  'keep-access-lists': Flags.boolean({ summary: 'leave the access lists in force' }),
 }
 
 /** Whether ExecStop= or ExecStopPost= runs this command (systemd.exec(5)). This also covers older copies of the units. */

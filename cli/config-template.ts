@@ -56,7 +56,7 @@ gossip:
   seeds: ${flow(gossip.seeds)}
   # lan | wan: failure detection timing. Must be the same on every node.
   preset: ${gossip.preset}
-  # Allow list of node ids (see dpr peers --json). If set, other nodes cannot join even with the cluster key.
+  # Allow list of node ids (see dpr peers --allow-list). If set, other nodes cannot join even with the cluster key.
   # allow: ["12D3KooW…"]
   # Additional keys to accept during a cluster key rotation.
   # otherClusterKeyFiles: [${flow(`${config.clusterKeyFile}.new`)}]
@@ -82,7 +82,7 @@ ${floatingIpsText(config)}
 # nodes. Check type tcp only connects; with halfOpen, the server does not see or log that. Type web requests / and
 # fails on a timeout or a 5xx status; with learn, also if this node no longer gives its normal response. It needs
 # host: www.example.org to reach a virtual host, and path: /healthz requests another page. A service can also have a
-# name, port ranges, its own vips, nodes and policy, affinity: client, allow and deny lists (docs/services.md), and
+# name, port ranges, its own vips, nodes and policy, affinity: client, access lists (docs/services.md), and
 # containers (docs/docker.md). Check type dns accepts any DNS response; with host, that name must resolve.
 # With reuse, a web check makes fewer TLS handshakes while the service has no clients.
 # After the first dpr config apply, the shared services replace this list; dpr config show prints them.

@@ -76,7 +76,7 @@ function narrow(block: string): string {
   throw new NodeError('E_BAN_REFUSED', `${block} is too wide to ban`, {
     remedy:
       `ban at most a /${IPV4_PREFIX_MIN} of IPv4 or a /${IPV6_PREFIX_MIN} of public IPv6 addresses; ` +
-      "to admit only some clients, use a service's allow list",
+      "to admit only some clients, set a service's allow key",
   })
 }
 

@@ -148,7 +148,7 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol, 
     case 'fixed':
       return `${to ?? 'this node'} has a fixed share of the service, and it is that node's turn`
     case 'denied':
-      return "the service's allow or deny list excludes the client"
+      return "the service's access lists exclude the client"
     case 'banned':
       return 'the client is banned'
     case 'other-backend':
