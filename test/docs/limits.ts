@@ -28,7 +28,7 @@ import { PUBLISHED_MAX as CLUSTER_VIPS_MAX } from '../../node/state/claims.ts'
  */
 export const FULL_RECORD = { services: 512, owned: 128, vips: 700 } as const
 
-/** The number of Maglev tables that `CELLS_MIB_MAX` in datapath/kernel/programs.ts is chosen for. */
+/** The number of Maglev tables that `CELLS_TABLES_MIB` in datapath/kernel/programs.ts is chosen for. */
 const MAGLEV_TABLES = 256
 /** Slot 0 is unused, and TCP and UDP each have one slot that further ports share. */
 const OWN_SLOTS = SERVICE_SLOTS - 3
