@@ -3,6 +3,7 @@
  * plane reads them, without message passing. Doubles are exact up to 2^53 packets.
  */
 import type { DatapathCounters, DatapathState } from './datapath.ts'
+import { MEMBERS_MAX } from './snapshot.ts'
 
 /**
  * Packet drop reasons, explained in docs/reference/metrics.md. Append only: the order defines the memory layout, and
@@ -166,8 +167,6 @@ export const DROP: Readonly<Record<DropReason, number>> = Object.freeze(
   >,
 )
 
-/** Maximum number of nodes in a snapshot. The design target is a few hundred nodes. */
-export const MEMBERS_MAX = 1_024
 
 /** Shared memory that holds the datapath's counters. */
 export interface SharedCounters {

@@ -7,6 +7,9 @@
 /** Extra header bytes of a UDP-encapsulated tunnel. */
 export const UDP_HEADER_BYTES = 8
 
+/** Maximum number of nodes in a snapshot. The design target is a few hundred nodes. */
+export const MEMBERS_MAX = 1_024
+
 /** Forwarding mode for packets to a backend node. `self` delivers to the local network stack. */
 export type AddressingMode = 'self' | 'mac' | 'ipip' | 'nat'
 

@@ -171,7 +171,7 @@ export interface GossipConfig {
   hedgesPerSecondMax: number
   /**
    * Redial backoff: min·2^failures, capped at max, with ±20 % jitter. The maximum determines how soon a healed network
-   * partition is detected, provided that the partition lasted less than a day (see contacts.ts).
+   * partition is detected, provided that the partition lasted less than a day (see dial-table.ts).
    */
   redialMinMs: number
   redialMaxMs: number

@@ -1,6 +1,4 @@
 /** Monotonic gossip counters, exported as metrics. */
-import type { Message } from './members/messages.ts'
-import type { AccusationResult } from './members/member-status.ts'
 
 /** Protocol counters. */
 const CORE = {
@@ -119,27 +117,12 @@ export type CoreCounters = typeof CORE
 type DialCounters = typeof DIALS
 export type LinkCounters = typeof TRAFFIC & DialCounters
 export type RpcCounters = typeof ASKS
+/** Counters for metrics. The last three are gauges. */
+export type PeerCounters = CoreCounters &
+  LinkCounters &
+  RpcCounters & { links: number; connections: number; addresses: number }
 
 export const zeroCounters = (): CoreCounters => ({ ...CORE })
 export const zeroTrafficCounters = (): typeof TRAFFIC => ({ ...TRAFFIC })
 export const zeroDialCounters = (): DialCounters => ({ ...DIALS })
 export const zeroRpcCounters = (): RpcCounters => ({ ...ASKS })
-
-export const RECEIVED: Readonly<Record<Message['type'], keyof CoreCounters>> = {
-  ping: 'pingsReceived',
-  ack: 'acksReceived',
-  'ping-req': 'pingReqsReceived',
-  'relayed-ack': 'relayedAcksReceived',
-  nack: 'nacksReceived',
-  push: 'pushesReceived',
-}
-
-export const ACCUSATION_COUNTERS: Readonly<Record<AccusationResult, keyof CoreCounters>> = {
-  taken: 'accusationsTaken',
-  known: 'accusationsKnown',
-  stranger: 'accusationsFromStrangers',
-  outdated: 'accusationsOutdated',
-  forged: 'accusationsForged',
-  replay: 'accusationsReplayed',
-  'too many': 'accusationsTooMany',
-}

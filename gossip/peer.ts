@@ -14,7 +14,7 @@ import { endpointOf, endpointText, hostOf, isDialableHost, type AdvertisedAddres
 import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
 import type { LoadReport, MembershipEvent, OwnRecord, Setting } from './types.ts'
-import type { CoreCounters, RpcCounters, LinkCounters } from './counters.ts'
+import type { PeerCounters } from './counters.ts'
 import { INCOMPLETE_REASON, ReportLimiter, DUPLICATE_ID_REASON } from './rate-limit.ts'
 
 export interface PeerOptions {
@@ -32,11 +32,6 @@ export interface PeerOptions {
   /** Returns this thread's CPU time in ms, for RPC accounting. If absent, CPU time is not measured. */
   processorMs?: (() => number) | undefined
 }
-
-/** Counters for metrics. The last three are gauges. */
-export type PeerCounters = CoreCounters &
-  LinkCounters &
-  RpcCounters & { links: number; connections: number; addresses: number }
 
 /**
  * The timer is rescheduled if it would fire at least this long before the next deadline. Deadlines move later when an

@@ -7,7 +7,8 @@ import { createSigner, parseIdentity, verifySignature, type Verifier } from './m
 import { Libp2pNetwork } from './links/libp2p-network.ts'
 import { decodeMessage, encodeMessage, isEmptyDelta } from './members/messages.ts'
 import { readRecord, type RecordReader, type SignedRecord } from './members/member-record.ts'
-import { Peer, type PeerCounters } from './peer.ts'
+import type { PeerCounters } from './counters.ts'
+import { Peer } from './peer.ts'
 import { type Endpoint, endpointText, readEndpoint } from './endpoint.ts'
 import { parseSeed } from './links/seeds.ts'
 import type {

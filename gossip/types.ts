@@ -3,7 +3,7 @@
  * between gossip and the daemon. The protocol is SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips,
  * Currey 2017). Records spread by Scuttlebutt anti-entropy (van Renesse et al. 2008).
  */
-import type { PeerCounters } from './peer.ts'
+import type { PeerCounters } from './counters.ts'
 import type { CpuAccount, Topic } from './topic.ts'
 
 export type MemberStatus = 'alive' | 'suspect' | 'dead' | 'left'

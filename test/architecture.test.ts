@@ -74,7 +74,6 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'host/host-setup': ['control', 'daemon', 'host', 'linux'],
   'host/interfaces': ['daemon', 'doctor', 'host', 'links', 'linux'],
   'host/loopback-hook': ['linux'],
-  'host/nft': ['state'],
   'host/routed-rules': ['control', 'routing'],
   'host/wireguard': ['doctor', 'state', 'wireguard'],
   'kernel/bypass': ['linux'],
@@ -219,6 +218,11 @@ describe('files', () => {
     const imports = ROOMS.flatMap(filesOf).flatMap(importsOf)
     expect(imports.length).toBeGreaterThan(1_000)
     expect(circles(imports)).toEqual({})
+  })
+
+  it.each(['policy', 'gossip', 'system', 'node', 'cli'])('of %s have no import cycles, types included', (root) => {
+    const imports = filesOf(root).flatMap(importsOf)
+    expect(circles(imports.map((one) => ({ ...one, typeOnly: false })))).toEqual({})
   })
 })
 

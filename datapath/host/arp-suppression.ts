@@ -13,13 +13,12 @@
  * these tables would clear the `taken` set just when it is needed.
  */
 import type { HostContext } from './host-context.ts'
+import type { JournalEntries } from './journal.ts'
 import type { HostInterface } from './plan.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 const TABLE = 'dpr_yield'
-/** Table names with their families, in nft syntax. */
-export const YIELD_TABLES = [`arp ${TABLE}`, `ip6 ${TABLE}`] as const
-type YieldTable = (typeof YIELD_TABLES)[number]
+type YieldTable = JournalEntries['yields'][number]
 
 /**
  * Timeout of entries in the `taken` set. A VIP owner announces its VIPs every five seconds, so an entry survives one

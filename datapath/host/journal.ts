@@ -13,9 +13,11 @@ import { removeHalfWritten, replaceAtomically } from '../../system/files/atomic-
 import { readStored, UntrustedFile } from '../../system/files/stored-file.ts'
 import { isIpv6Sysctl, isSysctlKey, REDIRECTS, REFLECTION } from '../../system/linux/sysctl.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
-import { NFT_TABLES } from './nft.ts'
-import { YIELD_TABLES } from './arp-suppression.ts'
 import { isAddress, isInterfaceName, isPublishable } from './plan.ts'
+
+/** The tables of nft.ts and arp-suppression.ts, prefixed with the family unless it is `ip`. */
+const NFT_TABLES = ['dpr', 'dpr_guard', 'ip6 dpr', 'ip6 dpr_guard'] as const
+const YIELD_TABLES = ['arp dpr_yield', 'ip6 dpr_yield'] as const
 
 const FILE = 'host.json'
 /** File size limit, far above what a thousand addresses and filters need. */

@@ -42,7 +42,7 @@ import { JUDGED_MARK } from '../kernel/filters-layout.generated.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import { MAY_BE_SYN, mayBeRejection, mayBeToAddress, mayBeToPort } from './nft-matches.ts'
-import type { HostPlan } from './plan.ts'
+import type { HostPlan, MssClamp } from './plan.ts'
 import { type FamilyTracking, zoneRules } from './relay-zone.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
@@ -52,9 +52,7 @@ const NO_DAEMON_CHAIN = 'unjudged'
 
 export const CLAMP_TABLE = 'dpr'
 export const RESET_TABLE = 'dpr_guard'
-/** Table names, prefixed with the family unless it is `ip`. */
-export const NFT_TABLES = ['dpr', 'dpr_guard', 'ip6 dpr', 'ip6 dpr_guard'] as const
-export type NftTable = (typeof NFT_TABLES)[number]
+type NftTable = JournalEntries['tables'][number]
 
 interface Family {
   name: 'ip' | 'ip6'
@@ -108,16 +106,6 @@ const ANSWER_SECONDS = 1
  * protocols. If a set is full, all RSTs and ICMP port unreachable errors from the VIP for unknown flows are suppressed.
  */
 const REMEMBERED_MAX = 65_536
-
-/** MSS clamp for a VIP. */
-export interface MssClamp {
-  /** The VIP. */
-  address: string
-  /** MSS in bytes. */
-  mss: number
-  /** Whether the client's MSS is clamped too, because replies from this address are tunneled. */
-  isBothWays?: true
-}
 
 /**
  * Leaves out the clamps that the eBPF programs apply. A connection to an alias address works only through the programs

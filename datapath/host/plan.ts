@@ -5,7 +5,6 @@
 import { isIPv4 } from 'node:net'
 import { HostError } from '../../system/errors.ts'
 import { formatIpv6, parseIpv6 } from '../../system/ip/ip-text.ts'
-import type { MssClamp } from './nft.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 
 export type { NodePort }
@@ -50,6 +49,16 @@ export interface VipLink {
   ifindex: number
   /** Whether a delivery fallback may use another NIC, on which an earlier release delivered redirected packets. */
   hasFallbacks: boolean
+}
+
+/** MSS clamp for a VIP. */
+export interface MssClamp {
+  /** The VIP. */
+  address: string
+  /** MSS in bytes. */
+  mss: number
+  /** Whether the client's MSS is clamped too, because replies from this address are tunneled. */
+  isBothWays?: true
 }
 
 export interface HostPlan {

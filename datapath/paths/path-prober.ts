@@ -19,7 +19,7 @@
  *
  * The control plane acts on the path states. Only the tunnel MTU takes effect directly in the datapath.
  */
-import { COUNTER, MEMBERS_MAX } from '../counters.ts'
+import { COUNTER } from '../counters.ts'
 import type { IpView } from '../packet/ip-view.ts'
 import {
   PROBE_REPLY,
@@ -50,7 +50,7 @@ import {
   type TestTarget,
 } from './path-states.ts'
 import type { SipKey } from '../../system/siphash.ts'
-import { tunnelMtuTo, type Snapshot, type SnapshotMember, type SnapshotProbe, OUTER_HEADER_BYTES } from '../snapshot.ts'
+import { MEMBERS_MAX, tunnelMtuTo, type Snapshot, type SnapshotMember, type SnapshotProbe, OUTER_HEADER_BYTES } from '../snapshot.ts'
 import { TunnelMtu } from './tunnel-mtu.ts'
 import type { UnansweredSyns } from '../rules/active-flows.ts'
 

@@ -3,7 +3,7 @@
  * message passing. Entries are indexed by member index. An index can be reused for another node, so readers must also
  * check the index's generation number.
  */
-import { MEMBERS_MAX } from '../counters.ts'
+import { MEMBERS_MAX } from '../snapshot.ts'
 
 /** State of a path. It is `unknown` until the first probe result. */
 export type PathState = 'unknown' | 'up' | 'down'

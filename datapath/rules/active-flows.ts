@@ -38,8 +38,8 @@ import type { ConnectionCounts } from '../requests/connection-counts.ts'
 import type { Routing } from './routing.ts'
 import type { ServiceIndex } from './service-index.ts'
 import type { SipKey } from '../../system/siphash.ts'
-import type { Snapshot } from '../snapshot.ts'
-import { MEMBERS_MAX, type SharedCounters } from '../counters.ts'
+import { MEMBERS_MAX, type Snapshot } from '../snapshot.ts'
+import type { SharedCounters } from '../counters.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
 
 /**

@@ -20,7 +20,8 @@
  * is expired.
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
-import { COUNTER, DROP, MEMBERS_MAX } from '../counters.ts'
+import { COUNTER, DROP } from '../counters.ts'
+import { MEMBERS_MAX } from '../snapshot.ts'
 import { RESETS_PER_SECOND } from '../flows/limits.ts'
 import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, FREE, type FlowTable, HALF_OPEN, LOCAL, RST } from './flow-table.ts'

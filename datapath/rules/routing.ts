@@ -2,10 +2,9 @@
  * The current snapshot, unpacked into flat arrays for fast lookups in the packet loop. `load` replaces everything
  * except the ring cursors, which a datapath must preserve across snapshots.
  */
-import { MEMBERS_MAX } from '../counters.ts'
 import { put16, put32 } from '../../system/ip/bytes.ts'
 import { NodeIpSet } from '../../system/ip/alias-address.ts'
-import { tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable, isSameCluster } from '../snapshot.ts'
+import { MEMBERS_MAX, tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable, isSameCluster } from '../snapshot.ts'
 import { ClientFilters } from './client-filters.ts'
 import { ServiceIndex, tableIndexOf } from './service-index.ts'
 

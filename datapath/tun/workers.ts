@@ -6,7 +6,8 @@
 import type { DatapathState } from '../datapath.ts'
 import type { FlowEntry } from '../flows/flow.ts'
 import { socketArrays, TCP_ESTABLISHED, type LocalSockets } from '../../system/sockets/local-sockets.ts'
-import { COUNTER, MEMBERS_MAX, readDatapathState, type SharedCounters } from '../counters.ts'
+import { COUNTER, readDatapathState, type SharedCounters } from '../counters.ts'
+import { MEMBERS_MAX } from '../snapshot.ts'
 import { type HostCounts, HOST_LOAD_CELLS, HostLoad, UnansweredSyns } from '../rules/active-flows.ts'
 import { workerOf, type QueueChoice } from '../kernel/queue.ts'
 

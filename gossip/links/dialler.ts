@@ -11,7 +11,7 @@
 import { zeroDialCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
 import type { DialFailure, DialOutcome, DialStage, Network, PeerConnection } from '../network.ts'
-import type { DialTable, DialEntry } from './contacts.ts'
+import type { DialTable, DialEntry } from './dial-table.ts'
 import { TokenBucket } from '../rate-limit.ts'
 
 interface DialNeeds {

@@ -9,7 +9,8 @@
  * the connection.
  */
 import type { GossipConfig } from '../config.ts'
-import { Contacts, DialTable, type DialEntry } from './contacts.ts'
+import { Contacts } from './contacts.ts'
+import { DialTable, type DialEntry } from './dial-table.ts'
 import { Dialler } from './dialler.ts'
 import { hostOf } from '../endpoint.ts'
 import type { DialFailure, Channel, Network, PeerConnection } from '../network.ts'

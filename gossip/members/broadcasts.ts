@@ -10,7 +10,13 @@
  * deliver the rest.
  */
 import type { MemberState } from './member-table.ts'
-import type { PendingUpdate } from './exchange.ts'
+
+/** What a peer lacks about one member: the record, the status update, or both. */
+export interface PendingUpdate {
+  state: MemberState
+  record: boolean
+  statusUpdate: boolean
+}
 
 interface BroadcastConfig {
   urgentDelayMs: number

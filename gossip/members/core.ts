@@ -7,9 +7,9 @@
  *     tick ─▶ failure-detector.ts: probe fails ─▶ member-status.ts: suspect, dead ─▶ event, broadcast
  *     message ─▶ exchange.ts ─▶ roster.ts: records, status updates ─▶ member-status.ts
  */
-import { type CoreCounters, RECEIVED, zeroCounters } from '../counters.ts'
+import { type CoreCounters, zeroCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
-import { fillDelta, fullUpdate, type PendingUpdate, Exchange } from './exchange.ts'
+import { fillDelta, fullUpdate, Exchange } from './exchange.ts'
 import { readRecord, type RecordReader, type SignedRecord } from './member-record.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { EMPTY_DELTA, isEmptyDelta, shortId, type Delta, type Message } from './messages.ts'
@@ -21,7 +21,7 @@ import { Settings } from './settings.ts'
 import type { LoadReport, Member, MembershipEvent, OwnRecord, Setting, SignedSetting } from '../types.ts'
 import { Awareness, StallDetector } from './local-health.ts'
 import { FailureDetector } from './failure-detector.ts'
-import { Broadcasts } from './broadcasts.ts'
+import { Broadcasts, type PendingUpdate } from './broadcasts.ts'
 import { TokenBucket } from '../rate-limit.ts'
 
 export type CoreOutput =
@@ -34,6 +34,15 @@ export type CoreOutput =
 const SETTING_UPDATES_PER_SECOND = 10
 /** Maximum size of one page of saved member records: a few hundred records. */
 const SAVED_PAGE_BYTES_MAX = 262_144
+
+const RECEIVED: Readonly<Record<Message['type'], keyof CoreCounters>> = {
+  ping: 'pingsReceived',
+  ack: 'acksReceived',
+  'ping-req': 'pingReqsReceived',
+  'relayed-ack': 'relayedAcksReceived',
+  nack: 'nacksReceived',
+  push: 'pushesReceived',
+}
 
 export interface GossipCoreOptions {
   config: GossipConfig

@@ -17,6 +17,7 @@ import {
   type ShortId,
 } from './messages.ts'
 import type { Channel } from '../network.ts'
+import type { PendingUpdate } from './broadcasts.ts'
 import type { Roster } from './roster.ts'
 import type { Settings } from './settings.ts'
 import type { LoadReport } from '../types.ts'
@@ -178,13 +179,6 @@ function noDifference(): Difference {
 }
 
 // -- digest comparison ------------------------------------------------------------------------------------------------
-
-/** What a peer lacks about one member: the record, the status update, or both. */
-export interface PendingUpdate {
-  state: MemberState
-  record: boolean
-  statusUpdate: boolean
-}
 
 interface Difference {
   owed: PendingUpdate[]

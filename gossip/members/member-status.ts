@@ -35,7 +35,7 @@ import type { Overlay } from './overlay.ts'
 import type { OwnMember } from './own-member.ts'
 import { isPresent, type MemberState, type MemberTable } from './member-table.ts'
 import type { DeadReason, ForgetReason, MemberStatus } from '../types.ts'
-import type { PendingUpdate } from './exchange.ts'
+import type { PendingUpdate } from './broadcasts.ts'
 import type { StallDetector } from './local-health.ts'
 import type { CoreCounters } from '../counters.ts'
 

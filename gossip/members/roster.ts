@@ -12,12 +12,22 @@ import { type OwnMember, Refutation } from './own-member.ts'
 import { MemberTable, isPresent, toMember, type AdmitVerdict, type MemberState } from './member-table.ts'
 import type { ForgetReason, Member, MemberRecord, MembershipEvent, OwnRecord } from '../types.ts'
 import type { Awareness, StallDetector } from './local-health.ts'
-import { MemberStatuses, type StatusActions, Suspicions } from './member-status.ts'
-import { ACCUSATION_COUNTERS, type CoreCounters } from '../counters.ts'
+import { type AccusationResult, MemberStatuses, type StatusActions, Suspicions } from './member-status.ts'
+import type { CoreCounters } from '../counters.ts'
 import { SignatureLimits } from '../rate-limit.ts'
 
 /** A message with more records than this is treated as bulk reconciliation, and its records are not rebroadcast. */
 const BROADCAST_RECORDS_MAX = 16
+
+const ACCUSATION_COUNTERS: Readonly<Record<AccusationResult, keyof CoreCounters>> = {
+  taken: 'accusationsTaken',
+  known: 'accusationsKnown',
+  stranger: 'accusationsFromStrangers',
+  outdated: 'accusationsOutdated',
+  forged: 'accusationsForged',
+  replay: 'accusationsReplayed',
+  'too many': 'accusationsTooMany',
+}
 
 /** Callbacks for the roster's side effects. */
 interface RosterActions extends Pick<StatusActions, 'broadcast' | 'warn'> {

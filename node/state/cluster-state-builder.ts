@@ -2,7 +2,7 @@
  * Builds the cluster state (cluster-state.ts) for each control loop round. Keeps the data that carries over between
  * rounds: node indices, node histories, VIP owners, service states, and the part that depends only on the membership.
  */
-import { MEMBERS_MAX } from '../../datapath/counters.ts'
+import { MEMBERS_MAX } from '../../datapath/snapshot.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
 import { ServiceStateTracker } from './service-states.ts'
 import { VipOwners, type VipOwnerChange } from './vip-owners.ts'

@@ -10,12 +10,11 @@
  *
  * Pure, except for the data that carries over between rounds (`Memory`, kept by cluster-state-builder.ts).
  */
-import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { DatapathState } from '../../datapath/datapath.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { WgIngress } from '../../datapath/host/wireguard.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
-import type { AddressingMode, SnapshotMember, SnapshotWireguard } from '../../datapath/snapshot.ts'
+import { MEMBERS_MAX, type AddressingMode, type SnapshotMember, type SnapshotWireguard } from '../../datapath/snapshot.ts'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember } from '../../policy/types.ts'
 import type { StoredServices } from './services/store.ts'

@@ -1,6 +1,5 @@
 /** Derives the host plan, the desired network configuration of this host, from the cluster state. Pure. */
-import type { MssClamp } from '../../datapath/host/nft.ts'
-import type { HostPlan, RoutePlan, VipLink } from '../../datapath/host/plan.ts'
+import type { HostPlan, MssClamp, RoutePlan, VipLink } from '../../datapath/host/plan.ts'
 import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'

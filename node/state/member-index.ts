@@ -6,7 +6,7 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { MEMBERS_MAX } from '../../datapath/counters.ts'
+import { MEMBERS_MAX } from '../../datapath/snapshot.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { Files } from '../host/files.ts'
 import { readJsonFile } from '../host/files/json-file.ts'

@@ -1,5 +1,6 @@
 /** Test fixture: the cluster state of a serving node, with overridable fields. */
-import { MEMBERS_MAX, readDatapathState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
+import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
+import { MEMBERS_MAX } from '../../datapath/snapshot.ts'
 import type { DatapathPaths, PathState } from '../../datapath/paths/path-states.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import { ServiceStore, type StoredServices } from '../../node/state/services/store.ts'

@@ -4,7 +4,7 @@
  * path uses `ipip`.
  */
 import { randomInt } from 'node:crypto'
-import { MEMBERS_MAX, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import { sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { RawSocket, routeAsFrom } from '../../../datapath/linux/raw-sockets.ts'
 import { parseIpv4, put16, put32 } from '../../../system/ip/bytes.ts'
@@ -14,7 +14,7 @@ import type { SipKey } from '../../../system/siphash.ts'
 import { PathProber, type OutgoingProbe } from '../../../datapath/paths/path-prober.ts'
 import { BY_IPIP, DIRECT, readPaths, sharedPaths, sharedPathsBuffer } from '../../../datapath/paths/path-states.ts'
 import { UnansweredSyns } from '../../../datapath/rules/active-flows.ts'
-import { type SnapshotMember, OUTER_HEADER_BYTES } from '../../../datapath/snapshot.ts'
+import { MEMBERS_MAX, type SnapshotMember, OUTER_HEADER_BYTES } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { PROTOCOL_IPIP, PROTOCOL_PROBE } from '../../../system/ip/protocols.ts'
 import { member as memberAt } from '../../harness/core-harness.ts'

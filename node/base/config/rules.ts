@@ -7,7 +7,7 @@ import { PUBLISHED_MAX } from './keys.ts'
 import { endpointText, hostOf, readEndpoint } from '../../../gossip/endpoint.ts'
 import { FLOATING_IP_RULES } from './floating-ip-rules.ts'
 import { parseBlock } from './ipv4.ts'
-import { kubernetesFits } from './kubernetes-keys.ts'
+import { kubernetesFits } from './kubernetes-rules.ts'
 import { isPlaceholder } from './placeholder.ts'
 import {
   blockContains,

@@ -4,7 +4,7 @@
  */
 import type { DropReason } from '../../../datapath/counters.ts'
 import type { SocketCounters } from '../../../system/sockets/socket-reader.ts'
-import type { PeerCounters } from '../../../gossip/peer.ts'
+import type { PeerCounters } from '../../../gossip/counters.ts'
 
 type Meanings = Readonly<Record<string, string>>
 /** Gossip counters that have no dedicated metric. */

@@ -1,11 +1,5 @@
 /** Two or more path probers in virtual time, on a simulated network with loss, delay, partitions and MTU limits. */
-import {
-  sharedCounters,
-  sharedCountersBuffer,
-  COUNTER,
-  MEMBERS_MAX,
-  type CounterName,
-} from '../../../datapath/counters.ts'
+import { sharedCounters, sharedCountersBuffer, COUNTER, type CounterName } from '../../../datapath/counters.ts'
 import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PathProber, type OutgoingProbe } from '../../../datapath/paths/path-prober.ts'
@@ -17,12 +11,7 @@ import {
   type PathType,
 } from '../../../datapath/paths/path-states.ts'
 import { sipKey } from '../../../system/siphash.ts'
-import {
-  type Snapshot,
-  type SnapshotMember,
-  type SnapshotProbe,
-  OUTER_HEADER_BYTES,
-} from '../../../datapath/snapshot.ts'
+import { MEMBERS_MAX, type Snapshot, type SnapshotMember, type SnapshotProbe, OUTER_HEADER_BYTES } from '../../../datapath/snapshot.ts'
 import { member, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { UnansweredSyns } from '../../../datapath/rules/active-flows.ts'
 

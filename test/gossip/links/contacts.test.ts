@@ -1,6 +1,7 @@
 /** The dial table: addresses, their members, redial backoff, and when a closed connection counts as a failure. */
 import { describe, expect, test } from 'vitest'
-import { ADDRESSES_MAX, DialTable, IDS_PER_ADDRESS_MAX, Contacts } from '../../../gossip/links/contacts.ts'
+import { ADDRESSES_MAX, DialTable, IDS_PER_ADDRESS_MAX } from '../../../gossip/links/dial-table.ts'
+import { Contacts } from '../../../gossip/links/contacts.ts'
 import { lanConfig } from '../../../gossip/config.ts'
 import { Dialler } from '../../../gossip/links/dialler.ts'
 import type { Network } from '../../../gossip/network.ts'

@@ -6,7 +6,7 @@ import { Links } from '../../../gossip/links/links.ts'
 import type { Network, PeerConnection } from '../../../gossip/network.ts'
 import { Peer } from '../../../gossip/peer.ts'
 import { coreOptions, signerOf } from '../members/fixtures.ts'
-import { DialTable } from '../../../gossip/links/contacts.ts'
+import { DialTable } from '../../../gossip/links/dial-table.ts'
 
 const config = lanConfig()
 

@@ -23,7 +23,7 @@ import { someOf } from '../../../base/format.ts'
 import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import type { ArpChecks } from './arp-checks.ts'
 import type { IgnoredClaims, HeldClaim } from '../../../state/claims.ts'
-import { ACTION_STEP_MS, type FailoverActions } from './failover-actions.ts'
+import { ACTION_STEP_MS, type FailoverActions, type ClaimProbe } from './failover-actions.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import type { NeighbourEvidence } from '../../health/evidence/prober.ts'
 
@@ -105,13 +105,6 @@ interface Caught {
   atMs: number
   /** Whether the peer's host answered ARP for its own address. */
   isThere: boolean
-}
-
-/** An ARP probe that verifies a claim. `target` is the VIP or an address of the claimant's host. */
-export interface ClaimProbe {
-  address: string
-  claimant: string
-  target: string
 }
 
 export class ClaimVerifier {

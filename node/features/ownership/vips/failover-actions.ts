@@ -2,7 +2,6 @@
 import type { Member } from '../../../../gossip/types.ts'
 import type { SegmentLink } from '../../../host/links/own-links.ts'
 import type { Service } from '../../../state/services/service.ts'
-import type { ClaimProbe } from './claim-verifier.ts'
 import type { PreviousVipOwner, Vip } from '../../../state/claims.ts'
 
 /** How this node's side of a partition compares with the other side. */
@@ -40,6 +39,13 @@ export interface FailoverInput extends Ability {
   isPulled: (address: string) => boolean
   /** Like `isPulled`, but false for as long as any live peer's flows are still being pulled. */
   isPulledFromAll: (address: string) => boolean
+}
+
+/** An ARP probe that verifies a claim. `target` is the VIP or an address of the claimant's host. */
+export interface ClaimProbe {
+  address: string
+  claimant: string
+  target: string
 }
 
 export type FailoverAction =
