@@ -167,7 +167,6 @@ export const DROP: Readonly<Record<DropReason, number>> = Object.freeze(
   >,
 )
 
-
 /** Shared memory that holds the datapath's counters. */
 export interface SharedCounters {
   values: Float64Array

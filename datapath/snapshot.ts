@@ -146,7 +146,7 @@ export interface SnapshotAddress {
    * For a peer's alias address, or a floating IP that a peer receives: the member index of that peer. All replies from
    * the address are tunneled to it.
    */
-  home?: number
+  entryNode?: number
   /** Member index of the new VIP owner if `role` is `former`. New flows that are not served locally are sent to it. */
   newVipOwner?: number
   /**
@@ -209,7 +209,7 @@ export interface SnapshotTable {
   ring: Uint16Array
   stateless: boolean
   /**
-   * Client affinity: a new flow goes to the slot of `fallback` that the client's address (for IPv6, its /64) hashes to,
+   * Client affinity: a new flow goes to the slot of `hashTable` that the client's address (for IPv6, its /64) hashes to,
    * regardless of the VIP, the ports and the load. Flows still get entries.
    */
   affinity?: true
@@ -235,10 +235,10 @@ export interface SnapshotTable {
    */
   fixed?: Uint16Array
   /** Maglev table of member indices, used for new flows while the flow table is under pressure. */
-  fallback: Uint16Array
+  hashTable: Uint16Array
   /**
-   * The `fallback` table from before a recent membership change. It locates existing UDP flows that routers have since
-   * moved to another entry node. Absent if it equals `fallback`.
+   * The `hashTable` from before a recent membership change. It locates existing UDP flows that routers have since
+   * moved to another entry node. Absent if it equals `hashTable`.
    */
   settled?: Uint16Array
   /**

@@ -123,8 +123,8 @@ export interface GossipConfig {
   /** Batching delay for urgent updates. Adds latency to every hop. */
   urgentDelayMs: number
   /** Maximum updates forwarded per second, per member and in total. Digest exchanges deliver the rest. */
-  newsPerMemberMax: number
-  newsMax: number
+  updatesPerMemberMax: number
+  updatesMax: number
   /**
    * Maximum accusations (signed suspect messages) accepted per second from one accuser. Should be at least the number
    * of members behind one switch, because a switch failure makes them all unreachable at once.
@@ -239,8 +239,8 @@ export function lanConfig(changes: Partial<GossipConfig> = {}): Readonly<GossipC
     urgentFanout: 8,
     forwardFanout: 3,
     urgentDelayMs: 10,
-    newsPerMemberMax: 16,
-    newsMax: 256,
+    updatesPerMemberMax: 16,
+    updatesMax: 256,
     accusationsPerSecondMax: 64,
     signaturesPerSecondMax: 256,
     meshMembersMax: 64,
@@ -311,8 +311,8 @@ const COUNTS: Partial<Record<keyof GossipConfig, readonly [min: number, max: num
   digestEntriesMax: [1, DIGEST_MAX],
   urgentFanout: [1, 64],
   forwardFanout: [1, 32],
-  newsPerMemberMax: [1, 10_000],
-  newsMax: [1, 10_000],
+  updatesPerMemberMax: [1, 10_000],
+  updatesMax: [1, 10_000],
   meshMembersMax: [1, 256],
   overlayRings: [2, RINGS_MAX],
 }

@@ -331,7 +331,7 @@ export class Peer {
 
   #drive(input: (nowMs: number) => CoreOutput[]): void {
     for (const output of input(this.#clock.now())) {
-      if (output.type === 'send') this.#send(output.to, output.lane, output)
+      if (output.type === 'send') this.#send(output.to, output.channel, output)
       else if (output.type === 'setting') this.#onSetting(output.setting)
       else if (output.type === 'forged') this.#links.ban(output.from, 'the peer relayed a forged signature')
       else if (output.event.type === 'twin') this.#duplicateId(output.event.address)

@@ -282,18 +282,23 @@ class Shell implements Membership {
     return () => this.#settingListeners.delete(listener)
   }
 
-  ask(id: string, { name, answerBytes }: Topic<unknown>, request: Uint8Array, timeoutMs: number): Promise<Uint8Array> {
+  ask(
+    id: string,
+    { name, responseBytes }: Topic<unknown>,
+    request: Uint8Array,
+    timeoutMs: number,
+  ): Promise<Uint8Array> {
     return new Promise((resolve, reject) => {
       const done = (outcome: RpcOutcome): void => {
         if (outcome.ok) return resolve(outcome.content)
         const [code, remedy] = ASK_ERRORS[outcome.failure]
         reject(new GossipError(code, `${id} did not answer the ${name} request: ${outcome.text}`, remedy))
       }
-      this.#peer.ask(id, name, request, timeoutMs, done, answerBytes)
+      this.#peer.ask(id, name, request, timeoutMs, done, responseBytes)
     })
   }
 
-  onAsk<Question>({ name, questionBytes, read }: Topic<Question>, handler: RpcHandler<Question>): () => void {
+  onAsk<Request>({ name, requestBytes, read }: Topic<Request>, handler: RpcHandler<Request>): () => void {
     const answerer: RpcCallback = (from, bytes, reply, signal, cpuAccount) => {
       const request = read(bytes)
       if (request === undefined) return reply({ ok: false, text: NOT_UNDERSTOOD })
@@ -302,7 +307,7 @@ class Shell implements Membership {
         (error: unknown) => reply({ ok: false, text: String(error) }),
       )
     }
-    return this.#peer.serve(name, answerer, questionBytes)
+    return this.#peer.serve(name, answerer, requestBytes)
   }
 
   async observeAddress(id: string, isPreferred?: (address: string) => boolean): Promise<ObservedAddress | undefined> {

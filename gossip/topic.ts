@@ -6,16 +6,16 @@
  * Never lower the size limits, and keep messages within the previous version's limits. Otherwise old and new versions
  * would disconnect each other during a rolling upgrade, which would split the cluster.
  */
-export interface Topic<Question> {
+export interface Topic<Request> {
   /** Topic name: at most 32 lowercase letters, digits, dots and dashes. */
   readonly name: string
-  readonly questionBytes: number
-  readonly answerBytes: number
+  readonly requestBytes: number
+  readonly responseBytes: number
   /**
    * Parses a request. Returns undefined if this version does not understand it. May throw an error that describes the
    * problem.
    */
-  readonly read: (bytes: Uint8Array) => Question | undefined
+  readonly read: (bytes: Uint8Array) => Request | undefined
 }
 
 /**

@@ -403,9 +403,9 @@ export interface ObservedAddress {
  * @param signal aborted when the caller stops waiting; the handler should then stop working
  * @param cpuAccount CPU accounting; each member's requests may use 5 % of a core
  */
-export type RpcHandler<Question> = (
+export type RpcHandler<Request> = (
   from: string,
-  request: Question,
+  request: Request,
   signal: AbortSignal,
   cpuAccount: CpuAccount,
 ) => Uint8Array | Promise<Uint8Array>
@@ -540,7 +540,7 @@ export interface Membership {
    * handler sees only well-formed requests. Throws if the topic already has a handler. If a handler throws or exceeds
    * the caller's timeout, only that request fails.
    */
-  onAsk<Question>(topic: Topic<Question>, handler: RpcHandler<Question>): () => void
+  onAsk<Request>(topic: Topic<Request>, handler: RpcHandler<Request>): () => void
   /**
    * Returns the member's observed address, or undefined if it is not connected. For an inbound connection, this node
    * dials back for up to 2 s to test whether the member is reachable there. Only addresses from which the member has

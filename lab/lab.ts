@@ -21,7 +21,7 @@ import {
   SERVICE_PORT,
   labHosts,
   namespaceOf,
-  publishedBy,
+  serviceAddressesOf,
   urlOf,
   type LabHostPlan,
   type LabSpec,
@@ -42,7 +42,7 @@ export interface LabHostJson {
   address: string
   segment: string
   published: string[]
-  /** Published addresses of IPv6. */
+  /** IPv6 VIPs. */
   published6: string[]
   /** Control socket; null in a lab without daemons. */
   socket: string | null
@@ -253,7 +253,7 @@ export class Lab {
     const env = cleanEnvironment({
       DPR_HOST: name,
       DPR_ADDRESS: host.address,
-      DPR_PUBLISHED: publishedBy(host).join(','),
+      DPR_PUBLISHED: serviceAddressesOf(host).join(','),
       DPR_PORT: String(SERVICE_PORT),
       DPR_DIR: paths.work,
       DPR_WORKERS: String(this.spec.capacity.workers),
@@ -282,7 +282,7 @@ export class Lab {
     }))
     const missing = await waitForMembers(watched, this.hosts.length, timeoutMs, abort)
     if (missing !== undefined) return missing
-    const addresses = [...this.hosts.flatMap(publishedBy), ...anycastOf(this.spec)]
+    const addresses = [...this.hosts.flatMap(serviceAddressesOf), ...anycastOf(this.spec)]
     const [silent, pending] = await Promise.all([
       this.spec.servers ? this.waitAnswers(addresses, timeoutMs, abort) : undefined,
       this.waitSettled(this.hosts[0]!.name, timeoutMs, abort),
@@ -305,8 +305,10 @@ export class Lab {
     const tcp = this.spec.server !== undefined
     const silent = await waitForAddresses(this.namespace('client'), urls, tcp, timeoutMs, abort)
     if (silent.length === 0) return undefined
-    const home = this.hosts.find((host) => publishedBy(host).some((address) => silent.includes(urlOf(address))))
-    return { host: home?.name ?? this.hosts[0]!.name, reason: `no response from ${silent.join(', ')}` }
+    const preferredOwner = this.hosts.find((host) =>
+      serviceAddressesOf(host).some((address) => silent.includes(urlOf(address))),
+    )
+    return { host: preferredOwner?.name ?? this.hosts[0]!.name, reason: `no response from ${silent.join(', ')}` }
   }
 
   toJSON(): LabJson {

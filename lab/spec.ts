@@ -121,7 +121,7 @@ export interface LabHostPlan {
   readonly address: string
   readonly mac: string
   readonly gateway: string
-  /** Published addresses whose home this host is. */
+  /** VIPs whose preferred owner is this host. */
   readonly published: readonly string[]
   readonly published6: readonly string[]
 }
@@ -259,7 +259,7 @@ export function hasIpv6(): boolean {
 export function labHosts(spec: LabSpec): LabHostPlan[] {
   const hosts: LabHostPlan[] = []
   // A rented host has nothing but its own addresses.
-  const publishedFrom = spec.network === 'provider' ? 0 : 100
+  const vipOffset = spec.network === 'provider' ? 0 : 100
   for (let segmentNumber = 1; segmentNumber <= spec.segments; segmentNumber++) {
     for (let k = 1; k <= spec.hostsPerSegment; k++) {
       const name = `h${hosts.length + 1}`
@@ -276,8 +276,8 @@ export function labHosts(spec: LabSpec): LabHostPlan[] {
         published:
           spec.family === '6' || (spec.addressing === 'nat' && hosts.length > 0)
             ? []
-            : [`10.${segmentNumber}.0.${publishedFrom + k}`],
-        published6: spec.family === '4' ? [] : [`2001:db8:0:${segmentNumber}::${publishedFrom + k}`],
+            : [`10.${segmentNumber}.0.${vipOffset + k}`],
+        published6: spec.family === '4' ? [] : [`2001:db8:0:${segmentNumber}::${vipOffset + k}`],
       })
     }
   }
@@ -285,7 +285,7 @@ export function labHosts(spec: LabSpec): LabHostPlan[] {
 }
 
 /** A host's IPv4 and IPv6 service addresses. */
-export function publishedBy({ published, published6 }: LabHostPlan): string[] {
+export function serviceAddressesOf({ published, published6 }: LabHostPlan): string[] {
   return [...published, ...published6]
 }
 

@@ -19,7 +19,7 @@ import {
   CLIENT_GATEWAY,
   labHosts,
   namespaceOf,
-  publishedBy,
+  serviceAddressesOf,
   ROUTER_LINK_ADDRESS,
   segmentName,
   type LabHostPlan,
@@ -205,7 +205,7 @@ function hostPlan(spec: LabSpec, host: LabHostPlan): NamespacePlan {
       ...up('lo'),
       ...(isRented(spec)
         ? [
-            ...up('eth0', ...publishedBy(host).map(blockOfOne)),
+            ...up('eth0', ...serviceAddressesOf(host).map(blockOfOne)),
             ...(areIpv6Alone(spec) ? [] : [`route add ${host.gateway} dev eth0 scope link`]),
           ]
         : up('eth0', `${host.address}/24`)),

@@ -26,7 +26,7 @@
  * A node that must not serve has localLimit 0 and redirects to the eligible peers by capacity, regardless of load.
  */
 import { eligibilityOf, type Eligibility } from './eligibility.ts'
-import { maglevTables } from './fallback.ts'
+import { maglevTables } from './hash-table.ts'
 import { averageLoad, readView, totalCapacity, type Reading } from './readings.ts'
 import { candidates } from './requests/candidates.ts'
 import { weightedRing, type WeightedMember } from './weighted-ring.ts'
@@ -116,7 +116,7 @@ function sharesByNeed({ self, eligible }: Eligibility, needOf: (peer: Reading) =
       const blind = (1 - peer.freshness) * share
       const load = needOf(peer)
       const need = load > DEFICIT_MIN ? peer.freshness * peer.ramp * load * peer.capacity : 0
-      return { index: peer.member.index, blind, need, room: SHARES_MAX * share - blind }
+      return { index: peer.member.index, blind, need, headroom: SHARES_MAX * share - blind }
     })
   const left = 1 - peers.reduce((sum, { blind }) => sum + blind, 0)
   const filled = waterFill(peers, left)
@@ -130,19 +130,19 @@ function sharesByNeed({ self, eligible }: Eligibility, needOf: (peer: Reading) =
  * λ·need), with λ chosen to distribute everything. If the caps sum to less, each taker gets its cap. Takers are
  * processed in the order in which they reach their caps as λ grows.
  */
-function waterFill(takers: readonly { need: number; room: number }[], amount: number): number[] {
+function waterFill(takers: readonly { need: number; headroom: number }[], amount: number): number[] {
   const filled = takers.map(() => 0)
   const order = [...takers.keys()]
     .filter((t) => takers[t]!.need > 0)
-    .sort((a, b) => takers[a]!.room * takers[b]!.need - takers[b]!.room * takers[a]!.need)
+    .sort((a, b) => takers[a]!.headroom * takers[b]!.need - takers[b]!.headroom * takers[a]!.need)
   // Precompute the remaining need as suffix sums. Subtracting from a running total instead would accumulate rounding
   // errors, which would dominate the divisor for the last takers.
   const needFrom = order.map((t) => takers[t]!.need)
   for (let place = order.length - 2; place >= 0; place--) needFrom[place]! += needFrom[place + 1]!
   let left = amount
   order.forEach((t, place) => {
-    const { need, room } = takers[t]!
-    const taken = Math.min(room, left * (need / needFrom[place]!))
+    const { need, headroom } = takers[t]!
+    const taken = Math.min(headroom, left * (need / needFrom[place]!))
     filled[t] = taken
     left -= taken
   })

@@ -5,7 +5,7 @@
  * apply, because endpoints do not start together with their node's daemon.
  */
 import { eligibilityOf } from './eligibility.ts'
-import { maglevTables } from './fallback.ts'
+import { maglevTables } from './hash-table.ts'
 import { averageLoad, readView, type Reading } from './readings.ts'
 import type { Policy } from './types.ts'
 import { weightedRing } from './weighted-ring.ts'

@@ -6,12 +6,12 @@
  * on all nodes.
  */
 import { eligibilityOf } from './eligibility.ts'
-import { fallbackTable } from './fallback.ts'
+import { hashTableOf } from './hash-table.ts'
 import { readView } from './readings.ts'
 import type { Policy } from './types.ts'
 
 export const hash: Policy = (view, settings) => {
   const service = eligibilityOf(readView(view, settings))
-  const table = fallbackTable(service, settings)
-  return { localLimit: 0, ring: service.hashTargets.length > 0 ? table : [], stateless: true, fallback: table }
+  const table = hashTableOf(service, settings)
+  return { localLimit: 0, ring: service.hashTargets.length > 0 ? table : [], stateless: true, hashTable: table }
 }

@@ -4,7 +4,7 @@
  * an extra hop.
  */
 import { eligibilityOf } from './eligibility.ts'
-import { maglevTables } from './fallback.ts'
+import { maglevTables } from './hash-table.ts'
 import { readView } from './readings.ts'
 import { weightedRing } from './weighted-ring.ts'
 import type { Policy } from './types.ts'

@@ -9,7 +9,7 @@
  */
 import { eligibilityOf, type Eligibility } from './eligibility.ts'
 import { byEndpoints, BUSY_LOAD } from './endpoint-weights.ts'
-import { maglevTables } from './fallback.ts'
+import { maglevTables } from './hash-table.ts'
 import { policies } from './policies.ts'
 import { readView, totalCapacity, type Reading } from './readings.ts'
 import { rendezvousTable } from './rendezvous.ts'
@@ -88,9 +88,9 @@ const withFixedShares: Policy = (view, settings, seed) => {
   if (settings.name === 'hash') {
     return {
       localLimit: 0,
-      ring: service.hashTargets.length > 0 ? tables.fallback : [],
+      ring: service.hashTargets.length > 0 ? tables.hashTable : [],
       stateless: true,
-      fallback: tables.fallback,
+      hashTable: tables.hashTable,
     }
   }
   const fixed = service.eligible.filter(({ member }) => isFixed(member))

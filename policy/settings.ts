@@ -26,7 +26,7 @@ const RANGES = {
   reportFreshMs: [0, 3_600_000],
   reportStaleMs: [0, 3_600_000],
 } as const satisfies Record<
-  Exclude<keyof PolicySettings, 'name' | 'hasSmallFallback' | 'previous'>,
+  Exclude<keyof PolicySettings, 'name' | 'hasSmallHashTable' | 'previous'>,
   readonly [number, number]
 >
 

@@ -138,10 +138,10 @@ export interface PolicySettings {
   /** Maglev table size: a prime well above 100 × the number of nodes, at most 65,537. */
   maglevSlots: number
   /**
-   * Set for a service whose fallback table only places flows during a flood or while the flow table is full. It then
+   * Set for a service whose hash table only places flows during a flood or while the flow table is full. It then
    * gets a small table instead of a Maglev table. The policy `hash` and client affinity ignore this.
    */
-  hasSmallFallback?: boolean
+  hasSmallHashTable?: boolean
   /** The service's previous table. Its hash tables are reused if they still apply, which never affects a result. */
   previous?: RoutingTable | undefined
   /** Age at which a load report starts to lose weight in favor of plain capacity weights, ms. */
@@ -172,10 +172,10 @@ export interface RoutingTable {
    * Maglev table over the eligible nodes, used for new flows when the flow table is under pressure. Contains only this
    * node if none is eligible or the policy is `local`. Never empty.
    */
-  fallback: readonly number[]
-  /** The `fallback` table for the membership before a recent change. Absent if there was no such change. */
+  hashTable: readonly number[]
+  /** The `hashTable` for the membership before a recent change. Absent if there was no such change. */
   settled?: readonly number[]
-  /** Whether new flows go to the slot of `fallback` that the client's address hashes to. */
+  /** Whether new flows go to the slot of `hashTable` that the client's address hashes to. */
   affinity?: true
   /** A ring of member indices and `NOT_FIXED`. New flows take its slots in turn before `localLimit` and `ring` apply. */
   fixed?: readonly number[]

@@ -106,10 +106,10 @@ function damaged(original: Uint8Array, random: Random): Uint8Array {
 
 const SELF = parseIpv4('10.1.0.1')
 const PEER = parseIpv4('10.1.0.2')
-const PUBLISHED = parseIpv4('10.1.0.101')
+const VIP = parseIpv4('10.1.0.101')
 const CLIENT = parseIpv4('10.9.0.9')
 const KEY = sipKey(new Uint8Array(16).fill(7))
-const FLOW = { client: CLIENT, clientPort: 40_000, publishedPort: 80, state: 1 }
+const FLOW = { client: CLIENT, clientPort: 40_000, servicePort: 80, state: 1 }
 const POLICY: PolicyValue = { name: 'ring', tolerance: 0.05, z: 2, minLoad: 0.1, slowStartMs: 10_000 }
 
 interface Parser {
@@ -242,11 +242,11 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   'multicast DNS': mdns(),
   'an ARP frame': {
     valid: [
-      arpReply(new Uint8Array(6).fill(2), PUBLISHED, {
+      arpReply(new Uint8Array(6).fill(2), VIP, {
         operation: 1,
         senderMac: new Uint8Array(6).fill(4),
         sender: SELF,
-        target: PUBLISHED,
+        target: VIP,
         frameDestination: new Uint8Array(6),
       }),
     ],
@@ -271,7 +271,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     },
   },
   'a path probe': {
-    valid: [writePathProbe(KEY, { flags: PROBE_NAT, nonce: 1, sequence: 2, wireBytes: 0 }, PEER, SELF, PUBLISHED)],
+    valid: [writePathProbe(KEY, { flags: PROBE_NAT, nonce: 1, sequence: 2, wireBytes: 0 }, PEER, SELF, VIP)],
     parse: (bytes) => {
       const view = new IpView()
       if (view.parse(bytes, 0, bytes.length) !== 0) return false
@@ -314,7 +314,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     },
   },
   'a flow sync request': {
-    valid: [encodePullRequest({ address: PUBLISHED, epoch: 3, rewritten: true, udpSessions: 'too', list: 1, page: 2 })],
+    valid: [encodePullRequest({ address: VIP, epoch: 3, rewritten: true, udpSessions: 'too', list: 1, page: 2 })],
     parse: (bytes) => {
       const question = decodePullRequest(bytes)
       if (question !== undefined) expect(decodePullRequest(encodePullRequest(question))).toEqual(question)
@@ -325,14 +325,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     valid: [
       encodePage({
         word: 'ends',
-        address: PUBLISHED,
+        address: VIP,
         list: 1,
         next: 2,
-        flows: [FLOW, { ...FLOW, publishedPort: 443 }],
+        flows: [FLOW, { ...FLOW, servicePort: 443 }],
       }),
       encodePage({
         word: 'rewritten',
-        address: PUBLISHED,
+        address: VIP,
         list: 1,
         next: 2,
         flows: [
@@ -345,23 +345,23 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       const page = decodePage(bytes)
       if (page === undefined) return false
       const { flows, refused } = acceptedFlows(page, {
-        address: PUBLISHED,
+        address: VIP,
         from: 'a',
         self: 'b',
         mayHaveRewritten: true,
         sinceMs: 1,
         indexOf: (id) => (id === 'a' || id === 'c' ? { index: 1, generation: 1 } : undefined),
         isService: (_protocol, port) => port === 80,
-        isOurs: (address) => address === PUBLISHED,
+        isOurs: (address) => address === VIP,
       })
       expect(flows.client.length + refused).toBe(page.flows.length)
       for (const ports of flows.ports) expect([ports & 0xffff, ports >>> 16 > 0]).toEqual([80, true])
-      expect([...flows.published, PUBLISHED].every((address) => address === PUBLISHED)).toBe(true)
+      expect([...flows.vip, VIP].every((address) => address === VIP)).toBe(true)
       return true
     },
   },
   'a flow lookup request': {
-    valid: [encodeFlows(new Uint32Array([CLIENT, PUBLISHED, 80, CLIENT, PUBLISHED, 81]))],
+    valid: [encodeFlows(new Uint32Array([CLIENT, VIP, 80, CLIENT, VIP, 81]))],
     parse: (bytes) => {
       const question = decodeFlows(bytes)
       if (question !== undefined) expect(tupleCount(question.flows)).toBeLessThanOrEqual(LOOKUP_FLOWS_MAX)
@@ -369,7 +369,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     },
   },
   'a closed-flow notification': {
-    valid: [encodeEnded(new Uint32Array([CLIENT, PUBLISHED, 80, 7, CLIENT, PUBLISHED, 81, 0]))],
+    valid: [encodeEnded(new Uint32Array([CLIENT, VIP, 80, 7, CLIENT, VIP, 81, 0]))],
     parse: (bytes) => {
       const flows = decodeEnded(bytes)
       if (flows !== undefined) expect(flows.length / ENDED_WORDS).toBeLessThanOrEqual(MESSAGE_FLOWS_MAX)
@@ -383,7 +383,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
         list: 1,
         offset: 0,
         isLast: true,
-        packed: longLived.packConnections([80, 81].map((ports) => ({ client: CLIENT, published: PUBLISHED, ports }))),
+        packed: longLived.packConnections([80, 81].map((ports) => ({ client: CLIENT, vip: VIP, ports }))),
       }),
     ],
     parse: (bytes) => {

@@ -143,6 +143,32 @@ test.each([
   expect(violations(pattern, find)).toEqual([])
 })
 
+/**
+ * Released fields and ordinary words, each with the sources in which it must not be an identifier. `config.published`
+ * and `record.homes` are released formats, and so is the map `published` of the fallback decapsulator.
+ */
+const RETIRED_IDENTIFIERS: [replacement: string, files: string, pattern: RegExp][] = [
+  [
+    'vip',
+    '{datapath,system,gossip,node/features/{flows,ownership/vips}}/**/!(fallback*).{ts,c,h}',
+    /(?<!config\.)\bpublished\b/u,
+  ],
+  ['servicePort', `${PRODUCT}/**/*.{ts,c,h}`, /\bpublished(?:Port|_port)\b/u],
+  ['preferredOwners', 'node/{routing,state,features/{flows,ownership}}/**/!(own-record).ts', /(?<!record\.)\bhomes\b/u],
+  ['preferredOwner or entryNode', '{datapath,node}/**/*.ts', /\bhome\b(?!:)|[a-z]Home\b/u],
+  ['isStale', 'node/{control,daemon,features,routing,state}/**/*.ts', /\bunsure\b/u],
+  ['hashTable', '{policy,datapath/rules,node/routing,node/features/flows/affinity}/**/*.ts', /\bfallback\b/u],
+  ['channel', 'gossip/**/*.ts', /\blanes?\b/u],
+]
+const COMMENTS_AND_STRINGS = /\/\*[^]*?\*\/|\/\/.*|'.*?'|".*?"|`[^`]*`/gu
+
+test.each(RETIRED_IDENTIFIERS)('identifiers say %s', (_replacement, sources, pattern) => {
+  const files = filesOf(sources)
+  expect(files.length).toBeGreaterThan(20)
+  const codeOf = (file: string): string => readFileSync(join(ROOT, file), 'utf8').replaceAll(COMMENTS_AND_STRINGS, '')
+  expect(files.flatMap((file) => pattern.exec(codeOf(file))?.map((name) => `${file}: ${name}`) ?? [])).toEqual([])
+})
+
 test('no retired word in file names', () => {
   const files = filesOf(`{${PRODUCT},lab,test,docs,examples}/**`)
   expect(files.length).toBeGreaterThan(1_000)

@@ -37,7 +37,7 @@ import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { flowTableEntriesFor } from '../table-size.ts'
 import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
-import { published as isPublished, splitEndpoint } from '../../node/base/config/values.ts'
+import { vip as isVip, splitEndpoint } from '../../node/base/config/values.ts'
 import { readDocument } from '../../node/features/configuration/document-file.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
@@ -256,7 +256,7 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, whole: HostNetwo
 
 /** Returns ranges that cover this node's VIPs. The operator may have to widen them to cover the other nodes' VIPs. */
 function rangesOf(published: string | undefined, nodeAddress: string, seeds: readonly string[]): string[] {
-  const right = items(published ?? '').filter((text) => isPublished.safeParse(text).success)
+  const right = items(published ?? '').filter((text) => isVip.safeParse(text).success)
   const nodes = [parseIp(nodeAddress), ...seeds.map((seed) => parseIp(seed) ?? splitEndpoint(seed)?.ip)]
   if (right.length > 0)
     return coveringRanges(

@@ -45,7 +45,7 @@ const SAMPLE_BUCKETS = 128
 const ANCHOR_OFFSETS = Array.from({ length: FLOATING_IPS }, (_, i) => 4 * i)
 
 /** A local client's flow, with the addresses and ports that it has on `lo`. */
-export interface LocalFlow extends Pick<ProbedConnection, 'client' | 'published' | 'ports'> {
+export interface LocalFlow extends Pick<ProbedConnection, 'client' | 'vip' | 'ports'> {
   onWire: { client: number; ports: number }
   /** A peer's index, LOCAL_TO_OWNER or HERE. */
   destination: number
@@ -214,11 +214,11 @@ export class TranslationTable implements SocketTranslations {
         const onWire = { client: view.getUint32(key), ports: view.getUint32(key + 4) }
         const destination = view.getUint16(entry + TRANSLATION.otherPort, true)
         const tag = view.getUint32(entry + TRANSLATION.destination)
-        const published = destination < LOCAL_TO_OWNER ? tag : ~tag >>> 0
-        const client = flags & NAT_FROM_VIP ? published : onWire.client
+        const vip = destination < LOCAL_TO_OWNER ? tag : ~tag >>> 0
+        const client = flags & NAT_FROM_VIP ? vip : onWire.client
         const ports = (onWire.ports + (flags & NAT_SHIFTED ? LOCAL_PORT_SHIFT << 16 : 0)) >>> 0
         const generation = view.getUint32(entry + TRANSLATION.extra, true)
-        found.push({ client, published, ports, onWire, destination, generation })
+        found.push({ client, vip, ports, onWire, destination, generation })
       }
     }
     return found
@@ -316,19 +316,17 @@ export function atSocket(
   table: Pick<TranslationTable, 'localPortsOf' | 'ownAddress' | 'anchorOfFlow'> | undefined,
   nodeIps: readonly { address: string; inner: string }[],
 ): ProbedConnection {
-  const { client, published, ports, ipv6 } = connection
-  const nodeIp = nodeIps.find(({ inner }) => ipNumber(inner) === published)?.address
+  const { client, vip, ports, ipv6 } = connection
+  const nodeIp = nodeIps.find(({ inner }) => ipNumber(inner) === vip)?.address
   const direct = nodeIp === undefined ? undefined : { number: ipNumber(nodeIp), bytes: parseIpv6(nodeIp) }
-  const localPorts = connection.isRedirected
-    ? undefined
-    : table?.localPortsOf(client, direct?.number ?? published, ports)
-  const anchor = localPorts === undefined ? 0 : table!.anchorOfFlow(client, published, localPorts)
+  const localPorts = connection.isRedirected ? undefined : table?.localPortsOf(client, direct?.number ?? vip, ports)
+  const anchor = localPorts === undefined ? 0 : table!.anchorOfFlow(client, vip, localPorts)
   const own = direct ?? (localPorts === undefined ? undefined : table?.ownAddress(ipv6 !== undefined))
   if (own === undefined) return connection
   return {
     ...connection,
-    published: anchor || own.number,
+    vip: anchor || own.number,
     ports: localPorts ?? ports,
-    ...(ipv6 && { ipv6: { client: ipv6.client, published: own.bytes! } }),
+    ...(ipv6 && { ipv6: { client: ipv6.client, vip: own.bytes! } }),
   }
 }

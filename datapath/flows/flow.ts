@@ -22,7 +22,7 @@ export interface FlowTuple {
   clientIpv6?: Uint8Array
   clientPort: number
   vip: number
-  publishedPort: number
+  servicePort: number
 }
 
 export function isSameFlow(a: FlowTuple, b: FlowTuple): boolean {
@@ -31,7 +31,7 @@ export function isSameFlow(a: FlowTuple, b: FlowTuple): boolean {
     a.clientAddress === b.clientAddress &&
     a.clientPort === b.clientPort &&
     a.vip === b.vip &&
-    a.publishedPort === b.publishedPort
+    a.servicePort === b.servicePort
   )
 }
 
@@ -58,11 +58,11 @@ export const SOCKET_STATE_NAMES: Readonly<Record<number, FlowState>> = {
 export interface ProbedConnection {
   /** Addresses in the flow table's format. */
   client: number
-  published: number
+  vip: number
   /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: number
   /** Addresses of an IPv6 connection, 16 bytes each. */
-  ipv6?: { client: Uint8Array; published: Uint8Array }
+  ipv6?: { client: Uint8Array; vip: Uint8Array }
   /** Set if the socket is on a backend node. */
   isRedirected?: true
   /** The client's last ACK number and next sequence number, if they are known. */

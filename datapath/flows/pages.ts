@@ -12,8 +12,8 @@ export interface FlowFilter {
    */
   clientIpv6?: { base: Uint8Array; prefixLength: number }
   clientPort?: number
-  published?: number
-  publishedPort?: number
+  vip?: number
+  servicePort?: number
   /**
    * Backend node, by its index and generation in the snapshot. This node's own index selects the local flows, and the
    * generation is then ignored.
@@ -53,7 +53,7 @@ export interface FlowPage {
   client: Uint32Array<ArrayBuffer>
   /** IPv6 client addresses, 16 bytes each, zeros if unknown. Omitted if the page has no IPv6 flows. */
   ipv6?: Uint8Array<ArrayBuffer>
-  published: Uint32Array<ArrayBuffer>
+  vip: Uint32Array<ArrayBuffer>
   /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: Uint32Array<ArrayBuffer>
   /** Indices into `FLOW_STATES`. */
@@ -95,8 +95,8 @@ export function flowAt(page: FlowPage, i: number): FlowEntry {
     protocol: page.protocol[i] === 17 ? 17 : 6,
     clientAddress: page.client[i]!,
     clientPort: ports >>> 16,
-    vip: page.published[i]!,
-    publishedPort: ports & 0xffff,
+    vip: page.vip[i]!,
+    servicePort: ports & 0xffff,
     destination: page.destination[i]!,
     state: FLOW_STATES[page.state[i]!]!,
   }
@@ -104,8 +104,8 @@ export function flowAt(page: FlowPage, i: number): FlowEntry {
 
 /** Returns one flow of a page as a connection to probe. @param address the service address of an IPv6 flow */
 export function connectionAt(page: FlowPage, i: number, address: Uint8Array | undefined): ProbedConnection {
-  const ipv6 = address && { client: page.ipv6!.slice(i * IPV6_BYTES, (i + 1) * IPV6_BYTES), published: address }
-  const connection: ProbedConnection = { client: page.client[i]!, published: page.published[i]!, ports: page.ports[i]! }
+  const ipv6 = address && { client: page.ipv6!.slice(i * IPV6_BYTES, (i + 1) * IPV6_BYTES), vip: address }
+  const connection: ProbedConnection = { client: page.client[i]!, vip: page.vip[i]!, ports: page.ports[i]! }
   if (ipv6 !== undefined) connection.ipv6 = ipv6
   const lastAck = page.sequences?.[2 * i] ?? 0
   if (lastAck !== 0) connection.sequences = { lastAck, next: page.sequences![2 * i + 1]! }

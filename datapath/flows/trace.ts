@@ -56,7 +56,7 @@ export interface FlowTrace {
   snapshotVersion: number
   self: number
   leaseFresh: boolean
-  isPublished: boolean
+  isVip: boolean
   isAnnounced: boolean
   isService: boolean
   /** The service's table. Undefined if this flow is not load balanced. */

@@ -109,7 +109,7 @@ export function clientOf(flows: FlowTuples, index: number): number {
   return flows[index * TUPLE_WORDS]!
 }
 
-export function publishedOf(flows: FlowTuples, index: number): number {
+export function vipOf(flows: FlowTuples, index: number): number {
   return flows[index * TUPLE_WORDS + 1]!
 }
 
@@ -128,7 +128,7 @@ export interface HandoffFlows {
   /** IP protocol numbers. Each array has one element per flow. */
   protocol: Uint8Array<ArrayBuffer>
   client: Uint32Array<ArrayBuffer>
-  published: Uint32Array<ArrayBuffer>
+  vip: Uint32Array<ArrayBuffer>
   /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: Uint32Array<ArrayBuffer>
   /** Indices into `FLOW_STATES`. */
@@ -163,7 +163,7 @@ export interface MemberNumber {
  * flow sync will fetch them again.
  */
 export interface StaleFlows {
-  published: number
+  vip: number
   /** The backend nodes that flow sync will query. */
   destinations: readonly MemberNumber[]
   /** For a node that joins a flow sync late: the start of that sync. Only its older entries are removed. */
@@ -180,7 +180,7 @@ export function createHandoffFlows(count: number, word: HandoffFlows['word'], si
     sinceMs,
     protocol: new Uint8Array(count),
     client: new Uint32Array(count),
-    published: new Uint32Array(count),
+    vip: new Uint32Array(count),
     ports: new Uint32Array(count),
     state: new Uint8Array(count),
     destination: new Uint16Array(count),
@@ -226,7 +226,7 @@ function pickHanded(flows: HandoffFlows, pick: (column: Column) => Column): Hand
     sinceMs,
     protocol: pick(flows.protocol) as Uint8Array<ArrayBuffer>,
     client: pick(flows.client) as Uint32Array<ArrayBuffer>,
-    published: pick(flows.published) as Uint32Array<ArrayBuffer>,
+    vip: pick(flows.vip) as Uint32Array<ArrayBuffer>,
     ports: pick(flows.ports) as Uint32Array<ArrayBuffer>,
     state: pick(flows.state) as Uint8Array<ArrayBuffer>,
     destination: pick(flows.destination) as Uint16Array<ArrayBuffer>,

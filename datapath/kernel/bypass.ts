@@ -81,7 +81,7 @@ const SHAPE: MirrorShape = {
   writeKey({ keys }, index, flows, entry) {
     const at = index * CONNECTION.bytes
     put32(keys.bytes, at + CONNECTION.source, flows.client[entry]!)
-    put32(keys.bytes, at + CONNECTION.destination, flows.published[entry]!)
+    put32(keys.bytes, at + CONNECTION.destination, flows.vip[entry]!)
     put32(keys.bytes, at + CONNECTION.sourcePort, flows.ports[entry]!)
   },
 }

@@ -59,7 +59,7 @@ export interface FallbackDecap {
    */
   setMembers(addresses: string[], clear?: string[]): void
   /** Sets the VIPs. Otherwise behaves like `setMembers`. */
-  setPublished(addresses: string[]): void
+  setVips(addresses: string[]): void
   /** True if the filter is missing from any of these interfaces. */
   isMissing(interfaces: readonly Pick<FallbackInterface, 'ifindex'>[]): boolean
   /**
@@ -71,7 +71,7 @@ export interface FallbackDecap {
 
 /** Options for NAT mode, in which the fallback program restores the VIP instead of decapsulating. */
 export interface FallbackRestoring {
-  published: string
+  vip: string
   services: readonly NodePort[]
 }
 
@@ -142,7 +142,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
       addresses.members.replace(all)
       addresses.clear.replace(inClear)
     },
-    setPublished: (all) =>
+    setVips: (all) =>
       // The eBPF programs identify an IPv6 address by a 32-bit hash of the address.
       addresses.published.replace(
         all.map((address) => (isIpv6Text(address) ? formatIpv4(ipNumber(address)) : address)),
@@ -155,7 +155,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
 function load(restoring: FallbackRestoring | undefined, hasDelivery: boolean): KernelObject<ProgramName, MapName> {
   const sizes = ADDRESS_MAPS.map((name) => [name, ADDRESS_MAP_ENTRIES_MAX] as const)
   const constants = Buffer.alloc(FALLBACK_SETTINGS.bytes)
-  constants.set(addressBytes(restoring?.published ?? '0.0.0.0'), FALLBACK_SETTINGS.restored)
+  constants.set(addressBytes(restoring?.vip ?? '0.0.0.0'), FALLBACK_SETTINGS.restored)
   constants.writeUInt32LE(Number(hasDelivery), FALLBACK_SETTINGS.hasDelivery)
   return loadObject({
     path: 'fallback.bpf.o',

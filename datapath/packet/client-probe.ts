@@ -33,21 +33,21 @@ export function answersBlindProbe(sequence: number): boolean {
 /** Writes a segment to the client, or without one a SYN from the client to the local socket. @returns its length */
 export function writeClientProbe(bytes: Uint8Array, connection: ProbedConnection, segment?: ClientSegment): number {
   if (segment === undefined) return writeSyn(bytes, connection)
-  const { client, published, ports, ipv6 } = connection
+  const { client, vip, ports, ipv6 } = connection
   const { kind, sequence, ack } = segment
   if (ipv6 === undefined) {
-    writeReset(bytes, 0, client, published, ports, sequence, kind, ack)
+    writeReset(bytes, 0, client, vip, ports, sequence, kind, ack)
     return RESET_BYTES
   }
-  bytes.set(ipv6.published, IPV6_SOURCE)
+  bytes.set(ipv6.vip, IPV6_SOURCE)
   bytes.set(ipv6.client, IPV6_DESTINATION)
   writeIpv6Reset(bytes, 0, ports, sequence, kind, ack)
   return IPV6_RESET_BYTES
 }
 
-function writeSyn(bytes: Uint8Array, { client, published, ports, ipv6 }: ProbedConnection): number {
+function writeSyn(bytes: Uint8Array, { client, vip, ports, ipv6 }: ProbedConnection): number {
   const [sourcePort, port] = [ports >>> 16, ports & 0xffff]
   return ipv6 === undefined
-    ? writePortProbe(bytes, { protocol: PROTOCOL_TCP, source: client, sourcePort, destination: published, port })
-    : writeIpv6PortProbe(bytes, { source: ipv6.client, sourcePort, destination: ipv6.published, port })
+    ? writePortProbe(bytes, { protocol: PROTOCOL_TCP, source: client, sourcePort, destination: vip, port })
+    : writeIpv6PortProbe(bytes, { source: ipv6.client, sourcePort, destination: ipv6.vip, port })
 }

@@ -47,7 +47,7 @@ export class IcmpQuote {
   /** Client address. For IPv6, the caller sets it from the header at `at`. */
   client = 0
   clientPort = 0
-  publishedPort = 0
+  servicePort = 0
 
   /** Offset of the quoted IPv6 header. */
   at = 0
@@ -76,10 +76,10 @@ export class IcmpQuote {
 
   /**
    * Parses an ICMP packet (IPv4).
-   * @returns whether it is an error that quotes a TCP or UDP packet from the service address `published`, or to that
+   * @returns whether it is an error that quotes a TCP or UDP packet from the service address `vip`, or to that
    * address if `isReply` is set
    */
-  read(bytes: Uint8Array, view: IpView, published: number, isReply = false): boolean {
+  read(bytes: Uint8Array, view: IpView, vip: number, isReply = false): boolean {
     const icmp = view.offset + view.headerBytes
     const quote = icmp + ICMP_HEADER_BYTES
     const end = view.offset + view.totalBytes
@@ -90,7 +90,7 @@ export class IcmpQuote {
     const protocol = bytes[quote + 9]!
     if (protocol !== PROTOCOL_TCP && protocol !== PROTOCOL_UDP) return false
     if ((u16(bytes, quote + 6) & 0x1fff) !== 0) return false
-    if (u32(bytes, quote + (isReply ? 16 : 12)) !== published) return false
+    if (u32(bytes, quote + (isReply ? 16 : 12)) !== vip) return false
     this.client = u32(bytes, quote + (isReply ? 12 : 16))
     this.#take(bytes, protocol, transport, isReply)
     return true
@@ -98,12 +98,12 @@ export class IcmpQuote {
 
   /** Both ports in the flow table's format. */
   get ports(): number {
-    return ((this.clientPort << 16) | this.publishedPort) >>> 0
+    return ((this.clientPort << 16) | this.servicePort) >>> 0
   }
 
   #take(bytes: Uint8Array, protocol: number, transport: number, isReply: boolean): void {
     this.protocol = protocol
-    this.publishedPort = u16(bytes, transport + (isReply ? 2 : 0))
+    this.servicePort = u16(bytes, transport + (isReply ? 2 : 0))
     this.clientPort = u16(bytes, transport + (isReply ? 0 : 2))
   }
 }

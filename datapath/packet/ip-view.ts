@@ -212,7 +212,7 @@ export class IpView {
     protocol: number,
     packet: {
       client: number
-      published: number
+      vip: number
       ports: number
       flags: number
       sequence: number
@@ -230,7 +230,7 @@ export class IpView {
     this.fragmentOffset = 0
     this.protocol = protocol
     this.source = packet.client
-    this.destination = packet.published
+    this.destination = packet.vip
     this.sourcePort = packet.ports >>> 16
     this.destinationPort = packet.ports & 0xffff
     this.flags = packet.flags

@@ -63,14 +63,14 @@ export interface PathProbe {
  * Builds a probe or reply as an IPv4 packet.
  * @param source node IP of the sender
  * @param receiver node IP of the receiver
- * @param published destination address: a VIP that the receiver steers, or its node IP
+ * @param vip destination address: a VIP that the receiver steers, or its node IP
  */
 export function writePathProbe(
   key: SipKey,
   { flags, nonce, sequence, wireBytes }: Readonly<PathProbe>,
   source: number,
   receiver: number,
-  published: number,
+  vip: number,
 ): Uint8Array {
   const isPadded = (flags & (PROBE_SIZE | PROBE_REPLY)) === PROBE_SIZE
   const outerBytes = (flags & PROBE_IPIP) === 0 ? 0 : OUTER_HEADER_BYTES
@@ -82,7 +82,7 @@ export function writePathProbe(
   bytes[8] = TTL
   bytes[9] = PROTOCOL_PROBE
   put32(bytes, 12, source)
-  put32(bytes, 16, published)
+  put32(bytes, 16, vip)
   setIpv4Checksum(bytes, 0, HEADER_BYTES)
   put16(bytes, 20, MAGIC)
   bytes[22] = VERSION

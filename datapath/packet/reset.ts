@@ -33,7 +33,7 @@ export function writeReset(
   bytes: Uint8Array,
   at: number,
   client: number,
-  published: number,
+  vip: number,
   ports: number,
   sequence: number,
   kind: ResetKind = 'reset',
@@ -46,7 +46,7 @@ export function writeReset(
   bytes[at + 6] = 0x40
   bytes[at + 8] = TTL
   bytes[at + 9] = PROTOCOL_TCP
-  put32(bytes, at + 12, published)
+  put32(bytes, at + 12, vip)
   put32(bytes, at + 16, client)
   setIpv4Checksum(bytes, at, IP_BYTES)
   writeSegment(bytes, at, IP_BYTES, ports, sequence, kind, ack)

@@ -64,7 +64,7 @@ export class ClientProber {
     for (const fd of [this.#localFd, this.#clientFd, this.#ipv6Fd]) if (fd >= 0) libc.close(fd)
   }
 
-  #send({ client, published, ipv6 }: ProbedConnection, length: number, isToClient: boolean): boolean {
+  #send({ client, vip, ipv6 }: ProbedConnection, length: number, isToClient: boolean): boolean {
     const { bytes, address } = this.#memory
     const to = bytes.subarray(PORT_PROBE_BYTES_MAX).fill(0)
     const sendOn = (fd: number, addressBytes: number): boolean =>
@@ -75,20 +75,20 @@ export class ClientProber {
       return sendOn(this.#ipv6Fd, SOCKADDR_IN6_BYTES)
     }
     put16(to, 0, libc.AF_INET << 8)
-    put32(to, 4, isToClient ? client : published)
-    if (isToClient && this.#source !== published) {
-      routeAsFrom(this.#clientFd, published)
-      this.#source = published
+    put32(to, 4, isToClient ? client : vip)
+    if (isToClient && this.#source !== vip) {
+      routeAsFrom(this.#clientFd, vip)
+      this.#source = vip
     }
     return sendOn(isToClient ? this.#clientFd : this.#localFd, SOCKADDR_IN_BYTES)
   }
 }
 
-function reversed({ client, published, ports, ipv6 }: ProbedConnection): ProbedConnection {
+function reversed({ client, vip, ports, ipv6 }: ProbedConnection): ProbedConnection {
   return {
-    client: published,
-    published: client,
+    client: vip,
+    vip: client,
     ports: ((ports << 16) | (ports >>> 16)) >>> 0,
-    ...(ipv6 && { ipv6: { client: ipv6.published, published: ipv6.client } }),
+    ...(ipv6 && { ipv6: { client: ipv6.vip, vip: ipv6.client } }),
   }
 }

@@ -38,7 +38,7 @@ export interface NeighbourCounters {
 interface OpenLink {
   /** Sockets by IP version. */
   sockets: Map<4 | 6, NeighbourSocket>
-  questions: PendingQueries
+  queries: PendingQueries
   timer: NodeJS.Timeout
 }
 
@@ -72,8 +72,8 @@ export class Neighbours {
 
   /** Rejects all pending queries and closes the sockets. Idempotent; a later query reopens them. */
   close(): void {
-    for (const [ifindex, { questions }] of this.#links) {
-      questions.failAll()
+    for (const [ifindex, { queries }] of this.#links) {
+      queries.failAll()
       this.#end(ifindex)
     }
   }
@@ -81,9 +81,9 @@ export class Neighbours {
   #ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
     const { ifindex, mac, sender, target } = query
     const isIpv6 = typeof target !== 'number'
-    const { questions, socket } = this.#open(ifindex, isIpv6 ? 6 : 4)
+    const { queries, socket } = this.#open(ifindex, isIpv6 ? 6 : 4)
     return new Promise((resolve, reject) => {
-      const isOpen = questions.ask(query, boottimeMs() + timeoutMs, (answer) => {
+      const isOpen = queries.ask(query, boottimeMs() + timeoutMs, (answer) => {
         if (answer === 'deaf') reject(linkGone(ifindex, 'went down during an ARP or NDP query'))
         else resolve(answer === 'silent' ? undefined : answer)
       })
@@ -92,16 +92,16 @@ export class Neighbours {
           new HostError('E_ENGINE', 'too many ARP or NDP queries are pending', 'No action is needed; it is retried.'),
         )
       } else if (!socket.send(isIpv6 ? solicitation(mac, undefined, target) : whoHas(mac, sender, target))) {
-        questions.failAll()
+        queries.failAll()
         this.#end(ifindex)
       }
     })
   }
 
-  #open(ifindex: number, family: 4 | 6): { questions: PendingQueries; socket: NeighbourSocket } {
+  #open(ifindex: number, family: 4 | 6): { queries: PendingQueries; socket: NeighbourSocket } {
     const link = this.#links.get(ifindex)
     const known = link?.sockets.get(family)
-    if (link !== undefined && known !== undefined) return { questions: link.questions, socket: known }
+    if (link !== undefined && known !== undefined) return { queries: link.queries, socket: known }
     let socket: NeighbourSocket
     try {
       socket = family === 6 ? new NdSocket(ifindex) : new ArpSocket(ifindex)
@@ -111,26 +111,26 @@ export class Neighbours {
     }
     if (link !== undefined) {
       link.sockets.set(family, socket)
-      return { questions: link.questions, socket }
+      return { queries: link.queries, socket }
     }
-    const questions = new PendingQueries()
+    const queries = new PendingQueries()
     const timer = setInterval(() => this.#poll(ifindex), POLL_INTERVAL_MS)
-    this.#links.set(ifindex, { sockets: new Map([[family, socket]]), questions, timer })
-    return { questions, socket }
+    this.#links.set(ifindex, { sockets: new Map([[family, socket]]), queries, timer })
+    return { queries, socket }
   }
 
   #poll(ifindex: number): void {
-    const { sockets, questions } = this.#links.get(ifindex)!
+    const { sockets, queries } = this.#links.get(ifindex)!
     for (const socket of sockets.values()) {
       for (let i = 0; i < FRAMES_PER_POLL_MAX; i++) {
         const frame = socket.receive()
         if (frame === undefined) break
-        questions.receive(frame)
+        queries.receive(frame)
       }
-      if (socket.wentDown) questions.failAll()
+      if (socket.wentDown) queries.failAll()
     }
-    questions.expire(boottimeMs())
-    if (questions.count === 0) this.#end(ifindex)
+    queries.expire(boottimeMs())
+    if (queries.count === 0) this.#end(ifindex)
   }
 
   #end(ifindex: number): void {
@@ -138,7 +138,7 @@ export class Neighbours {
     if (link === undefined) return
     this.#links.delete(ifindex)
     clearInterval(link.timer)
-    this.#counters.ignored += link.questions.ignored
+    this.#counters.ignored += link.queries.ignored
     for (const socket of link.sockets.values()) socket.close(closeInPool)
   }
 }
@@ -174,7 +174,7 @@ export interface ArpQuery {
    * ARP only: accept only a reply addressed to this host, which proves that this host can send. Any other frame from
    * the target only proves that the target is up.
    */
-  mustHearUs?: boolean
+  isTwoWay?: boolean
 }
 
 /** Maximum number of pending queries per interface: more than the daemon's probe rate limits admit. */
@@ -193,7 +193,7 @@ interface Open extends ArpQuery {
  * queries.
  *
  *   received frame                                 settles
- *   ARP reply from the target                      requests and probes; with `mustHearUs`, only if sent to us
+ *   ARP reply from the target                      requests and probes; with `isTwoWay`, only if sent to us
  *   ARP request from the target                    requests and probes, because the address is evidently in use
  *   another host's ARP probe for the target        probes without `heedless`: two hosts want the same address
  *   NDP advertisement for the target,              probes. Other hosts' NDP probes are not seen, because they go to a
@@ -270,7 +270,7 @@ function concernedByArp({ operation, sender, target, senderMac, frameDestination
   const isReplyTo = ({ mac, sender: asker }: Open): boolean =>
     operation === ARP_REPLY && target === asker && frameDestination.every((byte, i) => byte === mac[i])
   if (sender !== 0) {
-    return { target: sender, answers: (query) => isOther(query) && (!query.mustHearUs || isReplyTo(query)) }
+    return { target: sender, answers: (query) => isOther(query) && (!query.isTwoWay || isReplyTo(query)) }
   }
   if (operation !== ARP_REQUEST) return undefined
   return { target, answers: (query) => query.sender === 0 && query.heedless !== true && isOther(query) }

@@ -50,7 +50,14 @@ import {
   type TestTarget,
 } from './path-states.ts'
 import type { SipKey } from '../../system/siphash.ts'
-import { MEMBERS_MAX, tunnelMtuTo, type Snapshot, type SnapshotMember, type SnapshotProbe, OUTER_HEADER_BYTES } from '../snapshot.ts'
+import {
+  MEMBERS_MAX,
+  tunnelMtuTo,
+  type Snapshot,
+  type SnapshotMember,
+  type SnapshotProbe,
+  OUTER_HEADER_BYTES,
+} from '../snapshot.ts'
 import { TunnelMtu } from './tunnel-mtu.ts'
 import type { UnansweredSyns } from '../rules/active-flows.ts'
 
@@ -115,7 +122,7 @@ interface Peer {
   address: number
   ifindex: number
   mac: Uint8Array
-  published: number
+  vip: number
   /** The peer's UDP tunnel port, if its tunnels use UDP. */
   tunnelPort: number | undefined
   status: SnapshotProbe['status']
@@ -353,7 +360,7 @@ export class PathProber {
       address,
       ifindex: 0,
       mac: new Uint8Array(6),
-      published: 0,
+      vip: 0,
       tunnelPort: undefined,
       status: undefined,
       activeMs: nowMs,
@@ -372,14 +379,14 @@ export class PathProber {
 
   /** Applies a peer's snapshot entry. A path whose MAC, interface or IP has changed returns to the unknown state. */
   #follow(peer: Peer, member: SnapshotMember, linkMtu: number, nowMs: number): void {
-    const { mac: byMac, ipip: byIpip, nat: byNat, address: published, status } = member.probe!
+    const { mac: byMac, ipip: byIpip, nat: byNat, address: vip, status } = member.probe!
     if (status !== peer.status) this.#changeStatus(peer, status, nowMs)
     const moved = member.address !== peer.address
     const sameMac = !moved && member.ifindex === peer.ifindex && sameBytes(member.mac, peer.mac)
     peer.address = member.address
     peer.ifindex = member.ifindex
     peer.mac = member.mac
-    peer.published = published
+    peer.vip = vip
     peer.tunnelPort = member.tunnelPort
     peer.ways[BY_MAC] = byMac ? ((sameMac ? peer.ways[BY_MAC] : undefined) ?? new PathHealth(nowMs)) : undefined
     peer.ways[BY_IPIP] = byIpip ? ((moved ? undefined : peer.ways[BY_IPIP]) ?? new PathHealth(nowMs)) : undefined
@@ -464,7 +471,7 @@ export class PathProber {
     const key = this.#keys[0]!
     this.#values[COUNTER.pathProbesSent]!++
     const fields = { flags, nonce, sequence, wireBytes }
-    const target = pathType === BY_NAT ? peer.address : peer.published
+    const target = pathType === BY_NAT ? peer.address : peer.vip
     return {
       member: peer.index,
       way: pathType,
@@ -472,7 +479,7 @@ export class PathProber {
     }
   }
 
-  #answer(peer: Peer, published: number, nowMs: number): readonly OutgoingProbe[] {
+  #answer(peer: Peer, vip: number, nowMs: number): readonly OutgoingProbe[] {
     if (!peer.replyLimit.take(nowMs)) return this.#refuse()
     const { flags, nonce, sequence, wireBytes } = this.#read
     const { routing } = this.#options
@@ -482,7 +489,7 @@ export class PathProber {
     const replyByPath = (pathType: PathType): OutgoingProbe => ({
       member: peer.index,
       way: pathType,
-      packet: pathType === BY_NAT ? direct : writePathProbe(key, fields, routing.ownAddress, peer.address, published),
+      packet: pathType === BY_NAT ? direct : writePathProbe(key, fields, routing.ownAddress, peer.address, vip),
     })
     // The peer has just reached us, so probe again any path to it that is not up.
     for (const health of peer.ways) {

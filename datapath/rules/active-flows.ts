@@ -180,7 +180,7 @@ export class ActiveFlows implements FlowListener {
         return
       }
       const mayBeLost = from < UDP_CONFIRMED && to >= UDP_CONFIRMED && this.#kernel === undefined
-      if (mayBeLost && this.#routing.localAliasByAlias(this.flows.published[entry]!) !== undefined)
+      if (mayBeLost && this.#routing.localAliasByAlias(this.flows.vip[entry]!) !== undefined)
         this.sessions.add(this.flows, entry)
       if (to === OPENED) this.unanswered.acknowledged(destination)
       if (from === STRAYED && IS_ACTIVE[to] === 1) this.back.add(this.flows, entry)
@@ -197,29 +197,29 @@ export class ActiveFlows implements FlowListener {
     }
   }
 
-  missed(client: number, published: number, ports: number, protocol: number): number {
-    return this.#kernel?.restoreShort(client, published, ports, protocol) ?? -1
+  missed(client: number, vip: number, ports: number, protocol: number): number {
+    return this.#kernel?.restoreShort(client, vip, ports, protocol) ?? -1
   }
 
   #countConnection(entry: number, isOpen: number): void {
     if (this.#connections === undefined || this.#isConnection[entry] === isOpen) return
     this.#isConnection[entry] = isOpen
-    const { published, protocol, ports } = this.flows
-    this.#connections.add(published[entry]!, protocol[entry]!, ports[entry]! & 0xffff, isOpen === 1 ? 1 : -1)
+    const { vip, protocol, ports } = this.flows
+    this.#connections.add(vip[entry]!, protocol[entry]!, ports[entry]! & 0xffff, isOpen === 1 ? 1 : -1)
   }
 
   /** True if the connection is open and its packets arrive at this node. */
   isActive(entry: number, nowMs: number): boolean {
-    const { state, destination, published } = this.flows
+    const { state, destination, vip } = this.flows
     if (IS_ACTIVE[state[entry]!] === 0) return false
-    if (destination[entry] === LOCAL || this.#routing.sentHereUntilMs(published[entry]!) > nowMs) return true
+    if (destination[entry] === LOCAL || this.#routing.sentHereUntilMs(vip[entry]!) > nowMs) return true
     return this.flows.seenAtMs(entry) >= nowMs - PASSING_MS
   }
 
   /** Queues a close notification for the flow's entry node, unless this node is the only entry node for the VIP. */
   #queueCloseNotification(entry: number): void {
-    const published = this.flows.published[entry]!
-    if (this.#routing.sentHereUntilMs(published) === Infinity && !this.#routing.isAnycast(published)) return
+    const vip = this.flows.vip[entry]!
+    if (this.#routing.sentHereUntilMs(vip) === Infinity && !this.#routing.isAnycast(vip)) return
     this.ended.add(this.flows, entry)
   }
 
@@ -228,7 +228,7 @@ export class ActiveFlows implements FlowListener {
    * @param isMoved true if the cause is a VIP move or a handoff rather than a packet
    */
   #countElsewhere(entry: number, isActive: number, isMoved: boolean): void {
-    if (isActive === 1 && this.#routing.sentHereUntilMs(this.flows.published[entry]!) !== Infinity) {
+    if (isActive === 1 && this.#routing.sentHereUntilMs(this.flows.vip[entry]!) !== Infinity) {
       this.#arePassing = true
       this.#doPassingCount = true
     }
@@ -258,9 +258,9 @@ export class ActiveFlows implements FlowListener {
    * reuses the client port, and redirect that connection in mid-stream if the service is added again.
    */
   #isObsolete(entry: number): boolean {
-    const { state, destination, ports, published } = this.flows
+    const { state, destination, ports, vip } = this.flows
     if (state[entry]! < FIN || state[entry]! >= UDP_YOUNG || destination[entry] === LOCAL) return false
-    return this.#routing.services.find(PROTOCOL_TCP, ports[entry]! & 0xffff, published[entry]!) === undefined
+    return this.#routing.services.find(PROTOCOL_TCP, ports[entry]! & 0xffff, vip[entry]!) === undefined
   }
 
   /** Runs one step of the scan that recounts flows whose entry node may have changed. */
@@ -290,10 +290,10 @@ export class ActiveFlows implements FlowListener {
       this.#visited++
       const to = destination[entry]!
       if (IS_ACTIVE[state[entry]!] === 0 || to === LOCAL || this.#routing.generation[to] !== generation[entry]) continue
-      this.#arePassing ||= this.#routing.sentHereUntilMs(this.flows.published[entry]!) !== Infinity
+      this.#arePassing ||= this.#routing.sentHereUntilMs(this.flows.vip[entry]!) !== Infinity
       const isActive = this.isActive(entry, nowMs)
       this.#countElsewhere(entry, isActive ? 1 : 0, true)
-      if (isActive || state[entry]! >= UDP_YOUNG || !this.#routing.isAnycast(this.flows.published[entry]!)) continue
+      if (isActive || state[entry]! >= UDP_YOUNG || !this.#routing.isAnycast(this.flows.vip[entry]!)) continue
       // Mark the flow as moved, because ECMP may keep sending it to another entry node even after this node advertises
       // its route again.
       this.flows.stray(entry, nowMs)
@@ -324,15 +324,15 @@ export class ActiveFlows implements FlowListener {
   }
 
   /** Returns the flow's entry, or −1. Creates an entry if the eBPF datapath tracks the flow as half-open. */
-  find(hash: number, client: number, published: number, ports: number, protocol: number, nowMs: number): number {
+  find(hash: number, client: number, vip: number, ports: number, protocol: number, nowMs: number): number {
     const flows = this.flows
-    const entry = flows.find(hash, client, published, ports, protocol)
-    const halfOpen = entry < 0 ? this.#kernel?.findHalfOpen(client, published, ports, protocol) : undefined
+    const entry = flows.find(hash, client, vip, ports, protocol)
+    const halfOpen = entry < 0 ? this.#kernel?.findHalfOpen(client, vip, ports, protocol) : undefined
     if (halfOpen === undefined) return entry
     const { destination, generation, initialSequence, seenMs = nowMs } = halfOpen
     const isTcp = protocol === PROTOCOL_TCP
     const state = isTcp ? YOUNG : UDP_YOUNG
-    const made = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
+    const made = flows.insert(hash, client, vip, ports, protocol, state, destination, generation, nowMs)
     if (made < 0) return made
     flows.setSeen(made, seenMs)
     if (!isTcp) {

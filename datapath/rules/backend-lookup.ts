@@ -47,31 +47,31 @@ export class BackendLookup {
   }
 
   /** Returns the flow's backend node and sets `packet.why`. `ports` is packed as in the flow table. */
-  of(protocol: number, client: number, published: number, ports: number, nowMs: number): number {
+  of(protocol: number, client: number, vip: number, ports: number, nowMs: number): number {
     const packet = this.#packet
     const choice = this.#choice
     const { flows } = this.#active
     packet.why = REASON.entry
-    const hash = flows.hashOf(client, published, ports, protocol)
-    const entry = this.#active.find(hash, client, published, ports, protocol, nowMs)
+    const hash = flows.hashOf(client, vip, ports, protocol)
+    const entry = this.#active.find(hash, client, vip, ports, protocol, nowMs)
     this.entry = entry
     if (entry >= 0) {
       const destination = flows.destination[entry]!
       return destination === LOCAL || choice.holdsGeneration(entry) ? destination : GONE
     }
-    const table = this.#routing.tables[this.#routing.tableOf(protocol, ports & 0xffff, published)]
+    const table = this.#routing.tables[this.#routing.tableOf(protocol, ports & 0xffff, vip)]
     packet.why = REASON['no-service']
     if (table === undefined) return LOCAL
-    if (this.#routing.isStateless(table, published)) {
+    if (this.#routing.isStateless(table, vip)) {
       packet.why = REASON[table.ring.length === 0 ? 'ring-empty' : 'slot']
       return table.ring.length === 0 ? LOCAL : choice.bySlot(table.ring, client, ports >>> 16)
     }
     const isFull = flows.isFull(nowMs)
-    const isSpread = !isFull && this.#routing.isAnycast(published)
+    const isSpread = !isFull && this.#routing.isAnycast(vip)
     const isPlacedByHash = isSpread ? protocol === PROTOCOL_UDP : isFull || nowMs < this.#pressureUntilMs(protocol)
     packet.why = REASON['no-flow']
     if (!isPlacedByHash) return UNKNOWN
     packet.why = REASON[isSpread ? 'slot' : isFull ? 'table-full' : 'after-table-full']
-    return choice.maglevSlotOf(table, client, published, ports, protocol)
+    return choice.maglevSlotOf(table, client, vip, ports, protocol)
   }
 }

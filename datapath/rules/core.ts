@@ -317,9 +317,9 @@ export class ForwardingCore {
   }
 
   /** Returns the entry of a TCP flow, or −1. See active-flows.ts. */
-  find(client: number, published: number, ports: number, nowMs: number): number {
-    const hash = this.flows.hashOf(client, published, ports, PROTOCOL_TCP)
-    return this.#active.find(hash, client, published, ports, PROTOCOL_TCP, nowMs)
+  find(client: number, vip: number, ports: number, nowMs: number): number {
+    const hash = this.flows.hashOf(client, vip, ports, PROTOCOL_TCP)
+    return this.#active.find(hash, client, vip, ports, PROTOCOL_TCP, nowMs)
   }
 
   /** The client's next TCP sequence number, as seen by user space or the eBPF programs. 0 if unknown. */
@@ -327,7 +327,7 @@ export class ForwardingCore {
     const { flows } = this
     const kernel = this.#kernel
     if (kernel?.has(entry) === true) {
-      return kernel.next(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!)
+      return kernel.next(flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!)
     }
     // The bypass stops recording at the FIN, and user space sees that packet and all later ones.
     if (flows.state[entry] === FIN || flows.state[entry] === ENDED) return flows.nextSequence[entry]!

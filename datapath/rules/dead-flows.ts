@@ -52,7 +52,7 @@ const PROBE_SEQUENCES = [0, 0x5555_5555, 0xaaaa_aaaa] as const
 /** Sends the client a RST, or a probe segment that elicits an ACK. `ports` is packed as in the flow table. */
 export type SendReset = (
   client: number,
-  published: number,
+  vip: number,
   ports: number,
   sequence: number,
   isProbe: boolean,
@@ -170,9 +170,9 @@ export class DeadFlows {
   }
 
   #isGone(entry: number): boolean {
-    const { destination, generation, published } = this.#flows
+    const { destination, generation, vip } = this.#flows
     const member = destination[entry]!
-    return member !== LOCAL && this.#routing.isLost(member, generation[entry]!, published[entry]!)
+    return member !== LOCAL && this.#routing.isLost(member, generation[entry]!, vip[entry]!)
   }
 
   /**
@@ -200,7 +200,7 @@ export class DeadFlows {
     const isProbe = sequence === 0
     if (!isProbe && this.#pass === 1) this.#verify(entry, sequence, send)
     const first = isProbe ? PROBE_SEQUENCES[this.#pass]! : sequence
-    send(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, first, isProbe)
+    send(flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!, first, isProbe)
     if (isProbe) {
       this.#probed(entry, nowMs)
       return true
@@ -217,10 +217,10 @@ export class DeadFlows {
    * responses may reach other nodes and start flow lookups there.
    */
   #verify(entry: number, lastAck: number, send: SendReset): void {
-    const { client, published, ports, nextSequence } = this.#flows
-    if (this.#routing.isAnycast(published[entry]!)) return
+    const { client, vip, ports, nextSequence } = this.#flows
+    if (this.#routing.isAnycast(vip[entry]!)) return
     // A stateful firewall in front of the client passes the probe only with a plausible ACK number.
-    send(client[entry]!, published[entry]!, ports[entry]!, (lastAck - 1) >>> 0, true, nextSequence[entry])
+    send(client[entry]!, vip[entry]!, ports[entry]!, (lastAck - 1) >>> 0, true, nextSequence[entry])
   }
 
   /**
@@ -239,17 +239,16 @@ export class DeadFlows {
   }
 
   #nextSequence(entry: number): number {
-    const { client, published, ports, nextSequence } = this.#flows
-    const there =
-      this.#kernel?.has(entry) === true ? this.#kernel.next(client[entry]!, published[entry]!, ports[entry]!) : 0
+    const { client, vip, ports, nextSequence } = this.#flows
+    const there = this.#kernel?.has(entry) === true ? this.#kernel.next(client[entry]!, vip[entry]!, ports[entry]!) : 0
     return there || nextSequence[entry]!
   }
 
   /** Returns the client's last ACK number. The eBPF map has the newer value for flows forwarded in the kernel. */
   #lastAck(entry: number): number {
-    const { client, published, ports, lastAck, protocol } = this.#flows
+    const { client, vip, ports, lastAck, protocol } = this.#flows
     if (this.#kernel?.has(entry) !== true || protocol[entry] !== PROTOCOL_TCP) return lastAck[entry]!
-    const there = this.#kernel.acknowledged(client[entry]!, published[entry]!, ports[entry]!)
+    const there = this.#kernel.acknowledged(client[entry]!, vip[entry]!, ports[entry]!)
     const here = lastAck[entry]!
     if (there === 0 || here === 0) return there || here
     return ((there - here) | 0) > 0 ? there : here

@@ -268,7 +268,7 @@ export class DestinationChoice {
   }
 
   #otherBackend(table: SnapshotTable, failed?: number): number {
-    return this.#bestFrom(table, table.ring.length > 0 ? table.ring : table.fallback, this.#packet.sourcePort, failed)
+    return this.#bestFrom(table, table.ring.length > 0 ? table.ring : table.hashTable, this.#packet.sourcePort, failed)
   }
 
   /** Converts a destination (`LOCAL` or a node index) to a node index. */
@@ -352,13 +352,13 @@ export class DestinationChoice {
    * With policy `hash`, the ring is used instead of the Maglev table. With affinity, only the client's address is
    * hashed, and the slots of nodes that cannot serve the flow are skipped.
    */
-  maglevSlotOf(table: SnapshotTable, client: number, published: number, ports: number, protocol: number): number {
-    const { fallback, settled, stateless, ring } = table
+  maglevSlotOf(table: SnapshotTable, client: number, vip: number, ports: number, protocol: number): number {
+    const { hashTable, settled, stateless, ring } = table
     if (stateless) return ring.length === 0 ? LOCAL : this.bySlot(ring, client, ports >>> 16)
-    const isSpread = settled !== undefined && protocol === PROTOCOL_UDP && this.#routing.isAnycast(published)
-    const slots = isSpread ? settled : fallback
+    const isSpread = settled !== undefined && protocol === PROTOCOL_UDP && this.#routing.isAnycast(vip)
+    const slots = isSpread ? settled : hashTable
     if (slots.length === 0) return LOCAL
-    if (!table.affinity) return slots[(sipHash4(this.#key, client, published, ports, protocol) >>> 0) % slots.length]!
+    if (!table.affinity) return slots[(sipHash4(this.#key, client, vip, ports, protocol) >>> 0) % slots.length]!
     const address = this.#packet.addressOf(client)
     const hash = affinityHash(this.#seeds, address[0]!, address[1]!)
     const pinned = table.pinned === undefined ? NO_MEMBER : pinnedNode(table.pinned, hash)

@@ -34,7 +34,7 @@ export class FlowNotificationQueue {
   }
 
   /** Copies the entry's flow key into the queue. */
-  add({ client, published, ports, initialSequence }: FlowTable, entry: number): void {
+  add({ client, vip, ports, initialSequence }: FlowTable, entry: number): void {
     if (this.#count === WAITING_MAX) return
     const at = this.#count++ * this.#words
     if (at === this.#flows.length) {
@@ -43,7 +43,7 @@ export class FlowNotificationQueue {
       this.#flows = larger
     }
     this.#flows[at] = client[entry]!
-    this.#flows[at + 1] = published[entry]!
+    this.#flows[at + 1] = vip[entry]!
     this.#flows[at + 2] = ports[entry]!
     if (this.#words === ENDED_WORDS) this.#flows[at + 3] = initialSequence[entry]!
   }
@@ -89,9 +89,9 @@ export function endFlows(
 /** Returns the entry that matches the 5-tuple and the initial sequence number, or −1. */
 function entryOf(table: FlowTable, ended: EndedFlows, i: number): number {
   const at = i * ENDED_WORDS
-  const [client, published, ports, initial] = [ended[at]!, ended[at + 1]!, ended[at + 2]!, ended[at + 3]!]
-  const hash = table.hashOf(client, published, ports, PROTOCOL_TCP)
-  const entry = table.find(hash, client, published, ports, PROTOCOL_TCP)
+  const [client, vip, ports, initial] = [ended[at]!, ended[at + 1]!, ended[at + 2]!, ended[at + 3]!]
+  const hash = table.hashOf(client, vip, ports, PROTOCOL_TCP)
+  const entry = table.find(hash, client, vip, ports, PROTOCOL_TCP)
   if (entry < 0) return entry
   const known = table.initialSequence[entry]!
   return known === 0 || initial === 0 || known === initial ? entry : -1

@@ -18,7 +18,7 @@
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { COUNTER } from '../counters.ts'
 import { isFar, LOOKUPS_PER_SECOND_MIN, ABSENT_MS, LOOKUP_TIMEOUT_MS } from '../flows/limits.ts'
-import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from '../flows/transfer.ts'
+import { portsOf, vipOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from '../flows/transfer.ts'
 import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, HALF_OPEN, LOCAL, RST, type FlowTable } from './flow-table.ts'
 import { FLOW_MISSES_ASK, FLOW_MISSES_HOLD, FLOW_MISSES_PREVIOUS, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
@@ -162,7 +162,7 @@ export class FlowMisses {
     const isHalfOpen = state <= HALF_OPEN
     if (isHalfOpen && destination[entry] === LOCAL && initialSequence[entry] === 0) return true
     if (state !== FIN && state !== ENDED && state !== RST && !isHalfOpen) return false
-    return this.#flows.seenAtMs(entry) < this.#routing.oursSince(this.#flows.published[entry]!)
+    return this.#flows.seenAtMs(entry) < this.#routing.oursSince(this.#flows.vip[entry]!)
   }
 
   /**
@@ -171,12 +171,12 @@ export class FlowMisses {
    * changes the flow label after a timeout. The entry is followed if the lookup finds nothing or times out.
    */
   isUnverified(entry: number, hash: number, nowMs: number): boolean {
-    const { state, client, published, ports } = this.#flows
-    if (state[entry]! > HALF_OPEN || !this.#routing.isAnycast(published[entry]!) || this.isStale(entry)) return false
+    const { state, client, vip, ports } = this.#flows
+    if (state[entry]! > HALF_OPEN || !this.#routing.isAnycast(vip[entry]!) || this.isStale(entry)) return false
     if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS) return false
     if (!this.#choice.leaseFresh && this.#flows.destination[entry] !== LOCAL) return false
-    if (this.#routing.flowMissPolicyOf(published[entry]!) !== FLOW_MISSES_WAIT) return false
-    return this.asked.foresee(hash, client[entry]!, published[entry]!, ports[entry]!, nowMs, false) === LOOKUP_PENDING
+    if (this.#routing.flowMissPolicyOf(vip[entry]!) !== FLOW_MISSES_WAIT) return false
+    return this.asked.foresee(hash, client[entry]!, vip[entry]!, ports[entry]!, nowMs, false) === LOOKUP_PENDING
   }
 
   /** True if a packet that does not fit its closed entry is dropped, because a peer may yet claim its connection. */
@@ -210,13 +210,13 @@ export class FlowMisses {
   }
 
   /** Ends the lookup of a flow that a peer has reported, whether or not the report has replaced the entry. */
-  answered(hash: number, client: number, published: number, ports: number, nowMs: number): void {
-    const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
+  answered(hash: number, client: number, vip: number, ports: number, nowMs: number): void {
+    const entry = this.#flows.find(hash, client, vip, ports, PROTOCOL_TCP)
     if (entry >= 0 && this.isUnverified(entry, hash, nowMs)) this.#flows.touch(entry, nowMs)
     // If a closed entry has stayed, another lookup would not replace it either.
     const isClosed = entry >= 0 && this.#flows.state[entry]! >= FIN && !this.isStale(entry)
-    if (isClosed) this.asked.notFound(hash, client, published, ports, nowMs)
-    else this.asked.answered(hash, client, published, ports)
+    if (isClosed) this.asked.notFound(hash, client, vip, ports, nowMs)
+    else this.asked.answered(hash, client, vip, ports)
   }
 
   /**
@@ -236,17 +236,15 @@ export class FlowMisses {
   }
 
   /** True if a flow's buffered packets can be reprocessed. */
-  mayReplay(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
-    const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
+  mayReplay(hash: number, client: number, vip: number, ports: number, nowMs: number): boolean {
+    const entry = this.#flows.find(hash, client, vip, ports, PROTOCOL_TCP)
     if (entry >= 0 && !this.isStale(entry)) {
-      return (
-        !this.isUnverified(entry, hash, nowMs) || this.asked.mayDecide(hash, client, published, ports, nowMs, false)
-      )
+      return !this.isUnverified(entry, hash, nowMs) || this.asked.mayDecide(hash, client, vip, ports, nowMs, false)
     }
-    const missPolicy = this.#routing.flowMissPolicyOf(published)
+    const missPolicy = this.#routing.flowMissPolicyOf(vip)
     if (missPolicy === FLOW_MISSES_HOLD) return false
     if (missPolicy === undefined || missPolicy < FLOW_MISSES_ASK || this.#previousOf(missPolicy) >= 0) return true
-    return this.asked.mayDecide(hash, client, published, ports, nowMs, this.#waitsIndefinitely(missPolicy))
+    return this.asked.mayDecide(hash, client, vip, ports, nowMs, this.#waitsIndefinitely(missPolicy))
   }
 }
 
@@ -264,7 +262,7 @@ export class FlowMisses {
  */
 export class FlowLookups {
   readonly #client = new Uint32Array(SETS * WAYS)
-  readonly #published = new Uint32Array(SETS * WAYS)
+  readonly #vip = new Uint32Array(SETS * WAYS)
   readonly #ports = new Uint32Array(SETS * WAYS)
   readonly #state = new Uint8Array(SETS * WAYS)
   readonly #sinceMs = new Float64Array(SETS * WAYS)
@@ -303,15 +301,15 @@ export class FlowLookups {
   treat(
     hash: number,
     client: number,
-    published: number,
+    vip: number,
     ports: number,
     nowMs: number,
     waitsIndefinitely: boolean,
     sequence = 0,
     retries = 0,
   ): number {
-    const missPolicy = this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely, sequence)
-    let at = this.#find(hash, client, published, ports)
+    const missPolicy = this.foresee(hash, client, vip, ports, nowMs, waitsIndefinitely, sequence)
+    let at = this.#find(hash, client, vip, ports)
     if (missPolicy === LOOKUP_TIMED_OUT) {
       this.#state[at] = UNANSWERED
       this.#sinceMs[at] = nowMs
@@ -323,7 +321,7 @@ export class FlowLookups {
     const left = at >= 0 && this.#state[at] === ASKED ? this.#retries[at]! - 1 : retries
     if (at < 0) at = this.#slotToReuse(hash)
     this.#client[at] = client
-    this.#published[at] = published
+    this.#vip[at] = vip
     this.#ports[at] = ports
     this.#state[at] = WANTED
     this.#retries[at] = waitsIndefinitely ? Math.max(1, retries) : left
@@ -337,13 +335,13 @@ export class FlowLookups {
   foresee(
     hash: number,
     client: number,
-    published: number,
+    vip: number,
     ports: number,
     nowMs: number,
     waitsIndefinitely: boolean,
     sequence = 0,
   ): number {
-    const at = this.#find(hash, client, published, ports)
+    const at = this.#find(hash, client, vip, ports)
     if (at >= 0) {
       const ageMs = nowMs - this.#sinceMs[at]!
       if (this.#state[at]! >= ABSENT) {
@@ -368,15 +366,15 @@ export class FlowLookups {
   mayDecide(
     hash: number,
     client: number,
-    published: number,
+    vip: number,
     ports: number,
     nowMs: number,
     waitsIndefinitely: boolean,
   ): boolean {
-    const at = this.#find(hash, client, published, ports)
+    const at = this.#find(hash, client, vip, ports)
     const isKnown = at >= 0
     if (isKnown && this.#isDueAgain(at, nowMs)) return true
-    return (this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely) === LOOKUP_PENDING) !== isKnown
+    return (this.foresee(hash, client, vip, ports, nowMs, waitsIndefinitely) === LOOKUP_PENDING) !== isKnown
   }
 
   /** Dequeues the flows to look up. Returns undefined if there are none. */
@@ -391,7 +389,7 @@ export class FlowLookups {
       if (this.#state[at] !== WANTED) continue
       this.#state[at] = ASKED
       flows[count * TUPLE_WORDS] = this.#client[at]!
-      flows[count * TUPLE_WORDS + 1] = this.#published[at]!
+      flows[count * TUPLE_WORDS + 1] = this.#vip[at]!
       flows[count * TUPLE_WORDS + 2] = this.#ports[at]!
       count++
     }
@@ -400,37 +398,37 @@ export class FlowLookups {
   }
 
   /** Caches a negative lookup result for these flows. */
-  deny(flows: FlowTuples, hashOf: (client: number, published: number, ports: number) => number, nowMs: number): void {
+  deny(flows: FlowTuples, hashOf: (client: number, vip: number, ports: number) => number, nowMs: number): void {
     for (let i = 0; i < tupleCount(flows); i++) {
-      const [client, published, ports] = [clientOf(flows, i), publishedOf(flows, i), portsOf(flows, i)]
-      this.notFound(hashOf(client, published, ports), client, published, ports, nowMs)
+      const [client, vip, ports] = [clientOf(flows, i), vipOf(flows, i), portsOf(flows, i)]
+      this.notFound(hashOf(client, vip, ports), client, vip, ports, nowMs)
     }
   }
 
-  notFound(hash: number, client: number, published: number, ports: number, nowMs: number): void {
-    const at = this.#find(hash, client, published, ports)
+  notFound(hash: number, client: number, vip: number, ports: number, nowMs: number): void {
+    const at = this.#find(hash, client, vip, ports)
     if (at < 0) return
     this.#state[at] = ABSENT
     this.#sinceMs[at] = nowMs
   }
 
   /** Returns the sequence number of the packet that triggered a flow's lookup, or 0 if unknown. */
-  sequenceOf(hash: number, client: number, published: number, ports: number): number {
-    const at = this.#find(hash, client, published, ports)
+  sequenceOf(hash: number, client: number, vip: number, ports: number): number {
+    const at = this.#find(hash, client, vip, ports)
     return at < 0 ? 0 : this.#sequence[at]!
   }
 
   /** Ends the lookup for a flow that now has an entry. */
-  answered(hash: number, client: number, published: number, ports: number): void {
-    const at = this.#find(hash, client, published, ports)
+  answered(hash: number, client: number, vip: number, ports: number): void {
+    const at = this.#find(hash, client, vip, ports)
     if (at >= 0) this.#state[at] = FREE
   }
 
-  #find(hash: number, client: number, published: number, ports: number): number {
+  #find(hash: number, client: number, vip: number, ports: number): number {
     const from = (hash & (SETS - 1)) * WAYS
     for (let at = from; at < from + WAYS; at++) {
       if (this.#state[at] === FREE) continue
-      if (this.#client[at] === client && this.#published[at] === published && this.#ports[at] === ports) return at
+      if (this.#client[at] === client && this.#vip[at] === vip && this.#ports[at] === ports) return at
     }
     return -1
   }
@@ -454,7 +452,7 @@ export class FlowLookups {
 }
 
 /** Predicate for a flow with buffered packets. Takes the flow table hash and the flow key. */
-export type HeldFlow = (hash: number, client: number, published: number, ports: number) => boolean
+export type HeldFlow = (hash: number, client: number, vip: number, ports: number) => boolean
 
 /**
  * Buffers the latest packets of each flow during a flow lookup or flow sync, and replays them afterward. The client
@@ -481,7 +479,7 @@ export class HeldPackets {
   #memory = new Uint8Array(0)
   readonly #hash: Int32Array
   readonly #client: Uint32Array
-  readonly #published: Uint32Array
+  readonly #vip: Uint32Array
   readonly #ports: Uint32Array
   readonly #sinceMs: Float64Array
   /** Length of the packet in each buffer, or 0 if it is empty. */
@@ -502,7 +500,7 @@ export class HeldPackets {
     this.#packetBytes = packetBytes
     this.#hash = new Int32Array(flowsMax)
     this.#client = new Uint32Array(flowsMax)
-    this.#published = new Uint32Array(flowsMax)
+    this.#vip = new Uint32Array(flowsMax)
     this.#ports = new Uint32Array(flowsMax)
     this.#sinceMs = new Float64Array(flowsMax)
     this.#bytes = new Uint16Array(flowsMax * PER_FLOW)
@@ -522,7 +520,7 @@ export class HeldPackets {
   keep(
     hash: number,
     client: number,
-    published: number,
+    vip: number,
     ports: number,
     frame: Uint8Array,
     from: number,
@@ -531,8 +529,8 @@ export class HeldPackets {
   ): boolean {
     if (length > this.#packetBytes) return false
     if (this.#memory.length === 0) this.#memory = new Uint8Array(this.packetsMax * this.#packetBytes)
-    let flow = this.#find(hash, client, published, ports)
-    if (flow === NONE) flow = this.#add(hash, client, published, ports, nowMs)
+    let flow = this.#find(hash, client, vip, ports)
+    if (flow === NONE) flow = this.#add(hash, client, vip, ports, nowMs)
     const buffer = flow * PER_FLOW + (1 - this.#newer[flow]!)
     this.#newer[flow] = 1 - this.#newer[flow]!
     if (this.#bytes[buffer] === 0) this.waiting++
@@ -556,7 +554,7 @@ export class HeldPackets {
       this.scanned++
       const flow = (this.#oldest + this.#scanPosition++) % this.#flowsMax
       if (this.#inUse[flow] === 0) continue
-      if (!mayReplay(this.#hash[flow]!, this.#client[flow]!, this.#published[flow]!, this.#ports[flow]!)) continue
+      if (!mayReplay(this.#hash[flow]!, this.#client[flow]!, this.#vip[flow]!, this.#ports[flow]!)) continue
       let packets = 0
       for (const buffer of this.#buffersOf(flow)) {
         const bytes = this.#bytes[buffer]!
@@ -589,15 +587,15 @@ export class HeldPackets {
     return [flow * PER_FLOW + 1 - newer, flow * PER_FLOW + newer]
   }
 
-  #find(hash: number, client: number, published: number, ports: number): number {
+  #find(hash: number, client: number, vip: number, ports: number): number {
     let flow = this.#chains[hash & (BUCKETS - 1)]!
     for (; flow !== NONE; flow = this.#nextInChain[flow]!) {
-      if (this.#client[flow] === client && this.#published[flow] === published && this.#ports[flow] === ports) break
+      if (this.#client[flow] === client && this.#vip[flow] === vip && this.#ports[flow] === ports) break
     }
     return flow
   }
 
-  #add(hash: number, client: number, published: number, ports: number, nowMs: number): number {
+  #add(hash: number, client: number, vip: number, ports: number, nowMs: number): number {
     if (this.#count === this.#flowsMax) {
       if (this.#inUse[this.#oldest] === 1) this.#giveUp(this.#oldest)
       this.#oldest = (this.#oldest + 1) % this.#flowsMax
@@ -611,7 +609,7 @@ export class HeldPackets {
     this.#count++
     this.#hash[flow] = hash
     this.#client[flow] = client
-    this.#published[flow] = published
+    this.#vip[flow] = vip
     this.#ports[flow] = ports
     this.#sinceMs[flow] = nowMs
     this.#inUse[flow] = 1

@@ -114,7 +114,7 @@ function pageOf(
     ...counts,
     protocol: new Uint8Array(count),
     client: new Uint32Array(count),
-    published: new Uint32Array(count),
+    vip: new Uint32Array(count),
     ports: new Uint32Array(count),
     state: new Uint8Array(count),
     destination: new Uint16Array(count),
@@ -131,7 +131,7 @@ function pageOf(
     hasIds = table.ids.write(entry, ids, i * ID_WORDS) || hasIds
     page.protocol[i] = table.protocol[entry]!
     page.client[i] = table.client[entry]!
-    page.published[i] = table.published[entry]!
+    page.vip[i] = table.vip[entry]!
     page.ports[i] = table.ports[entry]!
     page.state[i] = NAME_INDEX[table.state[entry]!]!
     page.destination[i] = destination === flow.LOCAL ? self : destination
@@ -157,7 +157,7 @@ function matcher(
   self: number,
   filter: FlowFilter,
 ): (entry: number) => boolean {
-  const { protocol, client, clientIpv6, clientPort, published, publishedPort, states, destination, created } = filter
+  const { protocol, client, clientIpv6, clientPort, vip, servicePort, states, destination, created } = filter
   // Uses exponentiation because a 32-bit shift by 32 is the same as a shift by 0.
   const mask = client === undefined ? 0 : -(2 ** (32 - client.prefixLength)) >>> 0
   const state = Uint8Array.from({ length: flow.STATE_COUNT }, (_, code) =>
@@ -171,8 +171,8 @@ function matcher(
     (client === undefined || (table.client[entry]! & mask) >>> 0 === client.base) &&
     (isOfBlock === undefined || isOfBlock(table.client[entry]!)) &&
     (clientPort === undefined || table.ports[entry]! >>> 16 === clientPort) &&
-    (published === undefined || table.published[entry] === published) &&
-    (publishedPort === undefined || (table.ports[entry]! & 0xffff) === publishedPort) &&
+    (vip === undefined || table.vip[entry] === vip) &&
+    (servicePort === undefined || (table.ports[entry]! & 0xffff) === servicePort) &&
     (created === undefined ||
       (table.createdAtMs(entry) >= created.fromMs && table.createdAtMs(entry) <= created.toMs)) &&
     (index === undefined ||

@@ -3,7 +3,7 @@
  * arrays, so a flood cannot increase memory use and nothing is allocated per packet.
  *
  *   index (power of two ≥ 2 × capacity)      entries (parallel typed arrays)      one queue per state
- *   [ 0 | 7 | 0 | 3 | … ] entry number + 1 → client, published, ports, state … ← oldest ⇄ … ⇄ newest
+ *   [ 0 | 7 | 0 | 3 | … ] entry number + 1 → client, VIP, ports, state …       ← oldest ⇄ … ⇄ newest
  *
  * Expiry is O(1): all entries in a state have the same timeout, so each state has a FIFO queue. To keep the common case
  * cheap, a packet requeues its entry only after 1/16 of the timeout. Expiry also checks the last-seen time, so an entry
@@ -71,13 +71,13 @@ export interface FlowListener {
    */
   moved(entry: number, from: number, to: number): void
   /** Called if a lookup finds no entry. May insert the flow. @returns its entry, or −1 */
-  missed?(client: number, published: number, ports: number, protocol: number): number
+  missed?(client: number, vip: number, ports: number, protocol: number): number
 }
 
 export class FlowTable {
   readonly capacity: number
   readonly client: Uint32Array
-  readonly published: Uint32Array
+  readonly vip: Uint32Array
   /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   readonly ports: Uint32Array
   readonly protocol: Uint8Array
@@ -132,7 +132,7 @@ export class FlowTable {
     }
     this.capacity = capacity
     this.client = new Uint32Array(capacity)
-    this.published = new Uint32Array(capacity)
+    this.vip = new Uint32Array(capacity)
     this.ports = new Uint32Array(capacity)
     this.protocol = new Uint8Array(capacity)
     this.state = new Uint8Array(capacity)
@@ -214,21 +214,21 @@ export class FlowTable {
   }
 
   /** Computes the flow hash for `find` and `insert`. The value is meaningful only on this node. */
-  hashOf(client: number, published: number, ports: number, protocol: number): number {
-    return halfSipHash4(this.#key, client, published, ports, protocol)
+  hashOf(client: number, vip: number, ports: number, protocol: number): number {
+    return halfSipHash4(this.#key, client, vip, ports, protocol)
   }
 
   /** Returns the flow's entry, or −1. */
-  find(hash: number, client: number, published: number, ports: number, protocol: number): number {
+  find(hash: number, client: number, vip: number, ports: number, protocol: number): number {
     const index = this.#index
     const mask = this.#mask
     for (let slot = hash & mask; ; slot = (slot + 1) & mask) {
       const entry = index[slot]! - 1
-      if (entry < 0) return this.#listener.missed?.(client, published, ports, protocol) ?? NONE
+      if (entry < 0) return this.#listener.missed?.(client, vip, ports, protocol) ?? NONE
       if (
         this.#hash[entry] === hash &&
         this.client[entry] === client &&
-        this.published[entry] === published &&
+        this.vip[entry] === vip &&
         this.ports[entry] === ports &&
         this.protocol[entry] === protocol
       ) {
@@ -244,7 +244,7 @@ export class FlowTable {
   insert(
     hash: number,
     client: number,
-    published: number,
+    vip: number,
     ports: number,
     protocol: number,
     state: number,
@@ -259,7 +259,7 @@ export class FlowTable {
     this.#free = entry + 1 + this.#next[entry]!
     if (entry >= this.highWater) this.highWater = entry + 1
     this.client[entry] = client
-    this.published[entry] = published
+    this.vip[entry] = vip
     this.ports[entry] = ports
     this.protocol[entry] = protocol
     this.destination[entry] = destination

@@ -94,13 +94,13 @@ export class FlowTracer {
     const hash = flows.hashOf(clientAddress, vip, ports, protocol)
     const entry = active.find(hash, clientAddress, vip, ports, protocol, nowMs)
     const missPolicy = routing.flowMissPolicyOf(vip)
-    const tableIndex = routing.tableOf(protocol, tuple.publishedPort, vip)
+    const tableIndex = routing.tableOf(protocol, tuple.servicePort, vip)
     const base = {
       atMs: nowMs,
       snapshotVersion: routing.version,
       self: routing.self,
       leaseFresh: choice.leaseFresh,
-      isPublished: missPolicy !== undefined,
+      isVip: missPolicy !== undefined,
       isAnnounced: routing.announces(vip),
       isService: missPolicy !== undefined && tableIndex !== NO_TABLE,
       flowEntries: flows.entries,
@@ -157,7 +157,7 @@ export class FlowTracer {
     const { packet, tcp, udp, routing } = this.#parts
     packet.assume(isIpv6Number(flow.vip), flow.protocol, {
       client: flow.clientAddress,
-      published: flow.vip,
+      vip: flow.vip,
       ports: portsOfTuple(flow),
       flags,
       sequence,
@@ -166,7 +166,7 @@ export class FlowTracer {
     })
     packet.ttl = TTL
     packet.member = NO_MEMBER
-    const service = routing.services.find(flow.protocol, flow.publishedPort, flow.vip)!
+    const service = routing.services.find(flow.protocol, flow.servicePort, flow.vip)!
     if ((flow.protocol !== PROTOCOL_TCP || packet.isSyn) && isDenied(routing, packet, service, sentByMember, nowMs)) {
       return { verdict: 'drop', reason: reasonName(packet.why) }
     }
@@ -200,7 +200,7 @@ export class FlowTracer {
     const { active, routing, choice } = this.#parts
     const { clientAddress, clientPort, vip, protocol } = flow
     const table = routing.tables[tableIndex]!
-    const { ring, stateless, fallback } = table
+    const { ring, stateless, hashTable } = table
     const localLimit = table.isRemote ? 0 : table.localLimit
     const counts = new Map<number, number>()
     for (const member of ring) counts.set(member, (counts.get(member) ?? 0) + 1)
@@ -224,7 +224,7 @@ export class FlowTracer {
       ),
       slot: stateless && ring.length > 0 ? choice.bySlot(ring, clientAddress, clientPort) : undefined,
       stable:
-        fallback.length === 0
+        hashTable.length === 0
           ? undefined
           : choice.maglevSlotOf(table, clientAddress, vip, portsOfTuple(flow), protocol),
     }
@@ -301,7 +301,7 @@ export class FlowWatch {
       flow === undefined ||
       packet.source !== flow.clientAddress ||
       packet.sourcePort !== flow.clientPort ||
-      packet.destinationPort !== flow.publishedPort ||
+      packet.destinationPort !== flow.servicePort ||
       packet.destination !== flow.vip ||
       packet.protocol !== flow.protocol ||
       (verdict === VERDICT_DROP && UNPARSED.has(dropReason))
@@ -337,6 +337,6 @@ export class FlowWatch {
 }
 
 /** Packs the ports in flow table format. */
-function portsOfTuple({ clientPort, publishedPort }: FlowTuple): number {
-  return ((clientPort << 16) | publishedPort) >>> 0
+function portsOfTuple({ clientPort, servicePort }: FlowTuple): number {
+  return ((clientPort << 16) | servicePort) >>> 0
 }

@@ -66,30 +66,30 @@ function takeOne(
   seenAtMs: (entry: number) => number,
 ): boolean {
   const client = flows.client[i]!
-  const published = flows.published[i]!
+  const vip = flows.vip[i]!
   const ports = flows.ports[i]!
   const protocol = flows.protocol[i]!
   const state = CODES[flows.state[i]!]
   // The fields may come from the network, so validate all of them.
   if (state === undefined || state >= flow.UDP_YOUNG !== (protocol === PROTOCOL_UDP)) return false
   if (protocol !== PROTOCOL_TCP && protocol !== PROTOCOL_UDP) return false
-  if (!mayBeClientOf(client, published) || routing.flowMissPolicyOf(published) === undefined) return false
-  const tableIndex = routing.tableOf(protocol, ports & 0xffff, published)
+  if (!mayBeClientOf(client, vip) || routing.flowMissPolicyOf(vip) === undefined) return false
+  const tableIndex = routing.tableOf(protocol, ports & 0xffff, vip)
   if (tableIndex === NO_TABLE) return false
   const destination = flows.destination[i] === routing.self ? flow.LOCAL : flows.destination[i]!
   const generation = destination === flow.LOCAL ? 0 : flows.generation[i]!
   if (destination !== flow.LOCAL) {
     if (routing.present[destination] !== 1 || routing.generation[destination] !== generation) return false
     // Stateless services route by hash, and an entry would override the hash.
-    if (routing.isStateless(routing.tables[tableIndex]!, published)) return false
+    if (routing.isStateless(routing.tables[tableIndex]!, vip)) return false
   }
   // A saved closed entry has no sequence numbers, and would capture a newer connection that ECMP moves to this node.
   const isClosedHere = destination === flow.LOCAL && state >= flow.FIN && state <= flow.RST
-  if (isClosedHere && flows.word === 'rewriter' && routing.isAnycast(published)) return false
-  const hash = table.hashOf(client, published, ports, protocol)
-  const known = table.find(hash, client, published, ports, protocol)
+  if (isClosedHere && flows.word === 'rewriter' && routing.isAnycast(vip)) return false
+  const hash = table.hashOf(client, vip, ports, protocol)
+  const known = table.find(hash, client, vip, ports, protocol)
   const times = protocol === PROTOCOL_UDP ? timesAt(flows, i, state, nowMs) : undefined
-  const isAnycastUdp = times !== undefined && routing.isAnycast(published)
+  const isAnycastUdp = times !== undefined && routing.isAnycast(vip)
   if (
     known < 0 &&
     isAnycastUdp &&
@@ -131,7 +131,7 @@ function takeOne(
   const entry = table.insert(
     hash,
     client,
-    published,
+    vip,
     ports,
     protocol,
     isIdle ? flow.UDP_IDLE : table.importedState(state),
@@ -224,12 +224,7 @@ function existingTcpEntryWins(
   if (isGone(table, routing, entry)) return false
   if (word === 'rewriter') return true
   // Anycast: a lookup has also asked the backend node of a half-open entry, so only a later SYN overrides the result.
-  if (
-    word === 'all' &&
-    state <= flow.HALF_OPEN &&
-    destination !== flow.LOCAL &&
-    routing.isAnycast(table.published[entry]!)
-  ) {
+  if (word === 'all' && state <= flow.HALF_OPEN && destination !== flow.LOCAL && routing.isAnycast(table.vip[entry]!)) {
     return table.seenAtMs(entry) + flow.CREATED_UNIT_MS > sinceMs
   }
   const isOpenedHere = table.initialSequence[entry] !== 0
@@ -237,7 +232,7 @@ function existingTcpEntryWins(
   // left from a SYN whose retransmission went to another node. The closing socket may be left from an earlier
   // connection on the same port.
   const isOpen = state === flow.OPENED || state === flow.ESTABLISHED
-  const isOurs = isOpenedHere && table.seenAtMs(entry) >= routing.oursSince(table.published[entry]!)
+  const isOurs = isOpenedHere && table.seenAtMs(entry) >= routing.oursSince(table.vip[entry]!)
   if (handed !== flow.ESTABLISHED && (isOpen || isOurs)) return true
   // An older half-open entry stays too. Its next packet starts a lookup, which compares sequence numbers.
   if (isOpenedHere && handed === flow.FIN) return true
@@ -274,7 +269,7 @@ export function importFlows(table: flow.FlowTable, routing: Routing, flows: Flow
     if (state >= flow.UDP_YOUNG !== (item.protocol === 17)) continue
     const local = item.destination === routing.self
     if (!local && routing.present[item.destination] !== 1) continue
-    const ports = ((item.clientPort << 16) | item.publishedPort) >>> 0
+    const ports = ((item.clientPort << 16) | item.servicePort) >>> 0
     const { clientAddress, vip, protocol } = item
     const hash = table.hashOf(clientAddress, vip, ports, protocol)
     const known = table.find(hash, clientAddress, vip, ports, protocol)
@@ -312,15 +307,15 @@ export class NewFlowQueue {
   }
 
   /** Queues a new local flow if its VIP is watched. */
-  add(client: number, published: number, ports: number): void {
-    if (!this.#addresses.has(published)) return
+  add(client: number, vip: number, ports: number): void {
+    if (!this.#addresses.has(vip)) return
     if (this.#count === NEW_FLOWS_MAX) {
       this.missed++
       return
     }
     const at = this.#count++ * TUPLE_WORDS
     this.#flows[at] = client
-    this.#flows[at + 1] = published
+    this.#flows[at + 1] = vip
     this.#flows[at + 2] = ports
   }
 

@@ -43,7 +43,7 @@ export const ROWS_BYTES = ROWS * ROW_WORDS * 4
 /** The flow of a handshake event. */
 interface CountedFlow {
   client: number
-  published: number
+  vip: number
   /** Packed as in the flow table. */
   ports: number
 }
@@ -71,9 +71,9 @@ export class HandshakeCounters {
    * @param bit see `clientBit`
    */
   add(member: number, event: number, service: SnapshotService, flow: CountedFlow, bit: number): void {
-    const { client, published, ports } = flow
+    const { client, vip, ports } = flow
     const words = this.#words
-    const kind = (service.protocol === PROTOCOL_UDP ? ROW_UDP : 0) | (isIpv6Number(published) ? ROW_IPV6 : 0)
+    const kind = (service.protocol === PROTOCOL_UDP ? ROW_UDP : 0) | (isIpv6Number(vip) ? ROW_IPV6 : 0)
     const key = ROW_USED | member | kind | (service.port << ROW_PORT_SHIFT)
     const address = (service.address ?? 0) | 0
     const first = Math.imul(key + Math.imul(address, 0x85eb_ca6b), 0x9e37_79b1) >>> (32 - ROW_BITS)
@@ -86,7 +86,7 @@ export class HandshakeCounters {
       if (event <= RETRANSMITTED) {
         const sample = row + SAMPLES_AT + event * SAMPLE_WORDS
         words[sample] = client
-        words[sample + 1] = published
+        words[sample + 1] = vip
         words[sample + 2] = ports
       }
       const clients = event === STARTED ? CLIENTS_STARTED : event === COMPLETED ? CLIENTS_COMPLETED : CLIENTS_FAILED
@@ -132,7 +132,7 @@ export class HandshakeCounters {
       clientAddress: words[at]! >>> 0,
       clientPort: words[at + 2]! >>> 16,
       vip: words[at + 1]! >>> 0,
-      publishedPort: words[at + 2]! & 0xffff,
+      servicePort: words[at + 2]! & 0xffff,
     }
   }
 }

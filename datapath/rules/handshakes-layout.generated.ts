@@ -47,7 +47,7 @@ export const ENUM_HANDSHAKE_CLIENTS = {
 } as const
 export const HANDSHAKE_SAMPLE = {
   client: 0,
-  published: 4,
+  vip: 4,
   ports: 8,
   bytes: 12,
 } as const

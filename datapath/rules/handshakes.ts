@@ -58,7 +58,7 @@ export interface HandshakeMemory {
   /** The counters, `ROWS_BYTES` long. */
   rows: Int32Array
   /** Keyed 32-bit hash of a flow. All users of `records` must use the same one. */
-  hashOf(client: number, published: number, ports: number, protocol: number): number
+  hashOf(client: number, vip: number, ports: number, protocol: number): number
   /** Returns the index in `records` of a hash's bucket. */
   bucketOf(hash: number): number
 }
@@ -83,7 +83,7 @@ export class Handshakes {
   readonly #packet: Pick<Packet, 'addressOf'>
   readonly #words: Int32Array
   readonly #counters: HandshakeCounters
-  readonly #flow = { client: 0, published: 0, ports: 0, protocol: 0 }
+  readonly #flow = { client: 0, vip: 0, ports: 0, protocol: 0 }
   #bucket = 0
   #tag = 0
   #now = 0
@@ -103,11 +103,11 @@ export class Handshakes {
    * @param ports packed as in the flow table
    * @param initial sequence number of the SYN; 0 for UDP
    */
-  select(client: number, published: number, ports: number, protocol: number, initial: number, nowMs: number): this {
+  select(client: number, vip: number, ports: number, protocol: number, initial: number, nowMs: number): this {
     const words = this.#words
-    const hash = this.#memory.hashOf(client, published, ports, protocol)
+    const hash = this.#memory.hashOf(client, vip, ports, protocol)
     this.#flow.client = client
-    this.#flow.published = published
+    this.#flow.vip = vip
     this.#flow.ports = ports
     this.#flow.protocol = protocol
     this.#bucket = this.#memory.bucketOf(hash)
@@ -197,8 +197,8 @@ export class Handshakes {
   }
 
   #count(member: number, event: number): void {
-    const { client, published, ports, protocol } = this.#flow
-    const service = this.#routing.services.find(protocol, ports & 0xffff, published)
+    const { client, vip, ports, protocol } = this.#flow
+    const service = this.#routing.services.find(protocol, ports & 0xffff, vip)
     if (service === undefined) return
     this.#counters.add(member & HANDSHAKE_MEMBER, event, service, this.#flow, clientBit(this.#packet.addressOf(client)))
   }

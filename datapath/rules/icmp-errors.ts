@@ -51,25 +51,25 @@ export class IcmpErrors {
   /** Returns the verdict for an ICMP packet addressed to a VIP. */
   decide(bytes: Uint8Array, sentByMember: boolean, nowMs: number): number {
     const packet = this.#packet
-    const published = packet.destination
+    const vip = packet.destination
     if (packet.totalBytes - packet.headerBytes < ICMP_HEADER_BYTES) return packet.drop(DROP['icmp-truncated'])
-    if (sentByMember || !this.quotesService(bytes, published)) return packet.local(REASON['no-flow'])
+    if (sentByMember || !this.quotesService(bytes, vip)) return packet.local(REASON['no-flow'])
     const { protocol, client, ports } = this.#quote
-    const destination = this.#whereabouts.of(protocol, client, published, ports, nowMs)
+    const destination = this.#whereabouts.of(protocol, client, vip, ports, nowMs)
     if (destination === GONE) return packet.drop(DROP['destination-gone'], REASON['entry-gone'])
     if (destination !== UNKNOWN) return this.#choice.verdictFor(destination, packet.why)
-    if (!this.#routing.isAnycast(published)) return packet.local(REASON['no-flow'])
-    return this.#flowMisses.quoted(this.#flows.hashOf(client, published, ports, protocol), client, ports, nowMs)
+    if (!this.#routing.isAnycast(vip)) return packet.local(REASON['no-flow'])
+    return this.#flowMisses.quoted(this.#flows.hashOf(client, vip, ports, protocol), client, ports, nowMs)
   }
 
   /**
    * Returns the backend node of the flow that an ICMP error quotes, or `UNKNOWN` (backend-lookup.ts). Used for errors
    * that a backend node sends to a client.
    */
-  repliedBy(bytes: Uint8Array, published: number, nowMs: number): number {
+  repliedBy(bytes: Uint8Array, vip: number, nowMs: number): number {
     const quote = this.#quote
-    if (!this.#reads(bytes, published, true) || quote.client !== this.#packet.destination) return UNKNOWN
-    return this.#whereabouts.of(quote.protocol, quote.client, published, quote.ports, nowMs)
+    if (!this.#reads(bytes, vip, true) || quote.client !== this.#packet.destination) return UNKNOWN
+    return this.#whereabouts.of(quote.protocol, quote.client, vip, quote.ports, nowMs)
   }
 
   /** True if the ICMP error is "destination unreachable", other than "fragmentation needed". */
@@ -80,26 +80,26 @@ export class IcmpErrors {
   }
 
   /** True if the packet is an ICMP error that quotes a flow of a configured service on this VIP. */
-  quotesService(bytes: Uint8Array, published: number): boolean {
+  quotesService(bytes: Uint8Array, vip: number): boolean {
     const quote = this.#quote
     return (
-      this.#reads(bytes, this.#packet.own?.own.address ?? published) &&
-      this.#routing.tableOf(quote.protocol, quote.publishedPort, published) !== NO_TABLE
+      this.#reads(bytes, this.#packet.own?.own.address ?? vip) &&
+      this.#routing.tableOf(quote.protocol, quote.servicePort, vip) !== NO_TABLE
     )
   }
 
   /**
    * Parses the packet quoted in an ICMP error. Returns false if there is none.
-   * @param published the service address as it appears in the quoted packet
+   * @param vip the service address as it appears in the quoted packet
    * @param isReply see `IcmpQuote`
    */
-  #reads(bytes: Uint8Array, published: number, isReply = false): boolean {
+  #reads(bytes: Uint8Array, vip: number, isReply = false): boolean {
     const quote = this.#quote
     const { protocol, isIpv6 } = this.#packet
-    if (!isIpv6) return protocol === PROTOCOL_ICMP && quote.read(bytes, this.#packet, published, isReply)
+    if (!isIpv6) return protocol === PROTOCOL_ICMP && quote.read(bytes, this.#packet, vip, isReply)
     if (protocol !== PROTOCOL_ICMPV6 || !quote.readIpv6(bytes, this.#packet, isReply)) return false
-    const [clientAt, publishedAt] = isReply ? [IPV6_SOURCE, IPV6_DESTINATION] : [IPV6_DESTINATION, IPV6_SOURCE]
+    const [clientAt, vipAt] = isReply ? [IPV6_SOURCE, IPV6_DESTINATION] : [IPV6_DESTINATION, IPV6_SOURCE]
     quote.client = ipv6Number(bytes, quote.at + clientAt)
-    return this.#addresses.publishedAt(bytes, quote.at + publishedAt) === published
+    return this.#addresses.vipAt(bytes, quote.at + vipAt) === vip
   }
 }

@@ -17,7 +17,7 @@ const WORDS = 4
 export class Ipv6Addresses {
   readonly #size: number
   /** Maps numbers to IPv6 VIPs, alias addresses and the node IPs behind them. */
-  #published: ReadonlyMap<number, Uint8Array> = new Map()
+  #vips: ReadonlyMap<number, Uint8Array> = new Map()
   #aliases: ReadonlySet<number> = new Set()
   /** Client addresses. Allocated when the first IPv6 client appears. */
   #clients: ClientAddressCache | undefined
@@ -28,11 +28,14 @@ export class Ipv6Addresses {
   }
 
   /** Replaces the set of service addresses. IPv4 addresses need no mapping and are skipped. */
-  publish(addresses: readonly Pick<SnapshotAddress, 'address' | 'ipv6' | 'own' | 'home' | 'isFloatingIp'>[]): void {
+  publish(
+    addresses: readonly Pick<SnapshotAddress, 'address' | 'ipv6' | 'own' | 'entryNode' | 'isFloatingIp'>[],
+  ): void {
     const all = [...addresses, ...addresses.flatMap(({ own }) => own ?? [])]
-    this.#published = new Map(all.flatMap(({ address, ipv6 }) => (ipv6 === undefined ? [] : [[address, ipv6]])))
+    this.#vips = new Map(all.flatMap(({ address, ipv6 }) => (ipv6 === undefined ? [] : [[address, ipv6]])))
     const aliases = addresses.filter(
-      ({ ipv6, own, home, isFloatingIp }) => ipv6 !== undefined && (own ?? home ?? isFloatingIp) !== undefined,
+      ({ ipv6, own, entryNode, isFloatingIp }) =>
+        ipv6 !== undefined && (own ?? entryNode ?? isFloatingIp) !== undefined,
     )
     this.#aliases = new Set(aliases.map(({ address }) => address))
   }
@@ -40,15 +43,15 @@ export class Ipv6Addresses {
   /** Returns the number of the address at offset `at` if it is an alias address or a floating IP, otherwise 0. */
   aliasAt(bytes: Uint8Array, at: number): number {
     if (this.#aliases.size === 0) return 0
-    const number = this.publishedAt(bytes, at)
+    const number = this.vipAt(bytes, at)
     return this.#aliases.has(number) ? number : 0
   }
 
   /** Returns the number of the address at offset `at` if it is a service address, otherwise 0. */
-  publishedAt(bytes: Uint8Array, at: number): number {
-    if (this.#published.size === 0) return 0
+  vipAt(bytes: Uint8Array, at: number): number {
+    if (this.#vips.size === 0) return 0
     const number = ipv6Number(bytes, at)
-    const address = this.#published.get(number)
+    const address = this.#vips.get(number)
     if (address === undefined) return 0
     for (let i = 0; i < 16; i++) if (address[i] !== bytes[at + i]) return 0
     return number
@@ -70,9 +73,9 @@ export class Ipv6Addresses {
 
   /** Writes the IPv6 address for a number. Returns false if it is unknown, as it may be for a handed-off flow. */
   write(address: number, bytes: Uint8Array, at: number): boolean {
-    const published = this.#published.get(address)
-    if (published === undefined) return this.#clients?.write(address, bytes, at) === true
-    bytes.set(published, at)
+    const vip = this.#vips.get(address)
+    if (vip === undefined) return this.#clients?.write(address, bytes, at) === true
+    bytes.set(vip, at)
     return true
   }
 }

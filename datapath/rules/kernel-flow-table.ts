@@ -30,7 +30,7 @@ export interface KernelFlowEvent {
   /** How long the report of a new UDP flow has waited for the worker, which is seconds after a stall. */
   delayMs: number
   client: number
-  published: number
+  vip: number
   /** Packed as in the flow table. */
   ports: number
   flags: number
@@ -63,15 +63,15 @@ export interface KernelFlowTable {
   /** Number of short flows: closed local flows that are only in the eBPF map. */
   readonly shortFlows: number
   /** Moves a flow to the flow table if it is a short flow. @returns its entry, or −1 */
-  restoreShort(client: number, published: number, ports: number, protocol: number): number
+  restoreShort(client: number, vip: number, ports: number, protocol: number): number
   /** Moves a batch of short flows to the flow table. @returns true if more are left */
   restoreSomeShort(): boolean
   /** Looks up the flow in the eBPF datapath's half-open table. */
-  findHalfOpen(client: number, published: number, ports: number, protocol: number): KernelHalfOpenFlow | undefined
+  findHalfOpen(client: number, vip: number, ports: number, protocol: number): KernelHalfOpenFlow | undefined
   /** The client's last ACK number, or 0 if unknown. */
-  acknowledged(client: number, published: number, ports: number): number
+  acknowledged(client: number, vip: number, ports: number): number
   /** The client's next sequence number, or 0 if unknown. */
-  next(client: number, published: number, ports: number): number
+  next(client: number, vip: number, ports: number): number
   /**
    * Last time the flow was seen in the kernel or in user space, in CLOCK_BOOTTIME ms. The flow table alone is not
    * enough, because most flows are reported only every nine minutes. Costs a system call.
@@ -84,7 +84,7 @@ export interface KernelFlowTable {
    */
   noteSeen(flows: FlowTable, isFirst: boolean, nowMs: number): boolean
   /** Starts or stops punting all packets of a flow to user space. */
-  watch(client: number, published: number, ports: number, protocol: number, isWatched: boolean): void
+  watch(client: number, vip: number, ports: number, protocol: number, isWatched: boolean): void
   /** Deletes a flow from the eBPF map because the flow table has no space for it. */
-  forget(client: number, published: number, ports: number, protocol: number): void
+  forget(client: number, vip: number, ports: number, protocol: number): void
 }

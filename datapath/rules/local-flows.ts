@@ -142,16 +142,16 @@ export class LocalFlows {
   #visit(list: sockets.LocalSockets, i: number, nowMs: number): void {
     const flows = this.#flows
     const client = list.client[i]!
-    const published = list.published[i]!
+    const vip = list.vip[i]!
     const ports = list.ports[i]!
     const wanted = FLOW_STATE[list.state[i]!]
     if (wanted === undefined) return
     this.#seenPorts[ports & 0xffff] = 1
-    if (sockets.isLoopbackSocket(list, client, published)) return
-    const hash = flows.hashOf(client, published, ports, PROTOCOL_TCP)
-    let entry = flows.find(hash, client, published, ports, PROTOCOL_TCP)
+    if (sockets.isLoopbackSocket(list, client, vip)) return
+    const hash = flows.hashOf(client, vip, ports, PROTOCOL_TCP)
+    let entry = flows.find(hash, client, vip, ports, PROTOCOL_TCP)
     if (entry < 0) {
-      entry = flows.insert(hash, client, published, ports, PROTOCOL_TCP, wanted, LOCAL, 0, nowMs)
+      entry = flows.insert(hash, client, vip, ports, PROTOCOL_TCP, wanted, LOCAL, 0, nowMs)
       if (entry < 0) return // the table is full
       this.restored++
     } else if (flows.destination[entry] !== LOCAL) {
@@ -201,7 +201,7 @@ export class LocalFlows {
     if (mark === this.#round * 2) return
     const port = flows.ports[entry]! & 0xffff
     if (flows.protocol[entry] !== PROTOCOL_TCP) return
-    if (!this.#ports.has(port) || !this.#addresses.has(flows.published[entry]!)) return
+    if (!this.#ports.has(port) || !this.#addresses.has(flows.vip[entry]!)) return
     if (this.#seenPorts[port] === 0) {
       this.#unseen++
       return

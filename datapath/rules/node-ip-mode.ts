@@ -80,7 +80,7 @@ export class NodeIpRules {
       const floatingIp = routing.floatingIp(packet.source)
       return floatingIp === undefined
         ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source), nowMs)
-        : this.#tunnelToReceiver(routing.tunnelledClientAt(packet.destination) ?? floatingIp.home)
+        : this.#tunnelToReceiver(routing.tunnelledClientAt(packet.destination) ?? floatingIp.entryNode)
     }
     if (routing.isAlias(packet.destination)) return packet.drop(DROP['inner-outside'])
     if (own !== undefined && mayBeOfFlow(packet)) {
@@ -205,14 +205,7 @@ export class NodeIpRules {
     // The client's address is not cached if the eBPF programs placed the flow.
     if (isIpv6) this.#packet.setIpv6Source(flows.client[entry]!, bytes, offset + IPV6_DESTINATION)
     return this.#handshakes
-      .select(
-        flows.client[entry]!,
-        flows.published[entry]!,
-        flows.ports[entry]!,
-        flows.protocol[entry]!,
-        initial,
-        nowMs,
-      )
+      .select(flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!, flows.protocol[entry]!, initial, nowMs)
       .answer(member, isRefusal)
   }
 }

@@ -143,7 +143,7 @@ export class Packet extends IpView {
       this.destination = ipv6Number(bytes, offset + IPV6_DESTINATION)
       return 0
     }
-    this.destination = addresses.publishedAt(bytes, offset + IPV6_DESTINATION)
+    this.destination = addresses.vipAt(bytes, offset + IPV6_DESTINATION)
     if (this.destination === 0 || isInvalidIpv6Client(bytes, source)) return 0
     this.source = ipv6Number(bytes, source)
     addresses.remember(this.source, bytes, source)

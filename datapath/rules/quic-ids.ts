@@ -58,7 +58,7 @@ const SERVER_CHOSEN = 3
 /** The flow table columns that ID tracking needs. */
 interface Flows {
   readonly capacity: number
-  readonly published: Uint32Array
+  readonly vip: Uint32Array
   readonly ports: Uint32Array
   readonly state: Uint8Array
   readonly destination: Uint16Array
@@ -148,13 +148,13 @@ export class QuicIds {
   }
 
   /** Finds a flow by the connection ID in a packet, or returns −1. `ports` is packed as in the flow table. */
-  find(bytes: Uint8Array, at: number, end: number, published: number, ports: number): number {
+  find(bytes: Uint8Array, at: number, end: number, vip: number, ports: number): number {
     if (this.#known.length === 0 || at >= end) return NONE
     if (isLong(bytes, at, end)) {
-      return this.#lookUp(bytes, at + LONG_ID_AT, bytes[at + LONG_ID_AT - 1]!, published, ports)
+      return this.#lookUp(bytes, at + LONG_ID_AT, bytes[at + LONG_ID_AT - 1]!, vip, ports)
     }
     if (bytes[at]! >= LONG) return NONE
-    const service = serviceOf(published, ports)
+    const service = serviceOf(vip, ports)
     let found = NONE
     let foundBytes = 0
     let weight = Infinity
@@ -165,7 +165,7 @@ export class QuicIds {
       weight = this.#weights[service + length]!
       // Prefer the longest match, because a short ID may be a prefix of a longer one.
       if (length < foundBytes || at + SHORT_ID_AT + length > end) continue
-      const entry = this.#lookUp(bytes, at + SHORT_ID_AT, length, published, ports)
+      const entry = this.#lookUp(bytes, at + SHORT_ID_AT, length, vip, ports)
       if (entry === NONE) continue
       found = entry
       foundBytes = length
@@ -180,8 +180,8 @@ export class QuicIds {
    */
   findBetter(entry: number, bytes: Uint8Array, at: number, end: number): number {
     if (this.#known.length === 0 || this.#known[entry] === SERVER_CHOSEN) return NONE
-    const { published, ports } = this.#flows
-    const holder = this.find(bytes, at, end, published[entry]!, ports[entry]!)
+    const { vip, ports } = this.#flows
+    const holder = this.find(bytes, at, end, vip[entry]!, ports[entry]!)
     return holder === NONE || this.#known[holder] !== SERVER_CHOSEN || this.#haveSameBackend(holder, entry)
       ? NONE
       : holder
@@ -212,8 +212,8 @@ export class QuicIds {
 
   /** If the connection has migrated from another flow, copies that flow's ID and ID length and returns true. */
   #inherits(entry: number, bytes: Uint8Array, at: number, end: number): boolean {
-    const { published, ports } = this.#flows
-    const holder = this.find(bytes, at, end, published[entry]!, ports[entry]!)
+    const { vip, ports } = this.#flows
+    const holder = this.find(bytes, at, end, vip[entry]!, ports[entry]!)
     if (holder === NONE || holder === entry || this.#known[holder] !== SERVER_CHOSEN) return false
     if (!this.#haveSameBackend(holder, entry)) return false
     this.#readLow = this.#low[holder]!
@@ -233,8 +233,8 @@ export class QuicIds {
   }
 
   #name(entry: number, bytes: Uint8Array, at: number, length: number, known: number): void {
-    const { published, ports } = this.#flows
-    this.#hash(bytes, at, length, published[entry]!, ports[entry]!)
+    const { vip, ports } = this.#flows
+    this.#hash(bytes, at, length, vip[entry]!, ports[entry]!)
     this.#keep(entry, length, known)
   }
 
@@ -296,8 +296,8 @@ export class QuicIds {
     return destination[a] === destination[b] && generation[a] === generation[b]
   }
 
-  #lookUp(bytes: Uint8Array, at: number, length: number, published: number, ports: number): number {
-    this.#hash(bytes, at, length, published, ports)
+  #lookUp(bytes: Uint8Array, at: number, length: number, vip: number, ports: number): number {
+    this.#hash(bytes, at, length, vip, ports)
     return length === 0 ? NONE : this.#holderOf(this.#readLow, this.#readHigh)
   }
 
@@ -308,7 +308,7 @@ export class QuicIds {
   }
 
   /** Hashes the whole ID, because IDs from one server may share a prefix. */
-  #hash(bytes: Uint8Array, at: number, length: number, published: number, ports: number): void {
+  #hash(bytes: Uint8Array, at: number, length: number, vip: number, ports: number): void {
     const end = at + length
     const [first, second] = this.#keys
     const low = halfSipHash4(
@@ -319,13 +319,7 @@ export class QuicIds {
       wordAt(bytes, at + 12, end),
     )
     this.#readLow = low
-    this.#readHigh = halfSipHash4(
-      second,
-      wordAt(bytes, at + 16, end),
-      low,
-      published,
-      (length << 16) | (ports & 0xffff),
-    )
+    this.#readHigh = halfSipHash4(second, wordAt(bytes, at + 16, end), low, vip, (length << 16) | (ports & 0xffff))
   }
 
   // -- ID length statistics -------------------------------------------------------------------------------------------
@@ -335,8 +329,8 @@ export class QuicIds {
   }
 
   #weigh(entry: number, change: number): void {
-    const { published, ports } = this.#flows
-    this.#weights[serviceOf(published[entry]!, ports[entry]!) + this.#bytes[entry]!]! += change
+    const { vip, ports } = this.#flows
+    this.#weights[serviceOf(vip[entry]!, ports[entry]!) + this.#bytes[entry]!]! += change
     if (this.#bytes[entry] === 0) return
     const port = ports[entry]! & 0xffff
     const weight = (this.#weightByPort.get(port) ?? 0) + change
@@ -345,8 +339,8 @@ export class QuicIds {
   }
 
   #likeliest(entry: number): number {
-    const { published, ports } = this.#flows
-    return this.#nextLength(serviceOf(published[entry]!, ports[entry]!), Infinity, 0)
+    const { vip, ports } = this.#flows
+    return this.#nextLength(serviceOf(vip[entry]!, ports[entry]!), Infinity, 0)
   }
 
   /**
@@ -379,8 +373,8 @@ export class QuicIds {
 }
 
 /** Returns the offset of a service's length weights. */
-function serviceOf(published: number, ports: number): number {
-  return (Math.imul(published ^ Math.imul(ports & 0xffff, 0x85eb_ca6b), 0x9e37_79b1) >>> 24) * LENGTHS
+function serviceOf(vip: number, ports: number): number {
+  return (Math.imul(vip ^ Math.imul(ports & 0xffff, 0x85eb_ca6b), 0x9e37_79b1) >>> 24) * LENGTHS
 }
 
 /** Reads up to four bytes of an ID, padded with zeros. */

@@ -4,7 +4,14 @@
  */
 import { put16, put32 } from '../../system/ip/bytes.ts'
 import { NodeIpSet } from '../../system/ip/alias-address.ts'
-import { MEMBERS_MAX, tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable, isSameCluster } from '../snapshot.ts'
+import {
+  MEMBERS_MAX,
+  tunnelMtuTo,
+  type Snapshot,
+  type SnapshotAddress,
+  type SnapshotTable,
+  isSameCluster,
+} from '../snapshot.ts'
 import { ClientFilters } from './client-filters.ts'
 import { ServiceIndex, tableIndexOf } from './service-index.ts'
 
@@ -113,7 +120,7 @@ export class Routing {
 
   readonly #share: number
   #snapshot: Snapshot | undefined
-  #published = new Map<number, number>()
+  #vips = new Map<number, number>()
   /** Per VIP: the time at which this node became the owner or started taking it over, or a later `elsewhereMs`. */
   #oursSince: ReadonlyMap<number, number> = new Map()
   /** Per VIP: the time until which its traffic arrives at this node. See `sentHereUntilMs`. */
@@ -271,7 +278,7 @@ export class Routing {
     this.#macs = macs
     this.#clearAddresses = clear
     this.#wgIngress = snapshot.wireguard === undefined ? -1 : macKey(snapshot.wireguard.wgIngress.mac, 0)
-    this.#published = new Map(
+    this.#vips = new Map(
       snapshot.addresses.map(({ address, flowMisses }) => [
         address,
         flowMisses.do === 'previous' ? FLOW_MISSES_PREVIOUS + flowMisses.member : FLOW_MISSES[flowMisses.do],
@@ -302,7 +309,7 @@ export class Routing {
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
     this.localUdpUntilMs = snapshot.localUdpUntilMs ?? -Infinity
     const { restores } = snapshot
-    this.restores = restores !== undefined && this.#published.has(restores) ? restores : undefined
+    this.restores = restores !== undefined && this.#vips.has(restores) ? restores : undefined
     this.#announced = new Set(
       snapshot.addresses.filter(({ role }) => role === 'announcer').map(({ address }) => address),
     )
@@ -310,8 +317,10 @@ export class Routing {
     this.closing = new Set(own.flatMap(({ address, isClosing }) => (isClosing ? [address] : [])))
     this.#ownByAlias = new Map(own.map((one) => [one.address, one]))
     this.#ownByOwn = new Map(own.map((one) => [one.own.address, one]))
-    const aliases = snapshot.addresses.filter(({ home, isFloatingIp }) => home !== undefined && isFloatingIp !== true)
-    this.#aliasOwners = new Map(aliases.map(({ address, home }) => [address, home!]))
+    const aliases = snapshot.addresses.filter(
+      ({ entryNode, isFloatingIp }) => entryNode !== undefined && isFloatingIp !== true,
+    )
+    this.#aliasOwners = new Map(aliases.map(({ address, entryNode }) => [address, entryNode!]))
     this.#ownOfOthers = new NodeIpSet(aliases)
     this.#floatingIps = new Map(
       snapshot.addresses.flatMap((one) => (one.isFloatingIp ? [[one.address, { ...one, own: one }]] : [])),
@@ -356,19 +365,19 @@ export class Routing {
   }
 
   /** True if a redirected flow must be reset: its socket no longer exists, or its entry node is about to stop. */
-  isLost(member: number, generation: number, published: number): boolean {
-    return this.isGone(member, generation) || (this.closing.size > 0 && this.closing.has(published))
+  isLost(member: number, generation: number, vip: number): boolean {
+    return this.isGone(member, generation) || (this.closing.size > 0 && this.closing.has(vip))
   }
 
   /** Returns the service table for a protocol, port and VIP, or `NO_TABLE`. */
-  tableOf(protocol: number, port: number, published: number): number {
-    const service = this.services.find(protocol, port, published)
-    return service === undefined ? NO_TABLE : tableIndexOf(service, published)
+  tableOf(protocol: number, port: number, vip: number): number {
+    const service = this.services.find(protocol, port, vip)
+    return service === undefined ? NO_TABLE : tableIndexOf(service, vip)
   }
 
   /** Returns a VIP's flow miss policy, or undefined if the address is not a VIP. */
   flowMissPolicyOf(address: number): number | undefined {
-    return this.#published.get(address)
+    return this.#vips.get(address)
   }
 
   /** Returns the time at which this node became the VIP's owner or started taking it over, or −Infinity. */
@@ -430,8 +439,8 @@ export class Routing {
     return this.#ownByAlias.get(address) ?? this.#floatingIps.get(address)
   }
 
-  isRelayed(published: number): boolean {
-    return this.hasRelays && this.relayOf(published) !== undefined
+  isRelayed(vip: number): boolean {
+    return this.hasRelays && this.relayOf(vip) !== undefined
   }
 
   /** True for an alias address or a floating IP. Between nodes, their packets travel only in tunnels. */
@@ -443,8 +452,8 @@ export class Routing {
    * True if redirected flows get no flow entries. Relayed flows always get entries, because the entry node
    * relays a reply only if it matches a flow entry.
    */
-  isStateless(table: SnapshotTable, published: number): boolean {
-    return table.stateless && !this.isRelayed(published)
+  isStateless(table: SnapshotTable, vip: number): boolean {
+    return table.stateless && !this.isRelayed(vip)
   }
 
   /** True if the address is an additional source address of a node, such as a secondary or temporary address. */

@@ -366,7 +366,7 @@ export class TcpFlows {
     const routing = this.#routing
     const destination = this.#flows.destination[entry]!
     if (destination === flow.LOCAL) return packet.local(REASON.entry)
-    if (routing.isLost(destination, this.#flows.generation[entry]!, this.#flows.published[entry]!)) {
+    if (routing.isLost(destination, this.#flows.generation[entry]!, this.#flows.vip[entry]!)) {
       packet.member = destination
       if (!this.#choice.leaseFresh) return packet.hold(REASON['entry-unproven'])
       packet.why = REASON['entry-reset']
@@ -602,10 +602,10 @@ export class TcpFlows {
   follow(event: KernelFlowEvent, nowMs: number): void {
     const flows = this.#flows
     const packet = this.#packet
-    const { client, published, ports, destination } = event
-    const hash = flows.hashOf(client, published, ports, PROTOCOL_TCP)
-    const entry = flows.find(hash, client, published, ports, PROTOCOL_TCP)
-    packet.assume(isIpv6Number(published), PROTOCOL_TCP, event)
+    const { client, vip, ports, destination } = event
+    const hash = flows.hashOf(client, vip, ports, PROTOCOL_TCP)
+    const entry = flows.find(hash, client, vip, ports, PROTOCOL_TCP)
+    packet.assume(isIpv6Number(vip), PROTOCOL_TCP, event)
     if (event.kind === 'packet' && entry >= 0 && flows.destination[entry] === destination) {
       if (this.#isBlind(entry)) return
       if (destination !== flow.LOCAL) this.#noteAck(entry)
@@ -614,12 +614,12 @@ export class TcpFlows {
     }
     if (entry >= 0) flows.remove(entry)
     if (event.kind !== 'packet') this.#flowMisses.begun(hash)
-    if (destination === flow.LOCAL && event.kind === 'opened') this.#newFlows.add(client, published, ports)
+    if (destination === flow.LOCAL && event.kind === 'opened') this.#newFlows.add(client, vip, ports)
     const ends = (packet.flags & (ip.TCP_FIN | ip.TCP_RST)) !== 0
     const state = event.kind === 'syn' ? flow.YOUNG : ends ? flow.ENDED : flow.OPENED
     const made = this.#insert(hash, state, destination, nowMs, event.generation)
     if (made < 0) {
-      this.#kernel?.forget(client, published, ports, PROTOCOL_TCP)
+      this.#kernel?.forget(client, vip, ports, PROTOCOL_TCP)
       return
     }
     flows.initialSequence[made] = event.initialSequence
@@ -682,10 +682,10 @@ export class TcpFlows {
     nowMs: number,
     generation = destination === flow.LOCAL ? 0 : this.#routing.generation[destination]!,
   ): number {
-    const { source, destination: published, sequence, ports } = this.#packet
+    const { source, destination: vip, sequence, ports } = this.#packet
     const flows = this.#flows
-    if (destination === flow.LOCAL && state === flow.YOUNG) this.#newFlows.add(source, published, ports)
-    const entry = flows.insert(hash, source, published, ports, PROTOCOL_TCP, state, destination, generation, nowMs)
+    if (destination === flow.LOCAL && state === flow.YOUNG) this.#newFlows.add(source, vip, ports)
+    const entry = flows.insert(hash, source, vip, ports, PROTOCOL_TCP, state, destination, generation, nowMs)
     if (entry < 0) return entry
     flows.initialSequence[entry] = sequence
     flows.nextSequence[entry] = sequence + 1

@@ -256,10 +256,10 @@ export class UdpFlows {
 
   /** Updates the flow table for a UDP packet that the eBPF datapath has handled. */
   follow(event: KernelFlowEvent, nowMs: number): void {
-    const { kind, ageMs, delayMs, client, published, ports, destination, generation } = event
+    const { kind, ageMs, delayMs, client, vip, ports, destination, generation } = event
     const flows = this.#flows
-    const hash = flows.hashOf(client, published, ports, PROTOCOL_UDP)
-    const entry = flows.find(hash, client, published, ports, PROTOCOL_UDP)
+    const hash = flows.hashOf(client, vip, ports, PROTOCOL_UDP)
+    const entry = flows.find(hash, client, vip, ports, PROTOCOL_UDP)
     if (kind === 'packet' && entry >= 0 && flows.destination[entry] === destination) {
       this.#seen(entry, nowMs)
       return
@@ -270,7 +270,7 @@ export class UdpFlows {
     const made = flows.insert(
       hash,
       client,
-      published,
+      vip,
       ports,
       PROTOCOL_UDP,
       ageMs >= flow.UDP_CONFIRMED_AFTER_MS ? flow.UDP_CONFIRMED : flow.UDP_YOUNG,
@@ -282,7 +282,7 @@ export class UdpFlows {
       flows.initialSequence[made] = nowMs - delayMs - ageMs
       flows.setSeen(made, nowMs - delayMs)
       if (hasId) flows.ids.take(made, this.#id, 0)
-    } else this.#kernel?.forget(client, published, ports, PROTOCOL_UDP)
+    } else this.#kernel?.forget(client, vip, ports, PROTOCOL_UDP)
   }
 
   #seen(entry: number, nowMs: number): void {
@@ -290,10 +290,7 @@ export class UdpFlows {
     const state = flows.state[entry]!
     // A short flow from before a failover may have become a session on another node since, and must not look older.
     if (state === flow.UDP_UNCONFIRMED) {
-      const pauseBeganMs = Math.min(
-        nowMs - flow.UDP_CONFIRMED_AFTER_MS,
-        this.#routing.oursSince(flows.published[entry]!),
-      )
+      const pauseBeganMs = Math.min(nowMs - flow.UDP_CONFIRMED_AFTER_MS, this.#routing.oursSince(flows.vip[entry]!))
       if (flows.seenAtMs(entry) < pauseBeganMs) flows.initialSequence[entry] = nowMs - flow.UDP_CONFIRMED_AFTER_MS
     }
     if (state === flow.UDP_CONFIRMED) flows.touch(entry, nowMs)
@@ -315,20 +312,10 @@ export class UdpFlows {
 
   /** Creates an entry for the packet's flow. Returns the entry, or −1 if the table is full. */
   #insert(hash: number, destination: number, nowMs: number): number {
-    const { source, destination: published, ports } = this.#packet
+    const { source, destination: vip, ports } = this.#packet
     const flows = this.#flows
     const generation = destination === flow.LOCAL ? 0 : this.#routing.generation[destination]!
-    const entry = flows.insert(
-      hash,
-      source,
-      published,
-      ports,
-      PROTOCOL_UDP,
-      flow.UDP_YOUNG,
-      destination,
-      generation,
-      nowMs,
-    )
+    const entry = flows.insert(hash, source, vip, ports, PROTOCOL_UDP, flow.UDP_YOUNG, destination, generation, nowMs)
     if (entry >= 0) flows.initialSequence[entry] = nowMs
     return entry
   }

@@ -26,7 +26,7 @@ import {
   FLOW_OPENS_HERE,
   FLOW_WAS_HERE,
   portsOf,
-  publishedOf,
+  vipOf,
 } from '../flows/transfer.ts'
 import type { WorkerLink } from './worker-link.ts'
 import type { ForwardingCore } from '../rules/core.ts'
@@ -195,8 +195,8 @@ export class WorkerFlowTransfer {
   readonly #tasks: Task[] = []
   /** The requests for the scan that has not begun yet. */
   #nextRemovals: Removals | undefined
-  readonly #hashOf = (client: number, published: number, ports: number): number =>
-    this.#core.flows.hashOf(client, published, ports, PROTOCOL_TCP)
+  readonly #hashOf = (client: number, vip: number, ports: number): number =>
+    this.#core.flows.hashOf(client, vip, ports, PROTOCOL_TCP)
 
   /** @param clock returns the time in ms, for measuring slices */
   constructor(core: ForwardingCore, values: Float64Array, clock: () => number) {
@@ -239,8 +239,8 @@ export class WorkerFlowTransfer {
     const { flows, routing, flowMisses, seenAtMs } = this.#core
     const taken = this.#core.duringHandoff(() => mergeHandoffFlows(flows, routing, handed, nowMs, from, to, seenAtMs))
     for (let i = from; i < to; i++) {
-      const [client, published, ports] = [handed.client[i]!, handed.published[i]!, handed.ports[i]!]
-      flowMisses.answered(this.#hashOf(client, published, ports), client, published, ports, nowMs)
+      const [client, vip, ports] = [handed.client[i]!, handed.vip[i]!, handed.ports[i]!]
+      flowMisses.answered(this.#hashOf(client, vip, ports), client, vip, ports, nowMs)
     }
     this.#values[COUNTER.flowsTaken]! += taken.taken
     this.#values[COUNTER.flowsRefused]! += taken.refused
@@ -265,7 +265,7 @@ export class WorkerFlowTransfer {
       count: 0,
       done,
     }
-    removals.set(stale.published, [...(removals.get(stale.published) ?? []), removal])
+    removals.set(stale.vip, [...(removals.get(stale.vip) ?? []), removal])
   }
 
   #queueScan(): Removals {
@@ -290,7 +290,7 @@ export class WorkerFlowTransfer {
 
   #removeIfStale(entry: number, removals: Removals): void {
     const { flows } = this.#core
-    const removal = removals.get(flows.published[entry]!)?.find((one) => this.#isStale(entry, one))
+    const removal = removals.get(flows.vip[entry]!)?.find((one) => this.#isStale(entry, one))
     if (removal === undefined) return
     this.#core.duringHandoff(() => flows.remove(entry))
     removal.count++
@@ -330,8 +330,8 @@ export class WorkerFlowTransfer {
     const nowMs = this.#clock()
     const answers = new Uint8Array(tupleCount(asked))
     for (let i = 0; i < answers.length; i++) {
-      const [client, published, ports] = [clientOf(asked, i), publishedOf(asked, i), portsOf(asked, i)]
-      const entry = this.#core.find(client, published, ports, nowMs)
+      const [client, vip, ports] = [clientOf(asked, i), vipOf(asked, i), portsOf(asked, i)]
+      const entry = this.#core.find(client, vip, ports, nowMs)
       if (entry < 0) continue
       if (flows.destination[entry] !== LOCAL) {
         const isAskers = flows.destination[entry] === asker?.index && flows.generation[entry] === asker?.generation
@@ -339,14 +339,14 @@ export class WorkerFlowTransfer {
         // port for a new connection through another entry node, so the entry is removed. A recently created entry is
         // kept, because the lookup request may be older than the entry.
         const isFresh = flows.initialSequence[entry] !== 0 && nowMs - flows.createdAtMs(entry) < LOOKUP_AGE_MS_MAX
-        if (!routing.isAnycast(published)) continue
+        if (!routing.isAnycast(vip)) continue
         if (!isAskers) this.#stray(entry, nowMs)
         else if (!isFresh) flows.remove(entry)
         continue
       }
       const state = flows.state[entry]!
       if (state === ESTABLISHED || state === OPENED) answers[i] = FLOW_IS_HERE
-      else answers[i] = state <= HALF_OPEN && routing.isAnycast(published) ? FLOW_OPENS_HERE : FLOW_WAS_HERE
+      else answers[i] = state <= HALF_OPEN && routing.isAnycast(vip) ? FLOW_OPENS_HERE : FLOW_WAS_HERE
     }
     return answers
   }
@@ -355,16 +355,16 @@ export class WorkerFlowTransfer {
     const { flows, flowMisses, routing } = this.#core
     const nowMs = this.#clock()
     return Uint32Array.from({ length: tupleCount(asked) }, (_, i) => {
-      const [client, published, ports] = [clientOf(asked, i), publishedOf(asked, i), portsOf(asked, i)]
-      const entry = this.#core.find(client, published, ports, nowMs)
+      const [client, vip, ports] = [clientOf(asked, i), vipOf(asked, i), portsOf(asked, i)]
+      const entry = this.#core.find(client, vip, ports, nowMs)
       const isHere = entry >= 0 && flows.destination[entry] === LOCAL
       if (where === 'here') return isHere ? this.#core.nextSequenceOf(entry) : 0
-      const held = flowMisses.asked.sequenceOf(this.#hashOf(client, published, ports), client, published, ports)
+      const held = flowMisses.asked.sequenceOf(this.#hashOf(client, vip, ports), client, vip, ports)
       // A stale or closed entry may have the sequence number of an earlier connection.
       if (entry < 0 || flowMisses.isStale(entry) || (held !== 0 && flows.state[entry]! >= FIN)) return held
       if (isHere) return 0
       // So may an open entry that is unused since a failover, because its flow can have closed through another node.
-      if (held !== 0 && flows.seenAtMs(entry) < routing.oursSince(published)) return held
+      if (held !== 0 && flows.seenAtMs(entry) < routing.oursSince(vip)) return held
       return this.#core.nextSequenceOf(entry) || held
     })
   }

@@ -69,11 +69,11 @@ export class HairpinDevice {
    * Calls `connect` with the addresses that reach a VIP through the device.
    * @returns undefined if the device is unnecessary (conntrack is inactive, so there is no DNAT) or cannot be created
    */
-  async use<T>(published: string, connect: (addresses: HairpinAddresses) => Promise<T>): Promise<T | undefined> {
+  async use<T>(vip: string, connect: (addresses: HairpinAddresses) => Promise<T>): Promise<T | undefined> {
     if (this.#device === undefined && !(await isTracking())) return undefined
     const fd = await this.#open()
     if (fd === undefined) return undefined
-    const address = formatIpv4(this.#neighbourOf(parseIpv4(published)))
+    const address = formatIpv4(this.#neighbourOf(parseIpv4(vip)))
     return this.#while(fd, () => connect({ address, localAddress: formatIpv4(HAIRPIN_HOST) }))
   }
 
@@ -140,14 +140,14 @@ export class HairpinDevice {
    * Returns the virtual neighbor address for a VIP. If all addresses are taken, the least recently used one is
    * reassigned.
    */
-  #neighbourOf(published: number): number {
-    const known = this.#neighbours.get(published)
+  #neighbourOf(vip: number): number {
+    const known = this.#neighbours.get(vip)
     const [oldest] = this.#neighbours
     const isFull = this.#neighbours.size >= NEIGHBOURS
     const neighbour = known ?? (isFull ? oldest![1] : HAIRPIN_HOST + 1 + this.#neighbours.size)
     if (known === undefined && isFull) this.#neighbours.delete(oldest![0])
-    this.#neighbours.delete(published)
-    this.#neighbours.set(published, neighbour)
+    this.#neighbours.delete(vip)
+    this.#neighbours.set(vip, neighbour)
     return neighbour
   }
 
@@ -170,13 +170,13 @@ export class HairpinDevice {
     if (view.parse(bytes, 0, length) !== 0) return 0
     const { source, destination: neighbour } = view
     if (neighbour === PROBE_SOURCE) return this.#answerPortProbe(bytes)
-    const published = [...this.#neighbours].find(([, known]) => known === neighbour)?.[0]
-    if (published === undefined) return 0
+    const vip = [...this.#neighbours].find(([, known]) => known === neighbour)?.[0]
+    if (vip === undefined) return 0
     // Swap the addresses, so that both client and server see the virtual neighbor as the source. A swap does not change
     // any checksum.
     put32(bytes, 12, neighbour)
     put32(bytes, 16, source)
-    replaceDestination(bytes, view, source === HAIRPIN_HOST ? published : HAIRPIN_HOST, false)
+    replaceDestination(bytes, view, source === HAIRPIN_HOST ? vip : HAIRPIN_HOST, false)
     return length
   }
 

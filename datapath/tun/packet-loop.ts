@@ -209,7 +209,7 @@ export class PacketLoop {
       if (this.#released + PER_FLOW > RELEASE_SLOTS) this.#departFromRelease()
       const from = this.#released
       const taken = this.#held.release(
-        (hash, client, published, ports) => this.#core.flowMisses.mayReplay(hash, client, published, ports, nowMs),
+        (hash, client, vip, ports) => this.#core.flowMisses.mayReplay(hash, client, vip, ports, nowMs),
         (bytes, index) => {
           this.#releaseSlots[from + index]!.set(bytes, VNET_AT)
           copied[index] = bytes.length

@@ -5,7 +5,7 @@
  */
 import type { Snapshot, SnapshotTable } from '../snapshot.ts'
 
-const SLOT_ARRAYS = ['ring', 'fixed', 'fallback', 'settled', 'refusing'] as const
+const SLOT_ARRAYS = ['ring', 'fixed', 'hashTable', 'settled', 'refusing'] as const
 type SlotArray = (typeof SLOT_ARRAYS)[number]
 type Field = Exclude<keyof Snapshot, 'tables'>
 

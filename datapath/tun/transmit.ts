@@ -279,8 +279,8 @@ export class Transmitter {
    * Sends a client an unsolicited RST or an ACK probe. It is a bound function because it is passed as a callback for
    * many flows.
    */
-  readonly reset: SendReset = (client, published, ports, sequence, isProbe, acknowledgement) => {
-    this.#raw.reset(client, published, ports, sequence, isProbe ? 'question' : 'reset', acknowledgement)
+  readonly reset: SendReset = (client, vip, ports, sequence, isProbe, acknowledgement) => {
+    this.#raw.reset(client, vip, ports, sequence, isProbe ? 'question' : 'reset', acknowledgement)
   }
 
   /** Answers the packet with a RST. */
@@ -598,9 +598,9 @@ class RawTransmitter {
   }
 
   /** Queues a RST or an ACK probe from a service address to a client. `ports` is in the flow table's format. */
-  reset(client: number, published: number, ports: number, sequence: number, kind: ResetKind, ack = 0): void {
+  reset(client: number, vip: number, ports: number, sequence: number, kind: ResetKind, ack = 0): void {
     const { addresses, routing } = this.#core
-    const from = routing.localAliasByAlias(published)?.own.address ?? published
+    const from = routing.localAliasByAlias(vip)?.own.address ?? vip
     const at = this.#nextCut()
     const isIpv6 = isIpv6Number(from)
     if (isIpv6) {

@@ -83,7 +83,7 @@ export function partitionSockets(list: LocalSockets, choice: QueueChoice): Local
     const part = parts[owner]!
     const at = counts[owner]!++
     part.client[at] = list.client[i]!
-    part.published[at] = list.published[i]!
+    part.vip[at] = list.vip[i]!
     part.ports[at] = list.ports[i]!
     part.state[at] = list.state[i]!
     if (list.state[i] === TCP_ESTABLISHED) part.established++

@@ -44,7 +44,7 @@ interface Libp2pNetworkOptions {
   /** Maximum frame size, sent or received. */
   frameBytesMax: number
   /** Channels offered in addition to the probe channel. Older versions offer fewer. */
-  lanes?: readonly StreamChannel[]
+  channels?: readonly StreamChannel[]
 }
 
 export class Libp2pNetwork implements Network {
@@ -84,7 +84,7 @@ export class Libp2pNetwork implements Network {
     const { libp2p } = this.#node
     const limits = { maxInboundStreams: STREAMS_MAX, maxOutboundStreams: STREAMS_MAX }
     await libp2p.handle(PROBE_PROTOCOL, (stream, connection) => this.#accept(connection, stream), limits)
-    for (const channel of this.#options.lanes ?? CHANNELS) {
+    for (const channel of this.#options.channels ?? CHANNELS) {
       await libp2p.handle(
         STREAM_PROTOCOLS[channel],
         (stream, connection) => this.#acceptStream(connection, channel, stream),

@@ -125,7 +125,7 @@ export class Links {
     if (
       this.#stopped ||
       this.#dialTable.byId(to).length === 0 ||
-      !this.#pending.add(to, { lane: channel, frame, owing }, nowMs)
+      !this.#pending.add(to, { channel, frame, owing }, nowMs)
     ) {
       this.#counters.framesDropped++
       return
@@ -307,7 +307,7 @@ export class Links {
     const peering = this.#takesOver(link)
     if (peering === undefined) return
     this.#dialler.touch(connection.peer)
-    for (const { lane: channel, frame, owing } of this.#pending.take(connection.peer)) {
+    for (const { channel, frame, owing } of this.#pending.take(connection.peer)) {
       // Sending the previous frame may have closed the connection.
       const isTaken = this.#links.has(connection) && this.#transmit(peering, link, channel, frame, owing, nowMs)
       if (!isTaken) this.#counters.framesDropped++
@@ -437,7 +437,7 @@ export class Links {
 }
 
 interface PendingFrame {
-  lane: Channel
+  channel: Channel
   frame: Uint8Array
   /** Whether a response to the frame is expected. */
   owing: boolean

@@ -101,7 +101,7 @@ interface Served {
 }
 
 interface Rates {
-  readonly questions: TokenBucket
+  readonly requests: TokenBucket
   readonly refusals: TokenBucket
   readonly processor: CpuBudget
 }
@@ -232,7 +232,7 @@ export class RpcEndpoint {
     this.counters.questionsReceived++
     const rates = this.#ratesOf(from)
     // Apply the rate limits before sending any response, even a `no handler` error.
-    if (!rates.questions.take(this.#now()) || rates.processor.isOverdrawn(this.#now())) {
+    if (!rates.requests.take(this.#now()) || rates.processor.isOverdrawn(this.#now())) {
       this.refuse(from, seq)
       return undefined
     }
@@ -332,7 +332,7 @@ export class RpcEndpoint {
     if (oldest !== undefined) this.#rates.delete(oldest)
     const nowMs = this.#now()
     const rates = {
-      questions: new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, nowMs),
+      requests: new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, nowMs),
       refusals: new TokenBucket(REFUSALS_PER_SECOND_MAX, REFUSALS_BURST, nowMs),
       processor: new CpuBudget(CPU_SHARE, CPU_MS_MAX, nowMs),
     }
@@ -523,7 +523,7 @@ class RpcOutbox {
   readonly #transmit: (to: string, frame: Uint8Array) => Offer
   readonly #queues = new Map<string, Queue>()
   #bytes = 0
-  #answerBytes = 0
+  #responseBytes = 0
   /** Earliest time at which a retry or expiry can be due. */
   #dueMs = Infinity
 
@@ -541,7 +541,7 @@ class RpcOutbox {
     const size = waiting.frame.length
     if (this.#bytes + size > BYTES_MAX || queue.bytes + size > BYTES_PER_PEER_MAX) return false
     if (waiting.seq === undefined) {
-      if (queue.answers >= RESPONSES_PER_PEER_MAX || this.#answerBytes + size > ANSWER_BYTES_MAX) return false
+      if (queue.answers >= RESPONSES_PER_PEER_MAX || this.#responseBytes + size > ANSWER_BYTES_MAX) return false
     }
     queue.frames.push(waiting)
     this.#count(queue, waiting, 1)
@@ -556,7 +556,7 @@ class RpcOutbox {
     this.#bytes += bytes
     if (seq !== undefined) return
     queue.answers += sign
-    this.#answerBytes += bytes
+    this.#responseBytes += bytes
   }
 
   #soon(atMs: number): void {
@@ -636,7 +636,7 @@ class RpcOutbox {
   clear(): void {
     this.#queues.clear()
     this.#bytes = 0
-    this.#answerBytes = 0
+    this.#responseBytes = 0
     this.#dueMs = Infinity
   }
 }

@@ -6,7 +6,7 @@
  * the member list. Updates within `urgentDelayMs` are batched into one message with the latest state of each member.
  *
  * A malicious member cannot cause a broadcast storm. Forged, duplicate and outdated updates are not forwarded, and
- * forwarding is limited to `newsPerMemberMax` updates per member and `newsMax` in total per second. Digest exchanges
+ * forwarding is limited to `updatesPerMemberMax` updates per member and `updatesMax` in total per second. Digest exchanges
  * deliver the rest.
  */
 import type { MemberState } from './member-table.ts'
@@ -20,8 +20,8 @@ export interface PendingUpdate {
 
 interface BroadcastConfig {
   urgentDelayMs: number
-  newsPerMemberMax: number
-  newsMax: number
+  updatesPerMemberMax: number
+  updatesMax: number
 }
 
 interface Broadcast {
@@ -92,7 +92,7 @@ export class Broadcasts {
       this.#perMember.clear()
     }
     const count = (this.#perMember.get(state) ?? 0) + 1
-    if (count > this.#config.newsPerMemberMax || this.#count >= this.#config.newsMax) return false
+    if (count > this.#config.updatesPerMemberMax || this.#count >= this.#config.updatesMax) return false
     this.#perMember.set(state, count)
     this.#count++
     return true

@@ -25,7 +25,7 @@ import { Broadcasts, type PendingUpdate } from './broadcasts.ts'
 import { TokenBucket } from '../rate-limit.ts'
 
 export type CoreOutput =
-  | { type: 'send'; to: string; lane: Channel; message: Message }
+  | { type: 'send'; to: string; channel: Channel; message: Message }
   | { type: 'event'; event: MembershipEvent }
   | { type: 'setting'; setting: Setting }
   /** The peer relayed a forged signature and must be disconnected. */
@@ -532,7 +532,7 @@ export class GossipCore {
   // -- outputs --------------------------------------------------------------------------------------------------
 
   #send(to: string, channel: Channel, message: Message): void {
-    this.#outputs.push({ type: 'send', to, lane: channel, message })
+    this.#outputs.push({ type: 'send', to, channel, message })
   }
 
   #emit(event: MembershipEvent): void {

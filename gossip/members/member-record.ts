@@ -175,14 +175,14 @@ function areWithinLimits({
 
 /**
  * Returns the name of the first invalid field, or undefined. Unknown fields are ignored.
- * @param isPublished validator for VIPs; on the wire these fields contain only IPv4
+ * @param isVip validator for VIPs; on the wire these fields contain only IPv4
  */
 export function wrongField(
   record: Record<string, unknown>,
-  isPublished: (value: unknown) => value is string = isIpAddress,
+  isVip: (value: unknown) => value is string = isIpAddress,
 ): keyof MemberRecord | undefined {
   const isClaim = (value: unknown): value is Claim =>
-    isRecord(value) && isPublished(value['address']) && isEpoch(value['epoch'])
+    isRecord(value) && isVip(value['address']) && isEpoch(value['epoch'])
   const checks: Record<keyof MemberRecord, (value: unknown) => boolean> = {
     id: isPeerId,
     name: (v) => isText(v, NAME_MAX) && v.length > 0,
@@ -193,12 +193,12 @@ export function wrongField(
     gossipIpv6: (v) => v === undefined || isCanonicalIpv6(v),
     sourceAddresses: (v) => v === undefined || isArrayOf(v, SOURCE_ADDRESSES_MAX, isIpAddress),
     attachments: (v) => isArrayOf(v, ATTACHMENTS_MAX, isAttachment),
-    homes: (v) => isArrayOf(v, ADDRESSES_MAX, isPublished),
+    homes: (v) => isArrayOf(v, ADDRESSES_MAX, isVip),
     keptVips: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isIpAddress),
     anycast: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isAnycast),
     own: (v) => v === undefined || isArrayOf(v, OWN_MAX, isOwnAddress),
     announces: (v) => isArrayOf(v, CLAIMS_MAX, isClaim),
-    accepts: (v) => isArrayOf(v, ACCEPTS_MAX, isPublished),
+    accepts: (v) => isArrayOf(v, ACCEPTS_MAX, isVip),
     services: (v) => isArrayOf(v, PORT_SERVICES_MAX, isService),
     labels: (v) => v === undefined || isLabels(v),
     offers: (v) => v === undefined || isOffers(v),

@@ -8,7 +8,7 @@
  * its destination host, and the mark selects a routing table. One transaction can therefore change the source filter,
  * the NAT and the routing together. The NAT does not translate the header that an ICMP error quotes.
  */
-import { publishedBy, type LabHostPlan } from '../spec.ts'
+import { serviceAddressesOf, type LabHostPlan } from '../spec.ts'
 
 /** The client's source address for floating IPs. Node IPs see its private address. */
 export const PUBLIC_CLIENT_ADDRESS = '192.0.2.10'
@@ -55,7 +55,7 @@ export function anchorOf(host: LabHostPlan, delivery: LabDelivery): string | und
 }
 
 function addressesOf(host: LabHostPlan, delivery: LabDelivery): string[] {
-  return [...new Set([...publishedBy(host), anchorOf(host, delivery) ?? host.address])]
+  return [...new Set([...serviceAddressesOf(host), anchorOf(host, delivery) ?? host.address])]
 }
 
 /** The source address of a host's hairpinned packets, if the cloud translates node IPs. */

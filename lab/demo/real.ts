@@ -4,7 +4,7 @@ import { LabError } from '../errors.ts'
 import { INIT_SECTIONS, onEveryHost, reconfigure } from '../init-config.ts'
 import type { Lab } from '../lab.ts'
 import { measurePoisson, startLoad, SteadyClient } from '../load/clients.ts'
-import { CLIENT_ADDRESS, hasIpv6, publishedBy, urlOf } from '../spec.ts'
+import { CLIENT_ADDRESS, hasIpv6, serviceAddressesOf, urlOf } from '../spec.ts'
 import { labProcesses, leftovers } from '../teardown.ts'
 import { labUp } from '../up.ts'
 import type { ClusterOptions, DemoCluster } from './cluster.ts'
@@ -50,7 +50,7 @@ function clusterOf(lab: Lab, { isRented, signal }: RealOptions): DemoCluster {
     isSimulated: false,
     isRented,
     clientAddress: CLIENT_ADDRESS,
-    hosts: lab.hosts.map((host) => ({ ...host, serves: publishedBy(host) })),
+    hosts: lab.hosts.map((host) => ({ ...host, serves: serviceAddressesOf(host) })),
     reconfigure: (changed) => reconfigure(lab, changed),
     measure: (plan) => measurePoisson(lab, plan, signal),
     startTraffic({ addresses, rate, holdMs, timeoutMs, connections, openPerSecond }, onLine) {

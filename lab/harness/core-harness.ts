@@ -67,7 +67,7 @@ export function tableOf(changes: Partial<SnapshotTable> = {}): SnapshotTable {
     localLimit: 0,
     ring: Uint16Array.from([B, C]),
     stateless: false,
-    fallback: Uint16Array.from([SELF, B, C]),
+    hashTable: Uint16Array.from([SELF, B, C]),
     ...changes,
   }
 }

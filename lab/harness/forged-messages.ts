@@ -173,7 +173,7 @@ function steppedUp(item: unknown, by: number): unknown {
   return Array.isArray(item) ? entries.map(([, value]) => value as unknown) : (Object.fromEntries(entries) as unknown)
 }
 
-const PUBLISHED = ['10.1.0.101', '2001:db8::101']
+const VIPS = ['10.1.0.101', '2001:db8::101']
 
 // -- signatures ------------------------------------------------------------------------------------------------------
 
@@ -207,8 +207,8 @@ function record(bytes: Uint8Array, signer: Signer, { ids }: MaliciousNode, rando
       id: random() < 0.8 ? signer.id : pick(random, ids),
       incarnation: pick(random, [record.incarnation, record.incarnation + 1, 1, 2 ** 48 - 2, 2 ** 48]),
       name: pick(random, [record.name, 'somebody-else', `n${below(random, 1_000)}`]),
-      homes: random() < 0.2 ? [pick(random, PUBLISHED)] : record.homes,
-      announces: random() < 0.2 ? [{ address: pick(random, PUBLISHED), epoch: 2 ** 47 }] : record.announces,
+      homes: random() < 0.2 ? [pick(random, VIPS)] : record.homes,
+      announces: random() < 0.2 ? [{ address: pick(random, VIPS), epoch: 2 ** 47 }] : record.announces,
     },
     version: pick(random, [version, version + 1, 2 ** 48 - 1]),
     left: random() < 0.1 ? !left : left,

@@ -188,7 +188,7 @@ export class KernelHarness extends Harness {
   }
 
   /** Pretends that more has happened than the worker was told of. */
-  fillNews(): void {
+  fillEventRing(): void {
     Atomics.add(this.memory.shared.words, SHARED.written / 4, EVENTS)
   }
 

@@ -11,7 +11,7 @@ export const HELD_PORT = 80
 const PER_CHILD_MAX = 5_000
 
 export interface HeldSockets {
-  /** Published addresses of the servers, which are put on lo. */
+  /** VIPs of the servers, which are put on lo. */
   addresses: string[]
   release(): Promise<void>
 }

@@ -28,7 +28,7 @@ export function withAllFeatures(services: number): Required<Pick<Snapshot, 'serv
     access: [{ allow: ['8.0.0.0/7'], deny: hosts(1_023) }],
     bans: hosts(10_000),
     tables: Array.from({ length: Math.min(services, TABLES_MAX) }, () =>
-      tableOf({ affinity: true, fallback: new Uint16Array(16_381).fill(B) }),
+      tableOf({ affinity: true, hashTable: new Uint16Array(16_381).fill(B) }),
     ),
   }
 }

@@ -25,13 +25,13 @@ export interface TopicExamples {
 }
 
 const CLIENT = parseIpv4('10.9.0.9')
-const FLOW: HandedFlow = { client: CLIENT, clientPort: 40_000, publishedPort: 80, state: 1 }
+const FLOW: HandedFlow = { client: CLIENT, clientPort: 40_000, servicePort: 80, state: 1 }
 
 /** @param published an address of the cluster, which the questions are about */
-export function topicExamples(published: string): TopicExamples[] {
-  const address = parseIpv4(published)
+export function topicExamples(vip: string): TopicExamples[] {
+  const address = parseIpv4(vip)
   const pages = [
-    encodePage({ word: 'ends', address, list: 1, next: 2, flows: [FLOW, { ...FLOW, publishedPort: 443 }] }),
+    encodePage({ word: 'ends', address, list: 1, next: 2, flows: [FLOW, { ...FLOW, servicePort: 443 }] }),
     encodePage({ word: 'rewritten', address, list: 1, next: 2, flows: [{ ...FLOW, destination: 'b' }] }),
   ]
   return [
@@ -63,13 +63,13 @@ export function topicExamples(published: string): TopicExamples[] {
         clusterQuery.encodeClusterQueryRequest('flows', { limit: '1000', sort: 'seen' }),
         clusterQuery.encodeClusterQueryRequest('flows', { client: '10.9.0.0/16', limit: '1000' }),
         clusterQuery.encodeClusterQueryRequest('history', {}),
-        clusterQuery.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: `${published}:80` }),
+        clusterQuery.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: `${vip}:80` }),
       ],
       answers: [Buffer.from('{}'), Buffer.from('[]')],
     },
     {
       topic: TOPIC_RELEASE,
-      questions: [packValue({ address: published, epoch: 4 })],
+      questions: [packValue({ address: vip, epoch: 4 })],
       answers: [packValue({ stopped: true }), packValue({ stopped: false, why: 'so' })],
     },
     {

@@ -40,7 +40,7 @@ export function violationsOf(history: History): Violation[] {
     ignoredDrains,
     hiddenFailures,
     falseAlarms,
-    lastingAlarms,
+    persistentAlarms,
     missedResets,
     splitSessions,
     excessMoves,
@@ -191,7 +191,7 @@ function isDisturbed({ backend, startedMs, endedMs }: Attempt): boolean {
 }
 
 /** 3. No warning remains after planned work. */
-function* lastingAlarms(history: History): Generator<Violation> {
+function* persistentAlarms(history: History): Generator<Violation> {
   const last = history.changes.at(-1)
   if (last?.active.length !== 0 || history.allowances.values().some(({ isPlanned }) => isPlanned !== true)) return
   for (const alarm of history.alarms.filter(({ atMs }) => atMs >= last.atMs + SHOWN_WITHIN_MS)) {

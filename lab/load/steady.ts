@@ -427,7 +427,7 @@ export interface SteadyOpened {
   kind: SteadyKind
   /** Port of the client; with `address` it names the flow. */
   port: number
-  /** Published address. */
+  /** VIP. */
   address: string
   /** Host that serves the connection. */
   host: string

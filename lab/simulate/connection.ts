@@ -88,17 +88,17 @@ export class End implements PeerConnection {
     this.#pipe.send({ type: 'open' })
   }
 
-  send(lane: Channel, frame: Uint8Array): boolean {
-    if (lane === 'ask' && this.#open && this.other.#owner.older) return this.#beToldUnsupported(lane)
+  send(channel: Channel, frame: Uint8Array): boolean {
+    if (channel === 'ask' && this.#open && this.other.#owner.older) return this.#beToldUnsupported(channel)
     // A copy: the sender may use its buffer again.
-    return this.#open && this.#pipe.send({ type: 'frame', lane, frame: this.#fabric.frames.copyOf(frame) })
+    return this.#open && this.#pipe.send({ type: 'frame', channel, frame: this.#fabric.frames.copyOf(frame) })
   }
 
-  #beToldUnsupported(lane: Channel): true {
+  #beToldUnsupported(channel: Channel): true {
     const { clock } = this.#fabric
     const { loop, handlers } = this.#owner
     const tell = (): void => {
-      if (!this.#given) handlers.unsupported(this, lane)
+      if (!this.#given) handlers.unsupported(this, channel)
     }
     clock.at(clock.now(), () => loop.input(tell))
     return true
@@ -140,7 +140,7 @@ export class End implements PeerConnection {
     if (parcel.type !== 'frame') return
     const { loop, handlers } = this.#owner
     loop.input(() => {
-      if (!this.#given) handlers.frame(this, parcel.lane, parcel.frame)
+      if (!this.#given) handlers.frame(this, parcel.channel, parcel.frame)
       // A second copy of a datagram may be under way.
       if (this.#fabric.model === 'streams') this.#fabric.frames.giveBack(parcel.frame)
     })
@@ -184,7 +184,7 @@ export class End implements PeerConnection {
   }
 }
 
-type Parcel = { type: 'open' } | { type: 'frame'; lane: Channel; frame: Uint8Array } | { type: 'fin' }
+type Parcel = { type: 'open' } | { type: 'frame'; channel: Channel; frame: Uint8Array } | { type: 'fin' }
 
 interface Pipe {
   /** Sends a parcel. False: the lane is full. */
@@ -210,7 +210,7 @@ const RETRANSMIT_MAX_MS = 120_000
 /** Most retransmissions of one frame. At a loss of 1 this is for ever. */
 const RETRANSMITS_MAX = 16
 /** Bytes that a lane takes while the peer acknowledges nothing. */
-const LANE_BYTES_MAX = 262_144
+const CHANNEL_BYTES_MAX = 262_144
 
 interface Waiting {
   parcel: Parcel
@@ -237,8 +237,8 @@ class StreamPipe implements Pipe {
   send(parcel: Parcel): boolean {
     const { clock, conditions, traffic, from, to } = this.#parts
     if (parcel.type === 'frame') {
-      if (this.#queuedBytes[parcel.lane] >= LANE_BYTES_MAX) return false
-      this.#queuedBytes[parcel.lane] += parcel.frame.length
+      if (this.#queuedBytes[parcel.channel] >= CHANNEL_BYTES_MAX) return false
+      this.#queuedBytes[parcel.channel] += parcel.frame.length
     }
     let readyMs = clock.now() + conditions.delayMs(from, to)
     this.#lastOnWireMs = Math.max(this.#lastOnWireMs, readyMs)
@@ -284,7 +284,7 @@ class StreamPipe implements Pipe {
       this.#tries = 0
       this.#queue.shift()
       if (parcel.type === 'frame') {
-        this.#queuedBytes[parcel.lane] -= parcel.frame.length
+        this.#queuedBytes[parcel.channel] -= parcel.frame.length
         traffic.received(from, to, parcel.frame.length)
       }
       arrive(parcel)

@@ -30,7 +30,7 @@ const PACE: TablePace = { everyMs: 100, flows: 0, atMostMs: 100 }
  */
 const PACE_LARGE: TablePace = { everyMs: 500, flows: 256, atMostMs: 10_000 }
 
-/** Slots of the fallback table, which plays no part here: a prime, as small as can be. */
+/** Slots of the hash table, which plays no part here: a prime, as small as can be. */
 const UNUSED_MAGLEV_SLOTS = 101
 
 export function paceFor(members: number): TablePace {
@@ -107,7 +107,7 @@ export class RoutingTables {
     let known = this.#hosts.get(host)
     if (known === undefined) {
       known = {
-        table: { localLimit: Infinity, ring: [], stateless: false, fallback: [] },
+        table: { localLimit: Infinity, ring: [], stateless: false, hashTable: [] },
         madeAtMs: -Infinity,
         version: -1,
         uses: 0,

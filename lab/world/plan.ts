@@ -108,7 +108,7 @@ function randomSite(random: Random): SiteSpec {
     dns: mode === 'node-ip' && random() < 0.6,
     delivery,
     moves: hooks ? { moveMs: 300 } : moves,
-    hasLastingClients: random() < 0.7,
+    hasLongLivedClients: random() < 0.7,
   }
 }
 

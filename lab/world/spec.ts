@@ -35,7 +35,7 @@ export interface SiteSpec {
   /** Whether the API confirms a move before it takes effect, as AWS does. */
   confirmsEarly: boolean
   /** Whether some connections last for the whole run, so that no drain completes. */
-  hasLastingClients: boolean
+  hasLongLivedClients: boolean
   /** One-way delay of a LAN. Default: 0.1 ms. */
   lanMs?: number
   /** Replaces top-level configuration keys, by node name. */
@@ -57,7 +57,7 @@ export const DEFAULT_SITE: SiteSpec = {
   delivery: 'routed',
   moves: { moveMs: 2_000 },
   confirmsEarly: false,
-  hasLastingClients: true,
+  hasLongLivedClients: true,
 }
 
 export interface NodeSpec {

@@ -326,7 +326,7 @@ export class ControlPlane {
       this.#membership.version() === last.version &&
       (last.isCalm || this.#areFailuresHandled(last, nowMs)) &&
       (last.nowMs >= this.#learnsUntilMs || nowMs < this.#learnsUntilMs) &&
-      !last.unsure &&
+      !last.isStale &&
       !this.#isStale(nowMs) &&
       (this.#membership.lastExchangeAgeMs() < EXCHANGE_AGE_MS_MAX || (this.#pace.isStable(nowMs) && isAlone(last))) &&
       this.#wanted === last.wanted &&
@@ -387,10 +387,10 @@ export class ControlPlane {
 
   #facts(datapath: RoundFacts['engine'], nowMs: number): RoundFacts {
     if (this.#hasStalled(nowMs)) this.#staleUntilMs = nowMs + STALE_MS_MIN
-    const stale = this.#isStale(nowMs)
+    const isStale = this.#isStale(nowMs)
     // While this node is stalled or cut off, peers may take its VIPs and forward flow misses to its kernel.
     const mayLookDead =
-      stale || (this.#claims.claims.length > 0 && this.#membership.lastExchangeAgeMs() > SUSPICION_MIN_MS / 2)
+      isStale || (this.#claims.claims.length > 0 && this.#membership.lastExchangeAgeMs() > SUSPICION_MIN_MS / 2)
     if (this.#mayLookDead && !mayLookDead) this.#guessesUntilMs = Math.max(this.#guessesUntilMs, nowMs + GUESSES_MS)
     this.#mayLookDead = mayLookDead
     return {
@@ -399,7 +399,7 @@ export class ControlPlane {
       // round then sees a new version.
       version: this.#membership.version(),
       members: this.#membership.members(),
-      unsure: stale,
+      isStale,
       lastExchangeAgeMs: this.#membership.lastExchangeAgeMs(),
       engine: datapath,
       config: this.record.config,

@@ -48,7 +48,7 @@ export interface HostFollowerOptions {
     readonly clusterState: Pick<ClusterState, 'plan' | 'wanted' | 'announced' | 'addresses'>
   }
   membership: Pick<Membership, 'members' | 'version'>
-  decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setPublished'>
+  decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setVips'>
   /** UDP tunnels; absent if tunnels use IPIP. */
   udp?: Pick<UdpTunnels, 'attach' | 'isMissing' | 'setMembers'> | undefined
   routed?: Pick<RoutedFollower, 'follow'>
@@ -217,7 +217,7 @@ export class HostFollower {
     const clear = this.#encrypts ? peers.filter(({ encryption }) => encryption === undefined) : peers
     try {
       this.#decap.setMembers(addressesOf(peers), addressesOf(clear))
-      this.#decap.setPublished([...vips])
+      this.#decap.setVips([...vips])
       this.#udp?.setMembers(tunnelPortsOf(clear))
       if (this.#isUnattached) {
         const links = interfaces.filter(({ isWgIngress }) => isWgIngress !== true)

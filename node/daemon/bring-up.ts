@@ -184,7 +184,7 @@ export class BringUp {
     const udp = tunnels === 'udp' ? forwarding.udpTunnels({ own, port: gossip.port }) : undefined
     const restored = restoredAddress(reloader.config)
     const decap = forwarding.fallbackDecap(
-      restored === undefined ? undefined : { published: restored, services: reloader.services.current.table.all },
+      restored === undefined ? undefined : { vip: restored, services: reloader.services.current.table.all },
       parts.delivery !== undefined,
     )
     const encrypts = mesh !== undefined
@@ -246,7 +246,7 @@ export class BringUp {
     const self = control.clusterState.self.index
     const flows: FlowSelection = {
       active: true,
-      matches: ({ published, destination }, i) => aliases.has(published[i]!) && destination[i] !== self,
+      matches: ({ vip, destination }, i) => aliases.has(vip[i]!) && destination[i] !== self,
     }
     // The control loop has stopped, and the datapath sends no RSTs without a lease.
     const lease = setInterval(() => control.published.renew(this.#nowMs()), LOAD_SAMPLE_MS)

@@ -12,6 +12,7 @@ import { UntrustedFile } from '../../system/files/stored-file.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { removeSessionFile } from '../features/flows/sync/session-file.ts'
 import type { Files } from '../host/files.ts'
+import { fromFileNames, toFileNames } from './datapath-format.ts'
 
 const FILE = 'datapath.bin'
 /** File format version. Increment it on every incompatible change. */
@@ -41,9 +42,9 @@ export async function exportAll(datapath: Pick<FlowAccess, 'exportFlows'>, nowMs
   const pages: HandoffFlows[] = []
   for (let from = 0; from >= 0;) {
     const page = await datapath.exportFlows({ filter: {}, from, limit: PAGE_FLOWS })
-    const { protocol, client, published, ports, state, destination, generation, ids, udpTimes } = page
+    const { protocol, client, vip, ports, state, destination, generation, ids, udpTimes } = page
     if (client.length > 0) {
-      const flows = { protocol, client, published, ports, state, destination, generation }
+      const flows = { protocol, client, vip, ports, state, destination, generation }
       pages.push({ word: 'rewriter', sinceMs: nowMs, ...flows, ...(ids && { ids }), ...(udpTimes && { udpTimes }) })
     }
     from = page.next
@@ -60,7 +61,7 @@ export function saveDatapath(
 ): void {
   const path = join(directory, FILE)
   const stored: Stored = { ...left, format: FORMAT, bootId, untilMs }
-  files.write(path, serialize(stored), { mode: 0o600 })
+  files.write(path, serialize(toFileNames(stored)), { mode: 0o600 })
 }
 
 /** Removes the file, and the UDP sessions of a crashed daemon. Called when all host changes are reverted. */
@@ -82,7 +83,7 @@ export function takeDatapath(
   const path = join(directory, FILE)
   let isTrusted = true
   try {
-    const stored = deserialize(files.read(path, BYTES_MAX)) as Stored
+    const stored = fromFileNames(deserialize(files.read(path, BYTES_MAX))) as Stored
     const isOurs = stored.format === FORMAT && stored.bootId === bootId
     return isOurs && nowMs < stored.untilMs ? stored : undefined
   } catch (error) {

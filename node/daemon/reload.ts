@@ -27,7 +27,7 @@ import type { HostDatapath } from '../host/forwarding.ts'
 import type { Host } from '../host/host.ts'
 import { ServiceStore } from '../state/services/store.ts'
 import { ServiceTable, serviceTableOf } from '../state/services/table.ts'
-import { isAnnouncedElsewhere, isPublishedElsewhere, retiredVips } from '../state/successors.ts'
+import { isAnnouncedElsewhere, isListedElsewhere, retiredVips } from '../state/successors.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import { errorLines, problemsOf, sentenceOf, type Problem } from '../base/errors.ts'
 import type { RecordedEvent } from '../base/event-log.ts'
@@ -379,7 +379,7 @@ export class Reloader {
       const at = (address: string): number =>
         isAnnouncedElsewhere(parts.control.clusterState, address) ? Infinity : here.at(address)
       const live = { ...here, at }
-      const elsewhere = (address: string): boolean => isPublishedElsewhere(parts.control.clusterState, address)
+      const elsewhere = (address: string): boolean => isListedElsewhere(parts.control.clusterState, address)
       const nowMs = this.#host.clock.boottimeMs()
       await parts
         .endExpired(() => this.#withdrawals.expired(elsewhere, nowMs))

@@ -268,14 +268,14 @@ function stateFollower(parts: RoundsParts): () => void {
   const { control, cluster, mesh, privateNetwork, handoff, names, resets, follower, interfaces, eventLog } = parts
   const members = (): Member[] => cluster.membership.members()
   let followed: ClusterState | undefined
-  let { unsure: wasStale } = control.clusterState
+  let { isStale: wasStale } = control.clusterState
   return () => {
     const { clusterState } = control
     // DNS updates have deadlines of their own.
     names.tick(clusterState)
     if (clusterState === followed) return
     followed = clusterState
-    const { version, wanted, unsure: isStale, nowMs } = clusterState
+    const { version, wanted, isStale, nowMs } = clusterState
     if (isStale !== wasStale) {
       const why = isStale
         ? 'process stalled; cluster state may be stale'

@@ -142,8 +142,8 @@ export async function endWithdrawn(
     const flows: FlowSelection = {
       active: true,
       created: { fromMs, toMs: Infinity },
-      matches: ({ published, ports, destination }, i) =>
-        (destination[i] === self.index ? sockets : scope).has(published[i]!, ports[i]! & 0xffff),
+      matches: ({ vip, ports, destination }, i) =>
+        (destination[i] === self.index ? sockets : scope).has(vip[i]!, ports[i]! & 0xffff),
     }
     return endConnections({ sockets, flows })
   }

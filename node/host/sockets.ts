@@ -21,7 +21,7 @@ export interface LocalClient {
   client: number
   /** The client's address after the host's own NAT. */
   source: number
-  published: number
+  vip: number
   /** In the flow table's format. */
   ports: number
   isEstablished: boolean

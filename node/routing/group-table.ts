@@ -78,11 +78,11 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const settings = {
     ...inputs.settings,
     name: group.policy ?? inputs.settings.name,
-    hasSmallFallback: group.isSelective && !inputs.hasAnycast,
+    hasSmallHashTable: group.isSelective && !inputs.hasAnycast,
     previous: before?.result,
   }
   const result = servicePolicy(view, settings, inputs.seed)
-  const { ring, fallback, settled, fixed, ...options } = result
+  const { ring, hashTable, settled, fixed, ...options } = result
   // UDP sessions and sticky clients leave a hung server only for a healthy one.
   const avoidsHung =
     view.members.some(({ isHung }) => isHung) &&
@@ -96,13 +96,13 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const table: SnapshotTable = {
     ...options,
     ...(view.isRemote && { isRemote: true }),
-    ...(sendsLocalClients(view, settings, refusing, fallback) && {
+    ...(sendsLocalClients(view, settings, refusing, hashTable) && {
       sendsLocalClients: true,
       ...(view.members.some(({ self, health }) => self && health !== 'healthy') && { sendsLocalSessions: true }),
     }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
     ring: slotsOf(ring, known?.ring),
-    fallback: slotsOf(fallback, known?.fallback),
+    hashTable: slotsOf(hashTable, known?.hashTable),
     ...(settled !== undefined && { settled: slotsOf(settled, known?.settled) }),
     ...(fixed !== undefined && { fixed: slotsOf(fixed, known?.fixed) }),
     ...(refusing.length > 0 && { refusing: slotsOf(refusing, known?.refusing) }),

@@ -29,7 +29,7 @@ export interface RoutedInputs {
 
 interface Address extends RoutedAddress {
   /** The service address in the cluster state, which for a node IP is its alias address. */
-  published: string
+  vip: string
   /** Whether every connection goes to the VIP's owner, because this node is still starting. */
   awaitsStart: boolean
 }
@@ -86,10 +86,10 @@ function addressesOf({ cluster, isStarting }: RoutedInputs): Address[] {
         ? receiver?.self === false
         : !announced.includes(address) && !plan.anycast?.includes(address)
       const [owner, awaitsStart] = [isElsewhere ? 'other' : 'self', isStarting && isElsewhere] as const
-      return { address, published: address, interface: interfaceOf(address), owner, awaitsStart }
+      return { address, vip: address, interface: interfaceOf(address), owner, awaitsStart }
     })
   const nodeIps = arrivingNodeIps(config).map(({ address, inner }): Address => {
-    return { address, published: inner, interface: interfaceOf(address), owner: 'node-ip', awaitsStart: false }
+    return { address, vip: inner, interface: interfaceOf(address), owner: 'node-ip', awaitsStart: false }
   })
   return [...vips, ...nodeIps]
 }
@@ -108,7 +108,7 @@ function rulesOf(
   }))
 }
 
-function decide(state: ServiceState, { published, awaitsStart }: Address, inputs: RoutedInputs): Decision {
+function decide(state: ServiceState, { vip, awaitsStart }: Address, inputs: RoutedInputs): Decision {
   const { cluster, routing } = inputs
   const { service } = state
   const { protocol } = service
@@ -117,12 +117,12 @@ function decide(state: ServiceState, { published, awaitsStart }: Address, inputs
   // Without `localClients`, the local server keeps the clients that it may serve.
   if (!placesAll && !needsEnforcement(service)) return { action: 'stay' }
   const { byVip, table, ipv6Table } = routing.tablesOf(service.name)
-  const { index } = byVip.get(published) ?? (isIpv6Text(published) ? ipv6Table : table)
+  const { index } = byVip.get(vip) ?? (isIpv6Text(vip) ? ipv6Table : table)
   const { sendsLocalClients, isRemote } = routing.tables[index]!
-  const { backends } = groupAt(state, published)
+  const { backends } = groupAt(state, vip)
   const health = backends.get(cluster.self.index)?.health
   const closed = failsClosed(service) && { failsClosed: true as const }
-  const isShut = inputs.shut[isIpv6Text(published) ? 'ipv6' : 'ipv4'].includes(service.name)
+  const isShut = inputs.shut[isIpv6Text(vip) ? 'ipv6' : 'ipv4'].includes(service.name)
   if (awaitsStart || (placesAll ? sendsLocalClients : isRemote) || isShut) {
     const isStale = protocol === 'udp' && (isRemote === true || isShut || health !== 'healthy')
     return { action: needsEnforcement(service) ? 'leave' : 'try-peer', ...closed, ...(isStale && { stale: 'staying' }) }
@@ -133,10 +133,10 @@ function decide(state: ServiceState, { published, awaitsStart }: Address, inputs
     )
   // The probe for the source address costs a packet, which a UDP client may not repeat.
   const needsSource = protocol === 'tcp' || (targetPort !== undefined && service.allow !== undefined)
-  const isAnchored = inputs.anchored.some(({ name, address }) => name === service.name && address === published)
+  const isAnchored = inputs.anchored.some(({ name, address }) => name === service.name && address === vip)
   return {
     action: 'stay',
-    ...(isAnchored && { anchor: cluster.config.floatingIps!.anchors![published]! }),
+    ...(isAnchored && { anchor: cluster.config.floatingIps!.anchors![vip]! }),
     ...closed,
     ...(targetPort !== undefined && { targetPort }),
     ...(needsSource && (placesAll ? hasGate(service) : targetPort !== undefined) && { isMasqueraded: true }),

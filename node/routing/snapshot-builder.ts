@@ -26,7 +26,7 @@ export function buildCluster(
   flowMissesOf: FlowMissesOf,
   uncheckedReboots: readonly string[] = [],
 ): SnapshotCluster {
-  const { known, addresses, config, claims, unsure: stale, wireguard } = clusterState
+  const { known, addresses, config, claims, isStale, wireguard } = clusterState
   const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
   const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
   const probed = new Set(probedAt(known).values())
@@ -37,7 +37,7 @@ export function buildCluster(
   const stopped = known
     .filter(({ member }) => hasStopped(member))
     .map(({ index, generation, firstGeneration }) => ({ index, generation, firstGeneration }))
-  const announced = new Set(stale ? [] : clusterState.announced)
+  const announced = new Set(isStale ? [] : clusterState.announced)
   const indices = new Map(known.map(({ id, index }) => [id, index]))
   const clientsMacOf = clientsMacFinder(clusterState)
   const restores = restoredAddress(config)
@@ -45,16 +45,16 @@ export function buildCluster(
     self: clusterState.self.index,
     members,
     ...(stopped.length > 0 && { stopped }),
-    addresses: addresses.map((published): SnapshotAddress => ({
-      ...numberOf(published),
-      ...roleOf(announced.has(published.address), indices.get(claims.formers.get(published.address) ?? '')),
-      ...(published.isAnycast && { isAnycast: true as const }),
-      ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
-      ...(published.isFloatingIp && floatingIpFieldsOf(published, indices, elsewhereMsOf(published, clusterState))),
-      ...(isClaimed(published) && announcedOn(published, clusterState)),
-      ...(isClaimed(published) && clientsMacOf(published)),
-      ...aliasFieldsOf(published, clusterState, indices),
-      flowMisses: flowMissesOf(published.address),
+    addresses: addresses.map((vip): SnapshotAddress => ({
+      ...numberOf(vip),
+      ...roleOf(announced.has(vip.address), indices.get(claims.formers.get(vip.address) ?? '')),
+      ...(vip.isAnycast && { isAnycast: true as const }),
+      ...(!isClaimed(vip) && vip.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
+      ...(vip.isFloatingIp && floatingIpFieldsOf(vip, indices, elsewhereMsOf(vip, clusterState))),
+      ...(isClaimed(vip) && announcedOn(vip, clusterState)),
+      ...(isClaimed(vip) && clientsMacOf(vip)),
+      ...aliasFieldsOf(vip, clusterState, indices),
+      flowMisses: flowMissesOf(vip.address),
     })),
     ...(isStarting(clusterState) && { isStarting: true as const }),
     ...(claims.isPassive && { isPassive: true as const }),
@@ -125,13 +125,13 @@ function floatingIpFieldsOf(
   indices: ReadonlyMap<string, number>,
   elsewhereMs: number | undefined,
 ): Partial<SnapshotAddress> {
-  const home = row.receiver?.self === false ? indices.get(row.receiver.record.id) : undefined
+  const entryNode = row.receiver?.self === false ? indices.get(row.receiver.record.id) : undefined
   return {
     isFloatingIp: true,
     ...(elsewhereMs !== undefined && { elsewhereMs }),
     ...(row.vipOwners.some(({ self }) => self) && { role: 'announcer' as const }),
     ...(isFloatingIpHere(row) && { isRouted: true as const }),
-    ...(home !== undefined && { home }),
+    ...(entryNode !== undefined && { entryNode }),
   }
 }
 
@@ -143,13 +143,13 @@ function aliasFieldsOf(
   vip: Vip,
   { config, own: { isLeaving } }: ClusterState,
   indices: ReadonlyMap<string, number>,
-): Pick<SnapshotAddress, 'own' | 'home' | 'isClosing'> {
+): Pick<SnapshotAddress, 'own' | 'entryNode' | 'isClosing'> {
   const { own } = vip
-  const home = entryNodeOf(vip)
-  if (own === undefined || home === undefined) return {}
-  if (!home.self) {
-    const index = indices.get(home.record.id)
-    return index === undefined ? {} : { home: index }
+  const entryNode = entryNodeOf(vip)
+  if (own === undefined || entryNode === undefined) return {}
+  if (!entryNode.self) {
+    const index = indices.get(entryNode.record.id)
+    return index === undefined ? {} : { entryNode: index }
   }
   const ipv6 = parseIpv6(own)
   // Behind 1:1 NAT, arriving packets carry the local node IP instead of the address that peers use.
@@ -163,12 +163,12 @@ function aliasFieldsOf(
 /** Cache of parsed service addresses, which rarely change between snapshots. */
 const numbers = new WeakMap<Vip, Pick<SnapshotAddress, 'address' | 'ipv6'>>()
 
-function numberOf(published: Vip): Pick<SnapshotAddress, 'address' | 'ipv6'> {
-  const known = numbers.get(published)
+function numberOf(vip: Vip): Pick<SnapshotAddress, 'address' | 'ipv6'> {
+  const known = numbers.get(vip)
   if (known !== undefined) return known
-  const ipv6 = parseIpv6(published.address)
-  const made = { address: ipNumber(published.address), ...(ipv6 !== undefined && { ipv6 }) }
-  numbers.set(published, made)
+  const ipv6 = parseIpv6(vip.address)
+  const made = { address: ipNumber(vip.address), ...(ipv6 !== undefined && { ipv6 }) }
+  numbers.set(vip, made)
   return made
 }
 
@@ -201,10 +201,10 @@ function snapshotMember(
   isProbed: boolean,
   { config, routers, links, wireguard }: ClusterState,
 ): SnapshotMember | undefined {
-  const { member, ways, mode, probe } = known
+  const { member, allowedPaths, mode, probe } = known
   if (mode === undefined) return undefined
   const { record } = member
-  const { link } = ways
+  const { link } = allowedPaths
   const isRouter = member.metAt !== undefined && routers.addresses.has(member.metAt)
   const isOwn = ({ mac }: Attachment): boolean => isRouter || !routers.macs.has(mac)
   return {
@@ -225,7 +225,9 @@ function snapshotMember(
     ...(wireguard !== undefined && record.encryption !== undefined
       ? { encrypted: true as const }
       : tunnelPortOf(config, record)),
-    ...(probe === undefined || !isProbed ? {} : { probe: snapshotProbe(ways, parseIpv4(probe), member.status) }),
+    ...(probe === undefined || !isProbed
+      ? {}
+      : { probe: snapshotProbe(allowedPaths, parseIpv4(probe), member.status) }),
   }
 }
 

@@ -98,7 +98,7 @@ export class SnapshotPublisher {
   /** Publishes a snapshot of the cluster state to the datapath. If the snapshot is unchanged, only renews the lease. */
   publish(clusterState: ClusterState, concluded: Concluded): void {
     const { routing, snapshot: last } = this
-    const { services, ejections, unsure, nowMs } = clusterState
+    const { services, ejections, isStale, nowMs } = clusterState
     const { slots } = concluded
     this.flowMissVersion = concluded.flowMissVersion
     const inputs = this.#inputsOf(clusterState)
@@ -110,7 +110,7 @@ export class SnapshotPublisher {
       frontendsOf(services.table, (name) => routing.tablesOf(name), slots),
     )
     const pinned = this.#options.pins?.apply(clusterState, routing) ?? routing.tables
-    const tables = unsure ? this.#staleTables.get([pinned], () => pinned.map(keepingLocal)) : pinned
+    const tables = isStale ? this.#staleTables.get([pinned], () => pinned.map(keepingLocal)) : pinned
     const bans = this.#bans
     const nodeSources =
       frontends.access &&
@@ -154,14 +154,14 @@ export class SnapshotPublisher {
 
   #clusterOf(clusterState: ClusterState, concluded: Concluded): SnapshotCluster {
     const { hostsVersion, flowMissVersion, flowMissesOf, uncheckedReboots, localUdpUntilMs } = concluded
-    const { membershipState, services, unsure, guessesUntilMs, isAwaiting, wireguard, own, engine } = clusterState
+    const { membershipState, services, isStale, guessesUntilMs, isAwaiting, wireguard, own, engine } = clusterState
     const versions = [engine.paths?.version, hostsVersion, flowMissVersion, uncheckedReboots?.join(), localUdpUntilMs]
     const floatingIps = clusterState.addresses.filter(({ isFloatingIp }) => isFloatingIp)
     const madeOf = [
       floatingIps.map((row) => elsewhereMsOf(row, clusterState)).join(),
       membershipState,
       services.servers,
-      unsure,
+      isStale,
       guessesUntilMs,
       isAwaiting,
       wireguard,

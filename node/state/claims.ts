@@ -20,7 +20,7 @@ import { NO_MAC } from '../../system/ip/bytes.ts'
  * Maximum number of service addresses per cluster, limited by the host setup and the member record. `fairShare` chooses
  * which to keep.
  */
-export const PUBLISHED_MAX = 1_024
+export const CLUSTER_VIPS_MAX = 1_024
 
 /** Keyed hash of an address and a node id, as an unsigned integer. */
 export type Rendezvous = (address: string, id: string) => number
@@ -140,14 +140,15 @@ export function keeps({ record }: Member, address: string): boolean {
  * @param retained a node that comes before the preferred owners
  */
 export function successors(
-  { address, homes, missingSegment }: Vip,
+  { address, preferredOwners, missingSegment }: Vip,
   segments: ReadonlySet<string>,
   members: readonly Member[],
   rendezvous: Rendezvous,
   withDraining = false,
   retained?: Member,
 ): Member[] {
-  const isPreferredOwner = ({ record }: Member): boolean => homes.some((preferred) => preferred.record.id === record.id)
+  const isPreferredOwner = ({ record }: Member): boolean =>
+    preferredOwners.some((preferred) => preferred.record.id === record.id)
   const candidates = members
     .filter((member) => isCandidate(member, address) && (withDraining || !member.record.draining))
     .filter(
@@ -164,7 +165,7 @@ export function successors(
  * @param but node to leave out
  */
 export function isNearFront(
-  { address, homes }: Vip,
+  { address, preferredOwners }: Vip,
   segment: string,
   members: readonly Member[],
   rendezvous: Rendezvous,
@@ -176,7 +177,7 @@ export function isNearFront(
     member.record.attachments.some((attachment) => attachment.segment === segment) &&
     isCandidate(member, address)
   const preference = ({ record }: Member): number =>
-    Number(homes.some((preferred) => preferred.record.id === record.id))
+    Number(preferredOwners.some((preferred) => preferred.record.id === record.id))
   return (
     aheadOfSelf(address, members, rendezvous, preference)
       .filter(isOther)
@@ -189,9 +190,12 @@ export function isNearFront(
  * Returns the segments on which a VIP can be announced: those of its preferred owners or, if it has none, of its
  * current owner.
  */
-export function segmentsFor({ address, homes, missingSegment }: Vip, holder: Member | undefined): Set<string> {
+export function segmentsFor(
+  { address, preferredOwners, missingSegment }: Vip,
+  holder: Member | undefined,
+): Set<string> {
   if (missingSegment !== undefined) return new Set([missingSegment])
-  const owners = homes.length > 0 || holder === undefined ? homes : [holder]
+  const owners = preferredOwners.length > 0 || holder === undefined ? preferredOwners : [holder]
   return new Set(owners.flatMap(({ record }) => segmentOf(address, record.attachments) ?? []))
 }
 
@@ -199,14 +203,14 @@ export function segmentsFor({ address, homes, missingSegment }: Vip, holder: Mem
  * Returns the service addresses that a peer announces or could take over. Peers that are restarting, draining or dead
  * are included, because they may take over later.
  */
-export function sharedAddresses(published: readonly Vip[], members: readonly Member[]): string[] {
+export function sharedAddresses(vips: readonly Vip[], members: readonly Member[]): string[] {
   const self = members.find((member) => member.self)
   const others = members.filter(({ self: isSelf, status }) => !isSelf && status !== 'left')
   const reached = new Set(others.flatMap(({ record }) => record.attachments.map(({ segment }) => segment)))
-  return published
+  return vips
     .filter((one) =>
       !isClaimed(one)
-        ? one.homes.some((preferred) => others.some(({ record }) => record.id === preferred.record.id))
+        ? one.preferredOwners.some((preferred) => others.some(({ record }) => record.id === preferred.record.id))
         : [...segmentsFor(one, self)].some((segment) => reached.has(segment)),
     )
     .map(({ address }) => address)
@@ -219,7 +223,7 @@ export interface Vip {
    * answers ARP for it.
    */
   isAnycast?: true
-  /** Set if a provider's API moves the address. `homes` then lists all nodes that serve it, and none is preferred. */
+  /** Set if a provider's API moves the address. `preferredOwners` then lists all nodes that serve it, as equals. */
   isFloatingIp?: true
   /** If `address` is an alias address: the node IP that it represents, to which clients connect. */
   own?: string
@@ -229,12 +233,12 @@ export interface Vip {
    * owner was removed from the membership or no longer has the VIP configured. The old id of a reinstalled host is
    * omitted if its successor has the address configured.
    */
-  homes: Member[]
+  preferredOwners: Member[]
   /** The segment of a floating VIP whose preferred owner has no interface in its subnet. */
   missingSegment?: string
 }
 
-export interface PublishedView {
+export interface VipView {
   addresses: Vip[]
   /** Warnings about configured addresses that are rejected. */
   refused: string[]
@@ -255,12 +259,12 @@ export interface PublishedView {
  * rejection, so that a peer with a wrong node IP cannot disable a VIP.
  * @param absent gossip endpoints (see `memberEndpoint`) at which the advertising peer could not be reached
  */
-export function publishedView(
+export function vipView(
   members: readonly Member[],
   ranges: readonly IpBlock[],
   gateways: ReadonlySet<string>,
   absent: ReadonlySet<string> = new Set(),
-): PublishedView {
+): VipView {
   const ownRecord = members.find(({ self }) => self)?.record
   const accepted = new Set(ownRecord?.accepts)
   const nodeAddresses = new Map(
@@ -292,11 +296,11 @@ export function publishedView(
     listed.delete(address)
     for (const member of members) if (floatingIpOf(member.record, address)) list(listed, address, member, 0, true)
   }
-  const homes = new Set(listed.keys())
+  const withOwner = new Set(listed.keys())
   for (const member of members.filter(present)) {
     let place = member.record.homes.length
     for (const { address } of member.record.announces) {
-      if (homes.has(address) || rejectionReason(address, ranges, nodeAddresses, gateways) !== undefined) continue
+      if (withOwner.has(address) || rejectionReason(address, ranges, nodeAddresses, gateways) !== undefined) continue
       list(listed, address, member, place++, false)
     }
   }
@@ -306,11 +310,11 @@ export function publishedView(
   const addresses = kept
     .toSorted(byValue)
     .filter(hasOwnNumber(kept, accepted, refused))
-    .map(({ address, homes: all }) => {
+    .map(({ address, preferredOwners: all }) => {
       const list = withoutReplaced(all)
       const vip = {
         address,
-        homes: list,
+        preferredOwners: list,
         ...(isAnycast(address, list) && { isAnycast: true as const }),
         ...(floatingIps.has(address) && { isFloatingIp: true as const }),
         ...ownOf(address, list),
@@ -330,14 +334,14 @@ export function isClaimed({ isAnycast, isFloatingIp, own }: Pick<Vip, 'isAnycast
  * Returns the node whose IP an alias address represents; undefined for other addresses. After a reinstall, the host's
  * dead former identity has the same alias address.
  */
-export function entryNodeOf({ own, homes }: Pick<Vip, 'own' | 'homes'>): Member | undefined {
+export function entryNodeOf({ own, preferredOwners }: Pick<Vip, 'own' | 'preferredOwners'>): Member | undefined {
   if (own === undefined) return undefined
-  return homes.find(present) ?? homes.toSorted((a, b) => b.statusSinceMs - a.statusSinceMs)[0]
+  return preferredOwners.find(present) ?? preferredOwners.toSorted((a, b) => b.statusSinceMs - a.statusSinceMs)[0]
 }
 
 /** Returns only the floating VIPs. */
-export function floatingVips(published: readonly Vip[]): readonly Vip[] {
-  return published.every(isClaimed) ? published : published.filter(isClaimed)
+export function floatingVips(vips: readonly Vip[]): readonly Vip[] {
+  return vips.every(isClaimed) ? vips : vips.filter(isClaimed)
 }
 
 /**
@@ -348,8 +352,8 @@ export function shownAddress({ address, own }: Pick<Vip, 'address' | 'own'>): st
 }
 
 /** Returns a function that applies `shownAddress` to an address string. */
-export function shownBy(published: readonly Vip[]): (address: string) => string {
-  const own = new Map(published.map((one) => [one.address, shownAddress(one)]))
+export function shownBy(vips: readonly Vip[]): (address: string) => string {
+  const own = new Map(vips.map((one) => [one.address, shownAddress(one)]))
   return (address) => own.get(address) ?? address
 }
 
@@ -377,8 +381,11 @@ function nodeIpRejectionReason({ address, inner }: OwnAddress, { record }: Membe
  * Whether every node that has the address configured uses anycast for it. If any of them announces it by ARP instead,
  * the address needs failover and is treated as a floating VIP.
  */
-function isAnycast(address: string, homes: readonly Member[]): boolean {
-  return homes.length > 0 && homes.every(({ record }) => routesOf(record).some((route) => route.address === address))
+function isAnycast(address: string, preferredOwners: readonly Member[]): boolean {
+  return (
+    preferredOwners.length > 0 &&
+    preferredOwners.every(({ record }) => routesOf(record).some((route) => route.address === address))
+  )
 }
 
 function routesOf({ anycast = [] }: Member['record']): readonly Anycast[] {
@@ -403,10 +410,10 @@ function list(
   isPreferredOwner: boolean,
 ): void {
   const known = listed.get(address)
-  const homes = [...(known?.homes ?? []), ...(isPreferredOwner ? [member] : [])]
+  const preferredOwners = [...(known?.preferredOwners ?? []), ...(isPreferredOwner ? [member] : [])]
   const isFirst = known === undefined || place < known.place
   const first = isFirst ? { place, by: member.record.name } : { place: known.place, by: known.by }
-  listed.set(address, { address, value: parseIp(address)!, homes, ...first })
+  listed.set(address, { address, value: parseIp(address)!, preferredOwners, ...first })
 }
 
 /**
@@ -442,17 +449,17 @@ function byValue(a: Listed, b: Listed): number {
 }
 
 /**
- * Chooses the addresses to keep if the cluster exceeds `PUBLISHED_MAX`. Addresses are taken round-robin: the first
+ * Chooses the addresses to keep if the cluster exceeds `CLUSTER_VIPS_MAX`. Addresses are taken round-robin: the first
  * address of each node, then the second, and so on; ties go to the lowest address. A node with many addresses therefore
  * cannot displace another node's first address.
  */
 function fairShare(all: Listed[]): { kept: Listed[]; beyond: string[] } {
-  if (all.length <= PUBLISHED_MAX) return { kept: all, beyond: [] }
+  if (all.length <= CLUSTER_VIPS_MAX) return { kept: all, beyond: [] }
   const kept = all.toSorted((a, b) => a.place - b.place || byValue(a, b))
   const losses = new Map<string, string[]>()
-  for (const { address, by } of kept.splice(PUBLISHED_MAX)) losses.set(by, [...(losses.get(by) ?? []), address])
+  for (const { address, by } of kept.splice(CLUSTER_VIPS_MAX)) losses.set(by, [...(losses.get(by) ?? []), address])
   const beyond = [...losses].map(([name, addresses]) => {
-    const why = `a cluster can have at most ${PUBLISHED_MAX} addresses, shared fairly among its nodes`
+    const why = `a cluster can have at most ${CLUSTER_VIPS_MAX} addresses, shared fairly among its nodes`
     return `${name} publishes ${someOf(addresses)} above the cluster's limit: rejected (${why})`
   })
   return { kept, beyond }
@@ -478,16 +485,19 @@ export function memberEndpoint({ record: { id, gossipAddress, gossipPort } }: Me
 
 /** Adds this node's VIPs that are omitted from its member record because of an address conflict. */
 export function withWithheld(
-  published: readonly Vip[],
+  vips: readonly Vip[],
   withheld: ReadonlySet<string>,
   members: readonly Member[],
 ): readonly Vip[] {
   const self = members.find((member) => member.self)
-  if (withheld.size === 0 || self === undefined) return published
-  const others = published.filter(({ address }) => !withheld.has(address))
+  if (withheld.size === 0 || self === undefined) return vips
+  const others = vips.filter(({ address }) => !withheld.has(address))
   const ours = [...withheld].map((address) => {
-    const known = published.find((candidate) => candidate.address === address)
-    return { address, homes: [...(known?.homes ?? []).filter((preferred) => !preferred.self), self] }
+    const known = vips.find((candidate) => candidate.address === address)
+    return {
+      address,
+      preferredOwners: [...(known?.preferredOwners ?? []).filter((preferred) => !preferred.self), self],
+    }
   })
   return [...others, ...ours]
 }

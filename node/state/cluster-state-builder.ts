@@ -44,7 +44,7 @@ export interface ClusterStateBuilderOptions {
 export class ClusterStateBuilder {
   readonly #options: ClusterStateBuilderOptions
   readonly #memory: Memory & { index: MemberIndex }
-  #membershipState: { madeOf: readonly unknown[]; ways: number; clusterState: MembershipState } | undefined
+  #membershipState: { madeOf: readonly unknown[]; pathsVersion: number; clusterState: MembershipState } | undefined
   #plan: { madeOf: readonly unknown[]; plan: HostPlan } | undefined
   /** Whether there may be anycast routes to withdraw. */
   #hadAnycast: boolean
@@ -93,16 +93,16 @@ export class ClusterStateBuilder {
   #membershipStateOf(facts: RoundFacts): MembershipState {
     const { version, config, claims, links, routers, absent, nowMs, members, stored, slowStartMs } = facts
     const madeOf = [version, config, claims, links, routers, absent, stored.table.listsVips, slowStartMs]
-    const ways = facts.engine.paths?.version ?? 0
+    const pathsVersion = facts.engine.paths?.version ?? 0
     const known = this.#membershipState
     const isSame = known !== undefined && isMadeOf(known.madeOf, madeOf)
     // A path change affects this cached state only through the tunnel MTU, which may become too small for IPv6. Path
     // changes are therefore ignored if the cluster has no IPv6 service address.
-    const haveMoved = known?.clusterState.serviceContext.isIpv6 === true && known.ways !== ways
+    const haveMoved = known?.clusterState.serviceContext.isIpv6 === true && known.pathsVersion !== pathsVersion
     if (isSame && !haveMoved) return known.clusterState
     this.#options.leases.note(members, nowMs)
     const { membershipState, changes } = makeMembershipState(facts, this.#memory)
-    this.#membershipState = { madeOf, ways, clusterState: membershipState }
+    this.#membershipState = { madeOf, pathsVersion, clusterState: membershipState }
     for (const change of changes) this.#options.onOwnerChange(change)
     return membershipState
   }

@@ -42,16 +42,16 @@ export function memberConditions({ members, addresses, config, narrow, isIpv6 }:
  */
 function preferredOwnersWarning(row: AnnouncedAddress): string[] {
   const { vipOwners, isAnycast, isFloatingIp } = row
-  const homes = row.homes.filter((home) => !keeps(home, row.address))
+  const preferredOwners = row.preferredOwners.filter((member) => !keeps(member, row.address))
   const address = shownAddress(row)
-  if (isAnycast === true || isFloatingIp === true || homes.length <= 1) return []
+  if (isAnycast === true || isFloatingIp === true || preferredOwners.length <= 1) return []
   const announced = `${vipOwners[0]?.record.name ?? 'no node'} currently announces it`
-  const liveOwners = homes.filter(({ status }) => status === 'alive' || status === 'suspect')
-  const former = homes.find(
+  const liveOwners = preferredOwners.filter(({ status }) => status === 'alive' || status === 'suspect')
+  const former = preferredOwners.find(
     ({ status, record }) =>
       (status === 'dead' || status === 'left') && liveOwners.some((member) => member.record.name === record.name),
   )
-  const names = homes
+  const names = preferredOwners
     .filter((preferredOwner) => preferredOwner !== former)
     .map(({ record }) => record.name)
     .join(' and ')
@@ -67,8 +67,8 @@ function preferredOwnersWarning(row: AnnouncedAddress): string[] {
 function nopreemptWarnings(members: readonly Member[], addresses: readonly AnnouncedAddress[]): string[] {
   const set = members.filter((member) => present(member) && waivesFailback(member))
   if (set.length === 0) return []
-  const homes = new Set(addresses.filter(isClaimed).flatMap(({ homes: some }) => some))
-  const lacking = [...homes].filter((home) => present(home) && !waivesFailback(home))
+  const preferredOwners = new Set(addresses.filter(isClaimed).flatMap(({ preferredOwners: some }) => some))
+  const lacking = [...preferredOwners].filter((member) => present(member) && !waivesFailback(member))
   if (lacking.length === 0) return []
   const namesOf = (some: readonly Member[]): string => someOf(some.map(({ record }) => record.name))
   return [

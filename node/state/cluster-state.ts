@@ -14,14 +14,19 @@ import type { DatapathState } from '../../datapath/datapath.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { WgIngress } from '../../datapath/host/wireguard.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
-import { MEMBERS_MAX, type AddressingMode, type SnapshotMember, type SnapshotWireguard } from '../../datapath/snapshot.ts'
+import {
+  MEMBERS_MAX,
+  type AddressingMode,
+  type SnapshotMember,
+  type SnapshotWireguard,
+} from '../../datapath/snapshot.ts'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember } from '../../policy/types.ts'
 import type { StoredServices } from './services/store.ts'
 import { type ServiceContext, type ServingNode, shownHealth } from './service-state.ts'
 import type { ServiceStates } from './service-states.ts'
 import type { AnnouncedAddress, VipOwnerChange, VipOwners } from './vip-owners.ts'
-import { commonSegment, isClaimed, publishedView, sharedAddresses, type Rendezvous } from './claims.ts'
+import { commonSegment, isClaimed, vipView, sharedAddresses, type Rendezvous } from './claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
 import type { IpBlock } from '../base/config/ip.ts'
 import type { Config } from '../base/config/keys.ts'
@@ -57,7 +62,7 @@ export interface RoundFacts {
   /** Membership version of `members`. */
   readonly version: number
   /** Whether the cluster state may be stale because the process stalled. */
-  readonly unsure: boolean
+  readonly isStale: boolean
   /** Time since the last gossip exchange with any peer, ms; Infinity if there was none. */
   readonly lastExchangeAgeMs: number
   readonly engine: DatapathState
@@ -189,7 +194,7 @@ interface MemberBasis extends ServingNode {
    * so a flow entry with a generation >= `firstGeneration` and < `generation` was created before a reboot.
    */
   readonly firstGeneration: number
-  readonly ways: AllowedPaths
+  readonly allowedPaths: AllowedPaths
   /** Destination address of path probes; undefined if the node is not probed. */
   readonly probe: string | undefined
   /** Whether the node accepts the IPv4 addresses that all its services need. Always true for an IPv6-only host. */
@@ -221,16 +226,16 @@ export function makeMembershipState(
   index.keepOnly(ids)
   history.keepOnly(ids)
   history.noteLives(members)
-  const published = publishedView(members, facts.ranges, facts.routers.addresses, facts.absent)
+  const vips = vipView(members, facts.ranges, facts.routers.addresses, facts.absent)
   const { reasons, ignoredClaims } = claims
   const own = facts.own.announces ? claims.announced : NOTHING
-  const announcing = { published: published.addresses, members, reasons, announced: own, ignoredClaims, nowMs }
+  const announcing = { vips: vips.addresses, members, reasons, announced: own, ignoredClaims, nowMs }
   const { rows: addresses, changes } = memory.vipOwners.compute(announcing)
   // Stop announcing a VIP as soon as a higher-ranking claim arrives.
   const announced = addresses
     .filter((one) => isClaimed(one) && one.vipOwners.some(({ self }) => self))
     .map(({ address }) => address)
-  const ours = addresses.filter((one) => !isClaimed(one) && one.homes.some(({ self }) => self))
+  const ours = addresses.filter((one) => !isClaimed(one) && one.preferredOwners.some(({ self }) => self))
   const spread = ours.filter(({ isAnycast }) => isAnycast)
   // As destinations for path probes, prefer the addresses for which this host is the entry node, because those are the
   // addresses whose packets it redirects.
@@ -269,13 +274,13 @@ export function makeMembershipState(
     membershipState: {
       bases,
       addresses,
-      unmet: published.unmet,
+      unmet: vips.unmet,
       announced,
       shared: sharedAddresses(addresses, members),
       isAnycast: spread.length > 0,
       isCalm: members.every(({ status }) => status === 'alive' || status === 'left'),
       conditions: [
-        ...withCode('address-rejected', published.refused),
+        ...withCode('address-rejected', vips.refused),
         ...withCode('member-limit', noIndex),
         ...memberConditions(warningInput),
       ],
@@ -301,7 +306,7 @@ function basisOf(
   const { record, status, self } = member
   const isPeer = !self && status !== 'left'
   const link = isPeer ? commonSegment(links.usable, record.attachments) : undefined
-  const ways = isPeer ? allowedPathsTo(link, config, record) : NO_PATHS
+  const allowedPaths = isPeer ? allowedPathsTo(link, config, record) : NO_PATHS
   const isLive = status === 'alive' || status === 'suspect'
   const accepted = new Set(record.accepts)
   const missing = self ? [] : arriving.filter((address) => !accepted.has(address))
@@ -311,9 +316,9 @@ function basisOf(
   const hasIpv4 = !isPlaceholder(record.gossipAddress)
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
   // Dead peers are probed too, because their paths may work although gossip does not (../features/flows/resets/host-watch.ts).
-  const probe = isPeer ? probeOf(record, ways, probeTargets) : undefined
+  const probe = isPeer ? probeOf(record, allowedPaths, probeTargets) : undefined
   const given = { index, generation }
-  const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, given, undefined) : undefined
+  const path = isPeer ? choosePath(allowedPaths, datapath.paths, probe !== undefined, given, undefined) : undefined
   const isNarrow = path !== undefined && !carriesIpv6(path, record)
   return {
     id: record.id,
@@ -321,7 +326,7 @@ function basisOf(
     index,
     generation,
     firstGeneration,
-    ways,
+    allowedPaths,
     probe,
     hasIpv4,
     acceptsOurs,
@@ -370,10 +375,10 @@ function conclude(
   { index: indices, history, leases }: Memory,
 ): KnownMember {
   const { record, report, status, self } = member
-  const { index, acceptsOurs, hash, ways, probe } = basis
+  const { index, acceptsOurs, hash, allowedPaths, probe } = basis
   const isPeer = !self && status !== 'left'
   const last = indices.workingMode(record.id)
-  const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, basis, last) : undefined
+  const path = isPeer ? choosePath(allowedPaths, datapath.paths, probe !== undefined, basis, last) : undefined
   if (path?.probed !== undefined && path.open && path.mode !== undefined) indices.setWorkingMode(record.id, path.mode)
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true

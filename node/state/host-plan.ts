@@ -4,7 +4,7 @@ import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.t
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
-import { commonSegment, isClaimed, PUBLISHED_MAX, type Vip } from './claims.ts'
+import { commonSegment, isClaimed, CLUSTER_VIPS_MAX, type Vip } from './claims.ts'
 import type { Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { nodePortsOf, openPortsOf } from './services/node-ports.ts'
@@ -76,7 +76,7 @@ export function hostPlan(
   const { addressing, datapath } = config
   // Keep only as many leftover addresses as fit within the cluster's address limit. Other addresses may have been added
   // while this daemon was down.
-  const stillKept = kept.slice(0, Math.max(0, PUBLISHED_MAX - view.addresses.length))
+  const stillKept = kept.slice(0, Math.max(0, CLUSTER_VIPS_MAX - view.addresses.length))
   const isNat = addressing === 'nat'
   const own = arrivingNodeIps(config).map(({ address }) => address)
   const all = [...view.addresses.map(({ address }) => address), ...stillKept]
@@ -146,7 +146,9 @@ function vipLinksOf(
     const vip = byAddress.get(address)
     if (vip !== undefined && !isClaimed(vip)) return []
     // Another segment's VIP that is on a second NIC there belongs to the second NIC here.
-    const isOnSecond = vip?.homes.some(({ record }) => longestMatch(address, record.attachments.slice(1)) !== undefined)
+    const isOnSecond = vip?.preferredOwners.some(
+      ({ record }) => longestMatch(address, record.attachments.slice(1)) !== undefined,
+    )
     const link = longestMatch(address, attachments)?.attachment ?? (isOnSecond === true ? second : undefined)
     return link?.up === true ? { address, ifindex: link.ifindex, hasFallbacks: !hasDetectedInterfaces(config) } : []
   })
@@ -170,9 +172,9 @@ function clamps(
   const carrierBytes = encryption === 'none' ? (tunnels === 'udp' ? UDP_HEADER_BYTES : 0) : WIREGUARD_BYTES
   const addedBytes = addressing === 'nat' ? 0 : OUTER_HEADER_BYTES + carrierBytes
   const aliasSize = (arriving: number): number => Math.min(arriving, INTERNET_MTU) - addedBytes
-  const isTunnelled = ({ homes }: Vip): boolean =>
+  const isTunnelled = ({ preferredOwners }: Vip): boolean =>
     addressing !== 'nat' &&
-    homes.some(
+    preferredOwners.some(
       ({ self, record }) =>
         !self &&
         (addressing === 'ipip' ||

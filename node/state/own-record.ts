@@ -14,7 +14,7 @@ import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { Claim, FloatingIpsRecord, Member, OwnAddress, OwnRecord, Unfit } from '../../gossip/types.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
-import { type Config, flowsFullAt, PUBLISHED_MAX } from '../base/config/keys.ts'
+import { type Config, flowsFullAt, NODE_VIPS_MAX } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { advertise, type Serving } from './services/advertised.ts'
 import type { Health } from './services/service.ts'
@@ -190,7 +190,7 @@ function privateAddressOf(config: Config): Pick<OwnRecord, 'privateAddress'> {
 
 /** Kept VIPs get the space that the file leaves in the member record, so they cannot fail a start or a reload. */
 export function keptVipsMax(config: Config): number {
-  return Math.max(0, PUBLISHED_MAX - config.published.length - config.anycast.length - publishedNodeIps(config).length)
+  return Math.max(0, NODE_VIPS_MAX - config.published.length - config.anycast.length - publishedNodeIps(config).length)
 }
 
 /** Returns the floating VIPs and floating IPs in this node's configuration. */

@@ -159,9 +159,9 @@ export function probeOf(
   candidates: readonly string[],
 ): string | undefined {
   if (record.protocol.max < PROBED_SINCE_PROTOCOL || allowedPaths.modes.length === 0) return undefined
-  const published = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
+  const accepted = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
   // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
-  return published ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
+  return accepted ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
 }
 
 export function snapshotProbe({ modes }: AllowedPaths, address: number, status: MemberStatus): SnapshotProbe {

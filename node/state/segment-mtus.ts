@@ -24,12 +24,12 @@ export function segmentMtus(members: readonly Member[]): SegmentMtus {
 /**
  * Returns the largest packet size, in bytes, that every possible owner of the address can receive; Infinity if unknown.
  */
-export function arrivingMtu(published: Vip, mtus: SegmentMtus): number {
+export function arrivingMtu(vip: Vip, mtus: SegmentMtus): number {
   // Packets for an anycast address or node IP can arrive on any interface of the nodes that have the address.
-  if (!isClaimed(published)) {
-    return Math.min(...published.homes.flatMap(({ record }) => record.attachments.map(({ mtu }) => mtu)))
+  if (!isClaimed(vip)) {
+    return Math.min(...vip.preferredOwners.flatMap(({ record }) => record.attachments.map(({ mtu }) => mtu)))
   }
-  const segments = segmentsFor(published, undefined)
+  const segments = segmentsFor(vip, undefined)
   // If the preferred owner's segment is unknown, consider all segments.
   return Math.min(
     ...(segments.size === 0 ? mtus.values() : [...segments].map((segment) => mtus.get(segment) ?? Infinity)),

@@ -31,7 +31,7 @@ export function lastServicesOf({ addresses, known, services }: ClusterState, amo
   // Clients cannot reach this node at a peer's alias address.
   const shown = new Map(
     addresses
-      .filter(({ own, homes }) => own === undefined || homes.some(({ self }) => self))
+      .filter(({ own, preferredOwners }) => own === undefined || preferredOwners.some(({ self }) => self))
       .map(({ address, own }) => [address, own ?? address]),
   )
   return services.states.flatMap((state) => {
@@ -91,7 +91,7 @@ export function isAnnouncedElsewhere({ addresses }: Pick<ClusterState, 'addresse
 }
 
 /** Whether a live peer also has this address configured. */
-export function isPublishedElsewhere({ members }: Pick<ClusterState, 'members'>, address: string): boolean {
+export function isListedElsewhere({ members }: Pick<ClusterState, 'members'>, address: string): boolean {
   return members.some(({ self, status, record }) => !self && status === 'alive' && record.homes.includes(address))
 }
 

@@ -48,7 +48,7 @@ export interface VipOwnerChange {
 }
 
 export interface VipOwnerSources {
-  published: readonly Vip[]
+  vips: readonly Vip[]
   members: readonly Member[]
   /** Reason for each of this node's claims, by VIP. */
   reasons: ReadonlyMap<string, string>
@@ -68,17 +68,17 @@ export class VipOwners {
   }
 
   /**
-   * Computes the owners for this control loop round, in the order of `published`.
+   * Computes the owners for this control loop round, in the order of `vips`.
    * @returns one row per address, and the owner changes except those that involve this node's own claims
    */
   compute(sources: VipOwnerSources): { rows: AnnouncedAddress[]; changes: VipOwnerChange[] } {
-    const { published, members, ignoredClaims, announced } = sources
+    const { vips, members, ignoredClaims, announced } = sources
     const board = new ClaimIndex(members, this.#rendezvous, ignoredClaims)
     const self = members.find((member) => member.self)?.record
     const own = self && claimsOf({ ...self, announces: self.announces.filter(({ address }) => announced.has(address)) })
     const claims = new Map(own?.map(({ address, epoch }) => [address, epoch]))
     const changes: VipOwnerChange[] = []
-    const rows = published.map((one) => {
+    const rows = vips.map((one) => {
       const found =
         isClaimed(one) || one.isFloatingIp === true
           ? this.#byClaim(one, board, claims, members)
@@ -140,10 +140,10 @@ function byRoutes({ address }: Vip, members: readonly Member[]): Found {
  * The owner of an alias address is always its own node, even while that node drains, because clients still connect to
  * its IP.
  */
-function byNodeIp({ homes }: Vip): Found {
-  const [home] = homes
-  const isThere = home !== undefined && present(home) && home.record.accepts.length > 0
-  return { vipOwners: isThere ? [home] : [], gone: isThere ? undefined : home, epoch: 0 }
+function byNodeIp({ preferredOwners }: Vip): Found {
+  const [preferredOwner] = preferredOwners
+  const isThere = preferredOwner !== undefined && present(preferredOwner) && preferredOwner.record.accepts.length > 0
+  return { vipOwners: isThere ? [preferredOwner] : [], gone: isThere ? undefined : preferredOwner, epoch: 0 }
 }
 
 function sameMembers(before: Found, now: Found): boolean {
@@ -168,7 +168,7 @@ function changeOf(row: AnnouncedAddress): VipOwnerChange {
 }
 
 function whyNow(
-  { address, homes, isAnycast, isFloatingIp, own: ownAddress }: Vip,
+  { address, preferredOwners, isAnycast, isFloatingIp, own: ownAddress }: Vip,
   { vipOwners }: Found,
   before: AnnouncedAddress | undefined,
   { members, reasons }: VipOwnerSources,
@@ -180,9 +180,12 @@ function whyNow(
   const [vipOwner] = vipOwners
   if (ownAddress !== undefined) {
     if (vipOwner !== undefined) return 'node IP'
-    const [home] = homes
-    const name = home?.record.name ?? 'its node'
-    const what = home === undefined || present(home) ? `${name} is not serving it` : `${name} ${ending(home)}`
+    const [preferredOwner] = preferredOwners
+    const name = preferredOwner?.record.name ?? 'its node'
+    const what =
+      preferredOwner === undefined || present(preferredOwner)
+        ? `${name} is not serving it`
+        : `${name} ${ending(preferredOwner)}`
     return `${what}, and a node IP cannot fail over`
   }
   if (vipOwner === undefined && reasons.has(address))
@@ -196,7 +199,7 @@ function whyNow(
     return last === undefined || last.id === vipOwner.record.id
       ? 'claimed'
       : `failover from ${last.name}, which ${ending(lastNow)}`
-  const isPreferredOwner = homes.some(({ record }) => record.id === vipOwner.record.id)
+  const isPreferredOwner = preferredOwners.some(({ record }) => record.id === vipOwner.record.id)
   if (last === undefined || last.id === vipOwner.record.id) return isPreferredOwner ? 'preferred owner' : 'failover'
   return isPreferredOwner
     ? `failback from ${last.name} to the preferred owner`

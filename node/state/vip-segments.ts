@@ -32,18 +32,18 @@ export function segmentOf(
  */
 export function missingSegmentFinder(
   members: readonly Member[],
-): (address: string, home: Member) => string | undefined {
+): (address: string, preferredOwner: Member) => string | undefined {
   const multihomed = members.filter(({ record }) => record.attachments.length > 1)
   const neighbours = new Map<Member, Member[]>()
-  return (address, home) => {
-    const { attachments } = home.record
+  return (address, preferredOwner) => {
+    const { attachments } = preferredOwner.record
     // An older node would claim the VIP anyway.
     if (multihomed.length === 0 || attachments.every(({ subnets }) => subnets === undefined)) return undefined
-    if (!neighbours.has(home)) neighbours.set(home, otherwiseAttached(home, multihomed))
+    if (!neighbours.has(preferredOwner)) neighbours.set(preferredOwner, otherwiseAttached(preferredOwner, multihomed))
     const assumed = segmentOf(address, attachments)
     const ownLength = longestMatch(address, attachments)?.subnet.prefixLength ?? -1
     const [best] = neighbours
-      .get(home)!
+      .get(preferredOwner)!
       .filter(({ record }) => record.attachments.some(({ segment }) => segment === assumed))
       .flatMap(({ record }) => longestMatch(address, record.attachments) ?? [])
       .filter(({ attachment, subnet }) => attachment.segment !== assumed && subnet.prefixLength > ownLength)
@@ -59,8 +59,8 @@ export function missingSegmentFinder(
  * Returns a node's neighbors that are on a further segment. Only a verified node IP in one of the node's subnets makes a
  * neighbor, so that a malicious node gains nothing that ARP spoofing would not give it.
  */
-function otherwiseAttached(home: Member, members: readonly Member[]): Member[] {
-  const segments = new Set(home.record.attachments.map(({ segment }) => segment))
+function otherwiseAttached(preferredOwner: Member, members: readonly Member[]): Member[] {
+  const segments = new Set(preferredOwner.record.attachments.map(({ segment }) => segment))
   const subnets = [...segments].flatMap((segment) => parseIpBlock(segment) ?? [])
   return members.filter(
     ({ self, metAt, record: { gossipAddress, attachments } }) =>

@@ -11,7 +11,7 @@ export function isInvalidClient(address: number): boolean {
   return first === 0 || first === 127 || first >>> 4 === 14 || address === 0xffff_ffff
 }
 
-/** Whether `client` is a valid client address for the service address `published`. Both are address numbers. */
-export function mayBeClientOf(client: number, published: number): boolean {
-  return isIpv6Number(published) ? isIpv6Number(client) : !isInvalidClient(client)
+/** Whether `client` is a valid client address for the service address `vip`. Both are address numbers. */
+export function mayBeClientOf(client: number, vip: number): boolean {
+  return isIpv6Number(vip) ? isIpv6Number(client) : !isInvalidClient(client)
 }

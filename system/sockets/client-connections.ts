@@ -25,13 +25,13 @@ const WAITING = [TCP_SYN_SENT, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_FIN_WAIT2, TC
 /** Both ends of a connection. The addresses are numbers, and `ports` has the client's port in its upper half. */
 export interface Ends {
   client: number
-  published: number
+  vip: number
   ports: number
 }
 
 export interface ClientConnection extends Ends {
   /** The ends after netfilter's NAT. */
-  translated: Ends & { ipv6?: { client: Uint8Array; published: Uint8Array } }
+  translated: Ends & { ipv6?: { client: Uint8Array; vip: Uint8Array } }
   /** False during the handshake, and after a FIN. */
   isEstablished: boolean
   origin: { kind: 'program'; priority: number; destroy: DumpHandler['request'] } | { kind: 'routed'; stays: boolean }
@@ -60,9 +60,9 @@ export class ClientConnections {
         request: (sequence) => dumpRequest(family, scope, sequence, detail, 'remote'),
         take(_type, bytes, at, end) {
           if (end - at < INET_DIAG_MSG_BYTES) return false
-          const [client, published] = [numberAt(bytes, at + 8), numberAt(bytes, at + 24)]
-          if (remotes?.has(published) !== false && u32(bytes, at + INODE_AT) !== 0)
-            found.push(readSocket({ client, published, ports: u32(bytes, at + 4) }, bytes.slice(at, end)))
+          const [client, vip] = [numberAt(bytes, at + 8), numberAt(bytes, at + 24)]
+          if (remotes?.has(vip) !== false && u32(bytes, at + INODE_AT) !== 0)
+            found.push(readSocket({ client, vip, ports: u32(bytes, at + 4) }, bytes.slice(at, end)))
           return true
         },
         again: () => void found.splice(before),
@@ -91,10 +91,10 @@ function readSocket(ends: Ends, message: Uint8Array): ClientConnection {
   eachAttribute(view, INET_DIAG_MSG_BYTES, message.length, (type, from) => {
     if (type === INET_DIAG_CLASS_ID) priority = view.getUint32(from, true)
   })
-  const ipv6 = { client: message.subarray(8, 24), published: message.subarray(24, 40) }
+  const ipv6 = { client: message.subarray(8, 24), vip: message.subarray(24, 40) }
   return {
     ...ends,
-    translated: isIpv6Number(ends.published) ? { ...ends, ipv6 } : ends,
+    translated: isIpv6Number(ends.vip) ? { ...ends, ipv6 } : ends,
     isEstablished: message[1] === TCP_ESTABLISHED,
     origin: { kind: 'program', priority, destroy: destroyRequest(message, 0) },
   }
@@ -107,16 +107,16 @@ async function routedConnections(addresses: ReadonlySet<number>): Promise<Client
     const { original, reply, tcp, hasLabel } = entry
     const stays = hasLabel(CLIENT_LABELS.stays)
     if (tcp === undefined || !addresses.has(original.destination) || !(stays || isLeaving(entry))) return false
-    const [client, published] = [original.source, original.destination]
+    const [client, vip] = [original.source, original.destination]
     const ports = original.sourcePort * 0x1_0000 + original.destinationPort
     const translated = {
       client: reply.destination,
-      published: reply.source,
+      vip: reply.source,
       ports: reply.destinationPort * 0x1_0000 + reply.sourcePort,
       ...(isIpv6Number(client) && { ipv6: entry.replyIpv6() }),
     }
     const [isEstablished, origin] = [tcp === 'established', { kind: 'routed', stays } as const]
-    found.set([client, published, ports].join(), { client, published, ports, translated, isEstablished, origin })
+    found.set([client, vip, ports].join(), { client, vip, ports, translated, isEstablished, origin })
     return false
   })
   return [...found.values()]

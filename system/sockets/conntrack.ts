@@ -257,7 +257,7 @@ export interface TrackedConnection {
   original: Tuple
   reply: Tuple
   /** Copies the addresses of an IPv6 entry's `reply`, whose source is the server. */
-  replyIpv6: () => { client: Uint8Array; published: Uint8Array }
+  replyIpv6: () => { client: Uint8Array; vip: Uint8Array }
   /** Undefined unless the entry is an open TCP connection. */
   tcp: 'established' | 'half-closed' | undefined
   hasDnat: boolean
@@ -292,7 +292,7 @@ export async function selectConnections(
     const hasLabel = (bit: number) => labelsAt !== 0 && ((bytes[labelsAt + (bit >> 3)]! >> (bit & 7)) & 1) === 1
     const replyIpv6 = () => ({
       client: bytes.slice(replyIpv6At.destination, replyIpv6At.destination + 16),
-      published: bytes.slice(replyIpv6At.source, replyIpv6At.source + 16),
+      vip: bytes.slice(replyIpv6At.source, replyIpv6At.source + 16),
     })
     const tcp = isAnswered ? OPEN_STATES[tcpState] : undefined
     if (original.protocol === 0 || !isSelected({ original, reply, replyIpv6, tcp, hasDnat, isAnswered, hasLabel }))

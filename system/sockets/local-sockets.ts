@@ -119,7 +119,7 @@ export class SocketScope {
   }
 
   /** Maps an on-wire destination to the service address used in flow keys. Undefined if it is out of scope. */
-  publishedAt(destination: number): number | undefined {
+  vipAt(destination: number): number | undefined {
     return this.#onWire.has(destination) ? (this.own.get(destination) ?? destination) : undefined
   }
 
@@ -149,7 +149,7 @@ export interface LocalSockets {
   established: number
   /** Client addresses. This array and the next three have one element per socket. */
   client: Uint32Array<ArrayBuffer>
-  published: Uint32Array<ArrayBuffer>
+  vip: Uint32Array<ArrayBuffer>
   /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: Uint32Array<ArrayBuffer>
   /** Kernel TCP states. */
@@ -160,16 +160,16 @@ export interface LocalSockets {
  * Whether a server's socket looks like a health check's, which comes from the tested address or from the hairpin device.
  * It must get no flow entry. The datapath never sees its FIN, so the entry would count as an open connection for minutes.
  */
-export function isCheckSocket(own: LocalSockets['own'], client: number, published: number): boolean {
-  return (own?.get(client) ?? client) === published || isHairpinAddress(client)
+export function isCheckSocket(own: LocalSockets['own'], client: number, vip: number): boolean {
+  return (own?.get(client) ?? client) === vip || isHairpinAddress(client)
 }
 
 /**
  * Whether a server's socket belongs to a health check or a local client, and so must get no flow entry. In node-IP mode,
  * a local client that has connected to a peer's node IP is an ordinary flow.
  */
-export function isLoopbackSocket({ own, nodeIps }: LocalSockets, client: number, published: number): boolean {
-  return isCheckSocket(own, client, published) || (nodeIps?.includes(client) === true && own?.has(client) !== true)
+export function isLoopbackSocket({ own, nodeIps }: LocalSockets, client: number, vip: number): boolean {
+  return isCheckSocket(own, client, vip) || (nodeIps?.includes(client) === true && own?.has(client) !== true)
 }
 
 /** The source address and ports of the connections that this thread's health checks keep open. */
@@ -202,20 +202,19 @@ export class SocketList {
   }
 
   /** Adds a socket, given its local `address` and kernel TCP `state`. */
-  add(client: number, clientPort: number, address: number, publishedPort: number, state: number): void {
+  add(client: number, clientPort: number, address: number, servicePort: number, state: number): void {
     const shown = state === TCP_NEW_SYN_RECV ? TCP_SYN_RECV : state
-    if (shown > 31 || ((LISTED_STATES >>> shown) & 1) === 0 || !this.scope.has(address, publishedPort)) return
-    if (client === address && keptChecks.has(`${client} ${clientPort} ${publishedPort}`)) return
+    if (shown > 31 || ((LISTED_STATES >>> shown) & 1) === 0 || !this.scope.has(address, servicePort)) return
+    if (client === address && keptChecks.has(`${client} ${clientPort} ${servicePort}`)) return
     const wire = this.scope.translated.includes(address)
-      ? this.scope.translations!.onWire(client, (clientPort << 16) | publishedPort, shown, address)
+      ? this.scope.translations!.onWire(client, (clientPort << 16) | servicePort, shown, address)
       : undefined
-    const published = this.scope.publishedAt(wire?.destination ?? address)
-    const port = wire?.servicePort ?? publishedPort
+    const vip = this.scope.vipAt(wire?.destination ?? address)
+    const port = wire?.servicePort ?? servicePort
     if (
-      published === undefined ||
+      vip === undefined ||
       !this.scope.hasServicePort(port) ||
-      this.scope.isService?.(published, port, port !== publishedPort || (wire?.destination ?? address) !== address) ===
-        false
+      this.scope.isService?.(vip, port, port !== servicePort || (wire?.destination ?? address) !== address) === false
     )
       return
     if (this.#count === this.#arrays.state.length && !this.#grow()) {
@@ -224,7 +223,7 @@ export class SocketList {
     }
     const at = this.#count++
     this.#arrays.client[at] = client
-    this.#arrays.published[at] = published
+    this.#arrays.vip[at] = vip
     this.#arrays.ports[at] = ((wire?.clientPort ?? clientPort) << 16) | port
     this.#arrays.state[at] = shown
   }
@@ -237,7 +236,7 @@ export class SocketList {
 
   /** Returns the finished list. No sockets may be added afterward. */
   finish(): LocalSockets {
-    const { client, published, ports, state } = this.#arrays
+    const { client, vip, ports, state } = this.#arrays
     const count = this.#count
     let established = 0
     for (let i = 0; i < count; i++) if (state[i] === TCP_ESTABLISHED) established++
@@ -250,7 +249,7 @@ export class SocketList {
       nodeIps: this.scope.translated,
       established,
       client: client.subarray(0, count),
-      published: published.subarray(0, count),
+      vip: vip.subarray(0, count),
       ports: ports.subarray(0, count),
       state: state.subarray(0, count),
     }
@@ -263,7 +262,7 @@ export class SocketList {
     if (size === old.state.length) return false
     this.#arrays = socketArrays(size)
     this.#arrays.client.set(old.client)
-    this.#arrays.published.set(old.published)
+    this.#arrays.vip.set(old.vip)
     this.#arrays.ports.set(old.ports)
     this.#arrays.state.set(old.state)
     return true
@@ -276,11 +275,11 @@ export function transferOf(sockets: LocalSockets): ArrayBuffer[] {
 }
 
 /** Allocates the arrays for `size` sockets in a single buffer. */
-export function socketArrays(size: number): Pick<LocalSockets, 'client' | 'published' | 'ports' | 'state'> {
+export function socketArrays(size: number): Pick<LocalSockets, 'client' | 'vip' | 'ports' | 'state'> {
   const buffer = new ArrayBuffer(size * BYTES_PER_SOCKET)
   return {
     client: new Uint32Array(buffer, 0, size),
-    published: new Uint32Array(buffer, size * 4, size),
+    vip: new Uint32Array(buffer, size * 4, size),
     ports: new Uint32Array(buffer, size * 8, size),
     state: new Uint8Array(buffer, size * 12, size),
   }

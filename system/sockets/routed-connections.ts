@@ -34,6 +34,6 @@ export function targetedConnections(scope: SocketScope): Promise<{ original: Tup
       hasLabel(CLIENT_LABELS.stays) &&
       original.protocol === IPPROTO_TCP &&
       scope.hasServicePort(original.destinationPort) &&
-      scope.publishedAt(original.destination) !== undefined,
+      scope.vipAt(original.destination) !== undefined,
   )
 }

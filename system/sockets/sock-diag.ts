@@ -270,9 +270,9 @@ function readSocket(bytes: Uint8Array, at: number, list: SocketList): void {
   const isIpv6 = bytes[at] === libc.AF_INET6
   if (!isIpv6 && bytes[at] !== libc.AF_INET) return
   const numberAt = isIpv6 ? numberOf : u32
-  const [published, client] = [numberAt(bytes, at + 8), numberAt(bytes, at + 24)]
-  if (isIpv6Number(published) !== isIpv6Number(client)) return
-  list.add(client, u16(bytes, at + 6), published, u16(bytes, at + 4), bytes[at + 1]!)
+  const [vip, client] = [numberAt(bytes, at + 8), numberAt(bytes, at + 24)]
+  if (isIpv6Number(vip) !== isIpv6Number(client)) return
+  list.add(client, u16(bytes, at + 6), vip, u16(bytes, at + 4), bytes[at + 1]!)
 }
 
 /**

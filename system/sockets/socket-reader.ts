@@ -138,10 +138,10 @@ export async function addFromText(list: SocketList): Promise<void> {
 export function readLine(line: string, list: SocketList): void {
   const match = LINE.exec(line)
   if (match === null) return
-  const published = addressOf(match[1]!)
+  const vip = addressOf(match[1]!)
   const client = addressOf(match[3]!)
-  if (published === undefined || client === undefined) return
-  list.add(client, parseInt(match[4]!, 16), published, parseInt(match[2]!, 16), parseInt(match[5]!, 16))
+  if (vip === undefined || client === undefined) return
+  list.add(client, parseInt(match[4]!, 16), vip, parseInt(match[2]!, 16), parseInt(match[5]!, 16))
 }
 
 function addressOf(hex: string): number | undefined {

@@ -322,8 +322,8 @@ describe('querying a daemon', () => {
       protocol: 6,
       client: { base: 0x0a09_0000, prefixLength: 16 },
       clientPort: 4_242,
-      published: 0x0a01_0065,
-      publishedPort: 80,
+      vip: 0x0a01_0065,
+      servicePort: 80,
       states: ['fin', 'rst'],
       to: 'h3',
       sort: 'seen',
@@ -331,12 +331,12 @@ describe('querying a daemon', () => {
       limit: 20,
     })
     await dpr('flows --service udp/53')
-    expect(asked.at(-1)).toEqual({ protocol: 17, publishedPort: 53, isReversed: false, limit: 100 })
+    expect(asked.at(-1)).toEqual({ protocol: 17, servicePort: 53, isReversed: false, limit: 100 })
   })
 
   test('looks up the name of a service', async () => {
     await dpr('flows --service shop/dns:udp/53')
-    expect(asked.at(-1)).toMatchObject({ protocol: 17, published: 0x0a01_0065, publishedPort: 53 })
+    expect(asked.at(-1)).toMatchObject({ protocol: 17, vip: 0x0a01_0065, servicePort: 53 })
   })
 
   test('--count, --json and a trace', async () => {

@@ -48,7 +48,7 @@ export function flowOf(clientPort: number, destination: number, state: FlowEntry
     clientAddress: parseIpv4(clientOf(clientPort)),
     clientPort,
     vip: parseIpv4(P1),
-    publishedPort: 80,
+    servicePort: 80,
     destination,
     state,
   }
@@ -138,10 +138,10 @@ export function datapathCompliance(name: string, make: () => TestedDatapath): vo
       ['a /31 client prefix', { client: client('10.9.0.2', 31) }, [2, 3]],
       ['an adjacent client prefix', { client: client('10.9.0.6', 31) }, []],
       ['a client port', { clientPort: 3 }, [3]],
-      ['a VIP', { published: parseIpv4(P1) }, [1, 2, 3, 4]],
-      ['another VIP', { published: parseIpv4('10.1.0.102') }, []],
-      ['a service port', { publishedPort: 80 }, [1, 2, 3, 4]],
-      ['another service port', { publishedPort: 81 }, []],
+      ['a VIP', { vip: parseIpv4(P1) }, [1, 2, 3, 4]],
+      ['another VIP', { vip: parseIpv4('10.1.0.102') }, []],
+      ['a service port', { servicePort: 80 }, [1, 2, 3, 4]],
+      ['another service port', { servicePort: 81 }, []],
       ['a protocol', { protocol: 17 }, []],
       ['states', { states: ['half-open', 'fin'] }, [3, 4]],
       ['here', { destination: { index: SELF, generation: 9 } }, [1]],
@@ -162,7 +162,7 @@ export function datapathCompliance(name: string, make: () => TestedDatapath): vo
       expect(known).toMatchObject({ packet: { verdict: 'mac', reason: 'entry', member: B }, entry: { destination: B } })
       const unknown = await datapath.traceFlow(flowOf(2, B))
       expect(unknown).toMatchObject({ entry: undefined, opening: { reason: 'ring' }, table: { ringSlots: 2 } })
-      expect(await datapath.traceFlow({ ...flowOf(1, B), publishedPort: 81 })).toMatchObject({
+      expect(await datapath.traceFlow({ ...flowOf(1, B), servicePort: 81 })).toMatchObject({
         packet: { verdict: 'local', reason: 'no-service' },
       })
       expect(await datapath.traceFlow(flowOf(2, B))).toMatchObject({ opening: unknown.opening })

@@ -50,7 +50,7 @@ export class FakeDatapath implements Datapath, FlowAccess {
     })
   }
 
-  tellNews(): void {
+  emitEvents(): void {
     this.#transfer?.drainEvents((kind, flows, nowMs) => {
       for (const listener of this.#listeners) listener(kind, structuredClone(flows), nowMs)
     }, boottimeMs())

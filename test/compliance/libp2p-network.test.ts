@@ -30,7 +30,7 @@ networkCompliance('libp2p', () => {
         connectionsMax: 64,
         handshakeMs: impatient ? 2_000 : 60_000,
         frameBytesMax: 131_072,
-        ...(older ? { lanes: ['bulk'] } : {}),
+        ...(older ? { channels: ['bulk'] } : {}),
       })
       networks.push(network)
       if (!cuttable) return { network, address: `${HOST}:${port}` }

@@ -4,7 +4,7 @@
 import type { Clock, DialOutcome, Channel, Network, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
 
 /** Number of bytes that a lane holds before it refuses more. */
-const LANE_BYTES_MAX = 1_048_576
+const CHANNEL_BYTES_MAX = 1_048_576
 
 /** The world that all nodes of a network in memory share. */
 export class MemoryWorld {
@@ -105,7 +105,7 @@ class End implements PeerConnection {
   readonly #own: MemoryNetwork
   readonly #other: MemoryNetwork
   /** Frames that were sent and are not delivered yet, in order. The end of the connection queues behind them. */
-  readonly #underWay: ({ lane: Channel; bytes: Uint8Array } | 'end')[] = []
+  readonly #underWay: ({ channel: Channel; bytes: Uint8Array } | 'end')[] = []
   #open = true
 
   constructor(own: MemoryNetwork, other: MemoryNetwork, direction: 'inbound' | 'outbound', address: string) {
@@ -117,19 +117,19 @@ class End implements PeerConnection {
     own.ends.add(this)
   }
 
-  send(lane: Channel, frame: Uint8Array): boolean {
+  send(channel: Channel, frame: Uint8Array): boolean {
     const held = this.#underWay.reduce(
-      (sum, one) => sum + (one !== 'end' && one.lane === lane ? one.bytes.length : 0),
+      (sum, one) => sum + (one !== 'end' && one.channel === channel ? one.bytes.length : 0),
       0,
     )
-    if (this.#open && lane === 'ask' && this.#other.older) {
+    if (this.#open && channel === 'ask' && this.#other.older) {
       this.#own.world.later(this.#own.address, this.#own.address, () => {
-        if (this.#open) this.#own.handlers?.unsupported(this, lane)
+        if (this.#open) this.#own.handlers?.unsupported(this, channel)
       })
       return true
     }
-    if (!this.#open || held + frame.length > LANE_BYTES_MAX) return false
-    this.#queue({ lane, bytes: frame.slice() })
+    if (!this.#open || held + frame.length > CHANNEL_BYTES_MAX) return false
+    this.#queue({ channel, bytes: frame.slice() })
     return true
   }
 
@@ -139,16 +139,16 @@ class End implements PeerConnection {
     this.#queue('end')
   }
 
-  #queue(item: { lane: Channel; bytes: Uint8Array } | 'end'): void {
+  #queue(item: { channel: Channel; bytes: Uint8Array } | 'end'): void {
     this.#underWay.push(item)
     // Each arrival takes whatever is first in the queue, so that frames held up by a cut do not overtake each other.
     this.#own.world.later(this.#own.address, this.#other.address, () => this.far?.arrive(this.#underWay.shift()!))
   }
 
-  arrive(item: { lane: Channel; bytes: Uint8Array } | 'end'): void {
+  arrive(item: { channel: Channel; bytes: Uint8Array } | 'end'): void {
     if (!this.#open) return
     if (item === 'end') this.#end()
-    else this.#own.handlers?.frame(this, item.lane, item.bytes)
+    else this.#own.handlers?.frame(this, item.channel, item.bytes)
   }
 
   #end(): void {

@@ -31,7 +31,7 @@ export interface NetworkHarness {
 
 interface Frame {
   connection: PeerConnection
-  lane: Channel
+  channel: Channel
   text: string
 }
 
@@ -42,7 +42,7 @@ interface Node {
   opened: PeerConnection[]
   frames: Frame[]
   closed: PeerConnection[]
-  unsupported: { connection: PeerConnection; lane: Channel }[]
+  unsupported: { connection: PeerConnection; channel: Channel }[]
   unknownPeers: { address: string; reason: string }[]
 }
 
@@ -78,9 +78,9 @@ export function networkCompliance(
       const node: Node = { network, address, opened: [], frames: [], closed: [], unsupported: [], unknownPeers: [] }
       const handlers: NetworkHandlers = {
         opened: (connection) => node.opened.push(connection),
-        frame: (connection, lane, frame) => node.frames.push({ connection, lane, text: textOf(frame) }),
+        frame: (connection, channel, frame) => node.frames.push({ connection, channel, text: textOf(frame) }),
         closed: (connection) => node.closed.push(connection),
-        unsupported: (connection, lane) => node.unsupported.push({ connection, lane }),
+        unsupported: (connection, channel) => node.unsupported.push({ connection, channel }),
         unknownPeer: (from, reason) => node.unknownPeers.push({ address: from, reason }),
       }
       await network.start(handlers)
@@ -119,16 +119,16 @@ export function networkCompliance(
       const [a, b] = [await start(), await start()]
       const { near, far } = await connect(a, b)
       const texts = Array.from({ length: FRAMES }, (_, i) => `${i} ${'x'.repeat(i % 7 === 0 ? 3_000 : i)}`)
-      for (const lane of ['probe', 'bulk', 'ask'] as const) {
+      for (const channel of ['probe', 'bulk', 'ask'] as const) {
         for (const [connection, receiver] of [
           [near, b],
           [far, a],
         ] as const) {
           let sent = 0
-          const got = (): Frame[] => receiver.frames.filter((frame) => frame.lane === lane)
-          await harness.until(`${lane} frames arrive`, () => {
+          const got = (): Frame[] => receiver.frames.filter((frame) => frame.channel === channel)
+          await harness.until(`${channel} frames arrive`, () => {
             // A lane may be full, or still opening, at any time: frames that it refused are offered again.
-            while (sent < texts.length && connection.send(lane, bytesOf(texts[sent]!))) sent++
+            while (sent < texts.length && connection.send(channel, bytesOf(texts[sent]!))) sent++
             return got().length === texts.length
           })
           expect(got().map((frame) => frame.text)).toEqual(texts)
@@ -149,15 +149,15 @@ export function networkCompliance(
 
     it.each(['bulk', 'ask'] as const)(
       'rejects frames when the %s channel is full, without blocking probes',
-      async (lane) => {
+      async (channel) => {
         const [a, b] = [await start({ cuttable: true }), await start({ cuttable: true })]
         const { near } = await connect(a, b)
         const big = new Uint8Array(FLOOD_FRAME_BYTES)
-        await harness.until('the lane works', () => near.send(lane, bytesOf('ready')))
+        await harness.until('the channel works', () => near.send(channel, bytesOf('ready')))
         await harness.until('and has been used', () => b.frames.length > 0)
         harness.cut(a.address, b.address)
         let taken = 0
-        while (taken < FLOOD_FRAMES && near.send(lane, big)) taken++
+        while (taken < FLOOD_FRAMES && near.send(channel, big)) taken++
         expect(taken, 'bounded').toBeLessThan(FLOOD_FRAMES)
         expect(near.send('probe', bytesOf('probe'))).toBe(true)
         harness.heal()
@@ -173,10 +173,10 @@ export function networkCompliance(
           expect(near.send('ask', bytesOf('question')), 'taken').toBe(true)
           await harness.until('told', () => a.unsupported.length === times)
         }
-        expect(a.unsupported).toEqual(Array.from({ length: 2 }, () => ({ connection: near, lane: 'ask' })))
-        for (const lane of ['probe', 'bulk'] as const) near.send(lane, bytesOf(lane))
+        expect(a.unsupported).toEqual(Array.from({ length: 2 }, () => ({ connection: near, channel: 'ask' })))
+        for (const channel of ['probe', 'bulk'] as const) near.send(channel, bytesOf(channel))
         far.send('probe', bytesOf('back'))
-        await harness.until('the other lanes work', () => older.frames.length === 2 && a.frames.length === 1)
+        await harness.until('the other channels work', () => older.frames.length === 2 && a.frames.length === 1)
         expect(older.frames.map(({ text }) => text).toSorted()).toEqual(['bulk', 'probe'])
         expect([a.closed, older.closed, older.unknownPeers]).toEqual([[], [], []])
       })

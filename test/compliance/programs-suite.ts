@@ -41,7 +41,7 @@ const [CLIENT, NODE_IP, ALIAS, ALIAS_OF_C] = ['10.9.0.9', '10.1.0.1', '250.1.0.1
 const [TO_B, TO_C] = ['to 02:00:00:00:00:0b', 'tunnel to 10.2.0.1']
 const BASE = new Harness().snapshot
 const LOCAL_TABLE = { localLimit: Infinity }
-const ringOf = (member: number) => ({ ring: Uint16Array.of(member), fallback: Uint16Array.of(member) })
+const ringOf = (member: number) => ({ ring: Uint16Array.of(member), hashTable: Uint16Array.of(member) })
 const syn = (fields: TcpFields = {}) => tcpPacket({ source: CLIENT, sourcePort: 1, sequence: 1_000, ...fields })
 const ack = (fields: TcpFields = {}) => syn({ flags: 'A', sequence: 1_001, acknowledgement: 5_001, ...fields })
 const reply = (source: string, fields: TcpFields = {}) =>
@@ -87,7 +87,7 @@ function programCases(make: () => TestedPrograms): void {
       addresses: [
         ...BASE.addresses,
         { ...common, ...vip(ALIAS), isRouted: true, own: vip(NODE_IP) },
-        { ...common, ...vip(ALIAS_OF_C), home: C },
+        { ...common, ...vip(ALIAS_OF_C), entryNode: C },
       ],
     })
   })

@@ -8,7 +8,7 @@ import { parseDocument, stringify } from 'yaml'
 import { PROJECT } from '../../lab/package/bundle.ts'
 import { packImage } from '../../lab/package/image.ts'
 import { buildProgram, MACHINES } from '../../lab/package/tree.ts'
-import { publishedBy, publishedRanges } from '../../lab/spec.ts'
+import { serviceAddressesOf, publishedRanges } from '../../lab/spec.ts'
 import { sectionOf } from '../lab/package/manual-steps.ts'
 import { untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -112,7 +112,7 @@ describe.each([
   })
 
   test('connections survive an upgrade, a restart and a crash', async () => {
-    const addresses = site.lab.hosts.flatMap(publishedBy)
+    const addresses = site.lab.hosts.flatMap(serviceAddressesOf)
     const hold = async () => {
       const client = site.lab.spawn('client', [process.execPath, '-e', HOLD, ...addresses], ['pipe', 'pipe', 'inherit'])
       await once(client.stdout!, 'readable')

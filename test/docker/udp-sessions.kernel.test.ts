@@ -1,7 +1,7 @@
 /** UDP sessions that outlive their container, with a real Docker engine. */
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
-import { CLIENT_ADDRESS, publishedBy } from '../../lab/spec.ts'
+import { CLIENT_ADDRESS, serviceAddressesOf } from '../../lab/spec.ts'
 import { sh } from '../integration/hosts.ts'
 import { untilPasses } from '../patience.ts'
 import { composeUp, DockerSite, server } from './harness/site.ts'
@@ -16,7 +16,7 @@ it.for([
   const site = await DockerSite.up({ hostsPerSegment: 1, ...options })
   onTestFinished(() => site.down())
   const { lab } = site
-  const [address] = publishedBy(lab.host('h1'))
+  const [address] = serviceAddressesOf(lab.host('h1'))
   const ask = (port: number) => sh(lab, 'client', `python3 ${PEER} ask ${address} 9000 ${port} udp`)
   await site.each((engine) => composeUp(engine, { web }))
   await site.startDaemons({ services: [{ protocol: 'udp', port: 9000 }] })

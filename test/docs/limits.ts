@@ -8,7 +8,7 @@ import { FLOATING_IPS_MAX } from '../../gossip/types.ts'
 import { HELD_CLIENTS_MAX } from '../../node/features/flows/affinity/messages.ts'
 import { BANS_MAX } from '../../node/features/access/ban-list.ts'
 import { RECORDS_MAX } from '../../node/base/config/dns-keys.ts'
-import { PUBLISHED_MAX as NODE_VIPS_MAX } from '../../node/base/config/keys.ts'
+import { NODE_VIPS_MAX } from '../../node/base/config/keys.ts'
 import {
   PORTS_MAX,
   PREFIXES_MAX as LIST_MAX,
@@ -20,7 +20,7 @@ import { FRONTENDS_MAX, NAT_SERVICES_MAX, PREFIXES_MAX } from '../../node/base/c
 import { SERVICES_FILE_BYTES_MAX } from '../../node/base/config/services-file.ts'
 import { ADDRESS_COUNT_MAX, SOURCE_RANGES_MAX } from '../../node/features/kubernetes/objects.ts'
 import { SLICE_NAMES_MAX } from '../../node/features/kubernetes/store-feed.ts'
-import { PUBLISHED_MAX as CLUSTER_VIPS_MAX } from '../../node/state/claims.ts'
+import { CLUSTER_VIPS_MAX } from '../../node/state/claims.ts'
 
 /**
  * A member record cannot hold all of its lists at their maximum. With more than `services` services and more than

@@ -9,7 +9,7 @@ import { runOk } from '../../lab/command.ts'
 import { labDirectory } from '../../lab/files.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { powerOff } from '../../lab/power.ts'
-import { anycastOf, GOSSIP_PORT, labHosts, labSpec, publishedBy, SERVICE_PORT } from '../../lab/spec.ts'
+import { anycastOf, GOSSIP_PORT, labHosts, labSpec, serviceAddressesOf, SERVICE_PORT } from '../../lab/spec.ts'
 import type { LabSpecOptions } from '../../lab/spec.ts'
 import { FLOATING_IP, FLOATING_IPV6, floatingIpOf } from '../integration/cloud-cluster.ts'
 import { ALL, type Step } from './chaos-plan.ts'
@@ -57,7 +57,11 @@ export function chaosCluster(
   const options = { ...network, family: hooks ? '4' : 'both', policy, loadSource: 'requests' } as const
   const spec = labSpec({ ...options, segments: 2, hostsPerSegment: 3 })
   const members = labHosts(spec).slice(0, ALL.length)
-  const bound = { 'floating-vip': members.flatMap(publishedBy), 'node-ip': ['0.0.0.0', '::'], anycast: anycastOf(spec) }
+  const bound = {
+    'floating-vip': members.flatMap(serviceAddressesOf),
+    'node-ip': ['0.0.0.0', '::'],
+    anycast: anycastOf(spec),
+  }
   const addresses = cloud?.addresses.map(({ address }) => address) ?? bound[mode]
   const server = [...NODE, join(import.meta.dirname, 'chaos-server-main.ts'), ...addresses].map((word) => `'${word}'`)
   // The server starts before the daemon has added the VIPs.

@@ -12,7 +12,7 @@ import { inNamespace, run, runOk, type CommandResult } from '../../lab/command.t
 import type { Lab } from '../../lab/lab.ts'
 import { processesInNamespaces } from '../../lab/processes.ts'
 import { waitForMembers } from '../../lab/ready.ts'
-import { anycastOf, labHosts, labSpec, publishedBy, SERVICE_PORT, type LabSpecOptions } from '../../lab/spec.ts'
+import { anycastOf, labHosts, labSpec, serviceAddressesOf, SERVICE_PORT, type LabSpecOptions } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { Observer } from './wire/observer.ts'
 import type { Absence } from './wire/verdicts.ts'
@@ -149,7 +149,7 @@ export class FaultCluster {
     }
   }
 
-  /** Published IPv4 addresses whose home is a member on that segment. */
+  /** IPv4 VIPs whose preferred owner is a member on that segment. */
   addressesOn(segment: string): string[] {
     return this.lab.hosts
       .filter((host) => host.segment === segment && this.#members.includes(host.name))
@@ -164,11 +164,11 @@ export class FaultCluster {
   /** Addresses that a host publishes: one of each family. */
   addressesOf(host: string): string[] {
     if (this.cloud !== undefined) return this.#floatingIps
-    return this.mode === 'anycast' ? anycastOf(this.lab.spec) : publishedBy(this.lab.host(host))
+    return this.mode === 'anycast' ? anycastOf(this.lab.spec) : serviceAddressesOf(this.lab.host(host))
   }
 
-  /** Published IPv4 address of a host. */
-  published(host: string): string {
+  /** IPv4 VIP of a host. */
+  vipOf(host: string): string {
     return this.lab.host(host).published[0]!
   }
 
@@ -287,7 +287,7 @@ export class FaultCluster {
   }
 
   /** Waits until every home announces its addresses, and nobody else does. */
-  async untilHome(timeoutMs = WHOLE_MS): Promise<void> {
+  async untilFailback(timeoutMs = WHOLE_MS): Promise<void> {
     await eventually(
       'every VIP is on its preferred owner',
       async () => {
@@ -323,7 +323,7 @@ export class FaultCluster {
   /** Waits until the membership is complete, traffic enters at the usual nodes, and the cluster is settled. */
   async untilConverged(timeoutMs = WHOLE_MS): Promise<void> {
     await this.untilMembers([...this.running], timeoutMs)
-    if (this.mode === 'floating-vip') await this.untilHome(timeoutMs)
+    if (this.mode === 'floating-vip') await this.untilFailback(timeoutMs)
     if (this.mode === 'anycast') await this.untilRouted(timeoutMs)
     for (const address of this.#floatingIps) await untilSettled(this.lab, this.cloud!, address, [...this.running])
     const pending = await this.lab.waitSettled([...this.running][0]!, timeoutMs)

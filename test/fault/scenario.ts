@@ -15,7 +15,7 @@ export interface Scenario {
   readonly ci?: boolean
   /** Load in place of the usual connections. */
   readonly load?: SteadyLoad
-  /** Host through whose published addresses none of the usual connections goes. */
+  /** Host through whose VIPs none of the usual connections goes. */
   readonly avoids?: string
   /** Opens no IPv6 connections. */
   readonly isIpv4Only?: true

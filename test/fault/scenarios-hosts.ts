@@ -23,7 +23,7 @@ const MANY = { counts: { echo: 1_100, idle: 60, receive: 60, upload: 10, downloa
 /** Cuts a rewriter's host: connections that it served are lost, those that it rewrote pause and go on. */
 async function cutRewriter(stage: Stage, victim: string, how: 'cut' | 'power'): Promise<void> {
   const { cluster, client } = stage
-  const probe = await stage.probe(cluster.published(victim))
+  const probe = await stage.probe(cluster.vipOf(victim))
   const cutMs = stage.mark(`${victim} is ${how === 'cut' ? 'disconnected' : 'powered off'}`)
   if (how === 'cut') await cutHost(cluster, victim)
   else await killHost(cluster, victim)
@@ -74,7 +74,7 @@ async function repeatFailover(stage: Stage, how: 'killed' | 'cut'): Promise<void
   const { cluster } = stage
   for (let i = 0; i < stage.repetitions; i++) {
     const victim = ['h2', 'h4', 'h1', 'h3', 'h5'][i % 5]!
-    const probe = await stage.probe(cluster.published(victim))
+    const probe = await stage.probe(cluster.vipOf(victim))
     const sinceMs = stage.mark(`${i + 1} of ${stage.repetitions}: ${victim}`)
     if (how === 'cut') await cutHost(cluster, victim)
     else await crashDaemon(cluster, victim, false)
@@ -90,7 +90,7 @@ async function repeatFailover(stage: Stage, how: 'killed' | 'cut'): Promise<void
     else await cluster.startDaemon(victim)
     await cluster.untilWhole()
     const { addresses } = await cluster.lab.status(victim)
-    const why = addresses.find(({ address }) => address === cluster.published(victim))?.why ?? ''
+    const why = addresses.find(({ address }) => address === cluster.vipOf(victim))?.why ?? ''
     stage.expect(/^failback from h\d to the preferred owner$/u.test(why), `status explains the failback as "${why}"`)
   }
 }
@@ -196,7 +196,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
-      const probe = await stage.probe(cluster.published('h2'))
+      const probe = await stage.probe(cluster.vipOf('h2'))
       const sinceMs = stage.mark('the server of h2 is killed')
       stage.afterwards(async () => {
         if (!cluster.lab.serverRunning('h2')) await startServer(cluster, 'h2')

@@ -36,7 +36,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       const { cluster } = stage
       // Clients reach the router's side only, so connections that h1 serves wait.
-      const probe = await stage.probe(cluster.published('h1'))
+      const probe = await stage.probe(cluster.vipOf('h1'))
       const sinceMs = stage.mark('h1 is isolated')
       const heal = await split(cluster, ['h1'])
       stage.afterwards(heal)
@@ -96,7 +96,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
-      const probe = await stage.probe(cluster.published('h1'), 20, 1_500)
+      const probe = await stage.probe(cluster.vipOf('h1'), 20, 1_500)
       const sinceMs = stage.mark('redirected packets to h3 are dropped')
       const undo = await blockDatapath(cluster, 'h3')
       stage.afterwards(undo)
@@ -121,7 +121,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await stage.untilSeen('h2', ['dead'])
       await pause(8_000)
       const own = cluster.lab.host('h2').mac
-      const address = cluster.published('h2')
+      const address = cluster.vipOf('h2')
       const taken = cluster.observer.announcements.some(
         (one) => one.atMs > sinceMs && one.address === address && one.mac !== own,
       )

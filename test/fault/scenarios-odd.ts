@@ -70,7 +70,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       const { cluster } = stage
       const own = cluster.addressesOf('h2')
-      const twice = cluster.published('h1')
+      const twice = cluster.vipOf('h1')
       stage.mark('h2 also lists the VIP of h1, and is renamed to h4')
       const restore = await restartWith(stage, 'h2', { published: [...own, twice], name: 'h4' })
       await stage.until('h1 can redirect to two nodes named h4', async () => {
@@ -162,7 +162,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       stage.mark(`h5 runs ${OLDER}`)
       // The older release supports neither IPv6 nor health checks, and its sources have no compiled eBPF programs.
       const config = {
-        published: [cluster.published('h5')],
+        published: [cluster.vipOf('h5')],
         publishedRanges: publishedRanges(cluster.lab.spec).filter((range) => !range.includes(':')),
         services: [{ protocol: 'tcp', port: SERVICE_PORT }],
         datapath: { engine: 'tun' },

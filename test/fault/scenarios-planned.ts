@@ -24,7 +24,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
     rows: ROWS,
     async run(stage) {
       const { cluster, client } = stage
-      const probe = await stage.probe(cluster.published('h2'), 50, 1_000)
+      const probe = await stage.probe(cluster.vipOf('h2'), 50, 1_000)
       const sinceMs = stage.mark('h2 is drained')
       stage.afterwards(async () => void (await cluster.dpr('h2', 'node', 'undrain')))
       const draining = command(stage, 'h2', ['node', 'drain', '--timeout', '5s'], DRAIN_TIMEOUT).catch(() => undefined)

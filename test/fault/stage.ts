@@ -86,7 +86,7 @@ export class Stage {
   /** Waits until somebody else in the segment answers for the host's address, as the observer hears it. */
   async untilTakenOver(host: string, sinceMs: number): Promise<void> {
     const { observer } = this.cluster
-    const address = this.cluster.published(host)
+    const address = this.cluster.vipOf(host)
     const own = this.cluster.lab.host(host).mac
     await this.until(`${address} has failed over`, async () =>
       observer.announcements.some((one) => one.atMs > sinceMs && one.address === address && one.mac !== own),

@@ -13,7 +13,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
 import { untilPasses } from '../patience.ts'
 import { untilConverged } from './hosts.ts'
-import { untilWays } from './routers.ts'
+import { untilNextHops } from './routers.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const NAME = `anyold${process.pid}`
@@ -45,18 +45,18 @@ it('nodes of an older release ignore anycast VIPs during a rolling upgrade', asy
   }
   await untilConverged(lab, HOSTS)
   await upgrade('h1')
-  await untilWays(lab, 1)
+  await untilNextHops(lab, 1)
   const client = new SteadyClient(lab, [address], { counts: { echo: 100 }, intervalMs: 500 }, 1)
   onTestFinished(() => client.end(200))
   await client.untilOpen()
   await upgrade('h2')
-  await untilWays(lab, 2)
+  await untilNextHops(lab, 2)
   await client.untilMoving()
   // More time has passed than members wait for the home of an address to claim it.
   await untilConverged(lab, HOSTS)
   expect((await lab.status('h3')).addresses.map((one) => one.address)).not.toContain(address)
   await upgrade('h3')
-  await untilWays(lab, 3)
+  await untilNextHops(lab, 3)
   await client.untilMoving()
   expect([...client.ended.values()]).toEqual([])
   for (const host of HOSTS) {

@@ -7,7 +7,7 @@ import { SteadyClient } from '../../lab/load/clients.ts'
 import { anycastOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
-import { untilWays } from './routers.ts'
+import { untilNextHops } from './routers.ts'
 
 const NAME = `anygone${process.pid}`
 const HOSTS = ['h1', 'h2']
@@ -52,13 +52,13 @@ async function untilNowhere(): Promise<void> {
 }
 
 it('by reload: clients move to other nodes, and the last node keeps the VIP until its connections close', async () => {
-  await untilWays(lab, 2)
+  await untilNextHops(lab, 2)
   const client = new SteadyClient(lab, [address], { counts: { echo: 100 }, intervalMs: 500 }, 1)
   onTestFinished(() => client.end(200))
   await client.untilOpen()
   setAnycast('h1', [])
   await reload('h1')
-  await untilWays(lab, 1)
+  await untilNextHops(lab, 1)
   await untilSaid(['h2'])
   await client.untilMoving()
 
@@ -67,7 +67,7 @@ it('by reload: clients move to other nodes, and the last node keeps the VIP unti
   await client.untilMoving()
   expect([...client.ended.values()]).toEqual([])
   await client.end()
-  await untilWays(lab, 0)
+  await untilNextHops(lab, 0)
   await untilSaid(undefined)
   await untilNowhere()
 })
@@ -81,12 +81,12 @@ it('by restart: clients move to other nodes, and the last node removes the VIP',
   for (const host of HOSTS) setAnycast(host, [address])
   for (const host of HOSTS) await reload(host)
   await untilSaid(HOSTS)
-  await untilWays(lab, 2)
+  await untilNextHops(lab, 2)
   await restart('h1', [])
-  await untilWays(lab, 1)
+  await untilNextHops(lab, 1)
   await untilSaid(['h2'])
   await restart('h2', [])
-  await untilWays(lab, 0)
+  await untilNextHops(lab, 0)
   await untilSaid(undefined)
   await untilNowhere()
 })

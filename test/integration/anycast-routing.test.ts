@@ -11,7 +11,7 @@ import { SteadyClient } from '../../lab/load/clients.ts'
 import { ANYCAST_AS, anycastOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { untilEligible } from './hosts.ts'
-import { untilWays } from './routers.ts'
+import { untilNextHops } from './routers.ts'
 
 const NAME = `anyrt${process.pid}`
 const LEASE_MS = 3_000
@@ -45,32 +45,32 @@ it.for([
       overrides: { h1: { exits }, h2: { exits } },
     })
     await lab.startDaemon('h1')
-    await untilWays(lab, 1)
+    await untilNextHops(lab, 1)
     client = new SteadyClient(lab, anycastOf(lab.spec), { counts: { echo: 100 }, intervalMs: 500 }, 1)
     await client.untilOpen()
 
     await lab.startDaemon('h2')
-    await untilWays(lab, 2)
+    await untilNextHops(lab, 2)
     await untilEligible(lab)
     await client.untilMoving()
     await lab.exec('h1', ['dpr', 'node', 'drain', '--timeout', '0s'])
-    await untilWays(lab, 1)
+    await untilNextHops(lab, 1)
     await client.untilMoving()
     expect([...client.ended.values()]).toEqual([])
 
     await lab.exec('h1', ['dpr', 'node', 'undrain'])
-    await untilWays(lab, 2)
+    await untilNextHops(lab, 2)
     if (routing === 'frr') {
       const words = ['configure terminal', `router bgp ${ANYCAST_AS.hosts}`, 'bgp graceful-shutdown']
       const sockets = join(lab.paths('h1').directory, 'frr')
       await runOk(['vtysh', '--vty_socket', sockets, ...words.flatMap((line) => ['-c', line])])
-      await untilWays(lab, 1)
+      await untilNextHops(lab, 1)
     }
     await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])
-    await untilWays(lab, 1)
+    await untilNextHops(lab, 1)
 
     // The routes of h1 stay until the lease expires.
     await lab.killDaemon('h1')
-    await untilWays(lab, 0)
+    await untilNextHops(lab, 0)
   },
 )

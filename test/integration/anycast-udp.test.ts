@@ -7,7 +7,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { anycastOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { answersDns, ask, DNS_SERVER, hostOf, WHO } from './dns-server.ts'
-import { untilWays } from './routers.ts'
+import { untilNextHops } from './routers.ts'
 
 const name = `anyudp${process.pid}`
 const PORTS = Array.from({ length: 200 }, (_, i) => 20_000 + i)
@@ -40,14 +40,14 @@ const servers = async (): Promise<string[]> => (await ask(lab, address, WHO, POR
 
 it('UDP sessions keep their backend when a node joins and when a node drains', async () => {
   await Promise.all(['h1', 'h2'].map((host) => lab.startDaemon(host)))
-  await untilWays(lab, 2)
+  await untilNextHops(lab, 2)
   await new Promise((resolve) => setTimeout(resolve, OLDER_MS))
   const first = await servers()
   expect(new Set(first)).toEqual(new Set(['h1', 'h2']))
   await lab.startDaemon('h3')
-  await untilWays(lab, 3)
+  await untilNextHops(lab, 3)
   expect(await servers(), 'after a join').toEqual(first)
   await lab.exec('h1', ['dpr', 'node', 'drain', '--timeout', '0s'])
-  await untilWays(lab, 2)
+  await untilNextHops(lab, 2)
   expect(await servers(), 'after a drain').toEqual(first)
 })

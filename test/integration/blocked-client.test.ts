@@ -67,8 +67,8 @@ describe.each([
         all.map((client) => sourceOf(client)),
         0,
       )
-    const homes = await eventually('clients on all nodes', survey, (names) => new Set(names).size === HOSTS.length)
-    const [blocked, ...others] = all.filter((client) => homes[client] === victim)
+    const backends = await eventually('clients on all nodes', survey, (names) => new Set(names).size === HOSTS.length)
+    const [blocked, ...others] = all.filter((client) => backends[client] === victim)
     const othersSources = others.map((client) => sourceOf(client))
     await reject(family === 4 ? `ip saddr ${sourceOf(blocked!)}` : `ip6 saddr ${sourceOf(blocked!, 0)}/64`)
     const retries = Array.from({ length: 40 }, (_, i) => sourceOf(blocked!, i + 1))

@@ -13,7 +13,7 @@ import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { untilPasses } from '../patience.ts'
 import { untilConverged } from './hosts.ts'
 import { openIdle, type IdleClients } from './idle-client.ts'
-import { untilWays } from './routers.ts'
+import { untilNextHops } from './routers.ts'
 
 const NAME = `anynum${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
@@ -27,7 +27,7 @@ let clients: IdleClients
 beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, arrivals: 'anycast', family: '4', policy: 'ring' })
   address = anycastOf(lab.spec)[0]!
-  await untilWays(lab, HOSTS.length)
+  await untilNextHops(lab, HOSTS.length)
   await runOk(['ip', '-n', lab.namespace('router'), 'rule', 'add', 'pref', '10', 'lookup', ROUTES])
 })
 afterAll(async () => {
@@ -87,11 +87,11 @@ it('counts stay correct through route changes, drains, restarts and resets', asy
     ['h2', 'h1'],
   ] as const) {
     await lab.exec(from, ['dpr', 'node', 'drain', '--timeout', '0s'])
-    await untilWays(lab, 2)
+    await untilNextHops(lab, 2)
     await arriveAt(to)
     expect(await agreeAfter(`a drain of ${from}`, to)).toBe(CONNECTIONS)
     await lab.exec(from, ['dpr', 'node', 'undrain'])
-    await untilWays(lab, 3)
+    await untilNextHops(lab, 3)
     expect(await agreeAfter('its end', to)).toBe(CONNECTIONS)
   }
 

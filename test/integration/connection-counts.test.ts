@@ -21,11 +21,11 @@ const CONNECTIONS = 30
 
 let lab: Lab
 let clients: IdleClients
-let published: string[]
+let vips: string[]
 
 beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, policy: 'ring', family: 'both' })
-  published = [lab.host('h1').published[0]!, lab.host('h2').published6[0]!]
+  vips = [lab.host('h1').published[0]!, lab.host('h2').published6[0]!]
 })
 afterAll(async () => {
   console.log(['time until connection counts were correct after each change', ...took].join('\n  '))
@@ -55,7 +55,7 @@ async function counted(hosts: readonly string[]): Promise<Numbers> {
 
 /** Number of the client's connections that the host's kernel has. */
 async function sockets(host: string): Promise<number> {
-  const filter = published.map((address) => `src ${address.includes(':') ? `[${address}]` : address}`).join(' or ')
+  const filter = vips.map((address) => `src ${address.includes(':') ? `[${address}]` : address}`).join(' or ')
   const { stdout } = await lab.exec(host, ['ss', '-Htn', 'state', 'established', `( ${filter} )`])
   return stdout.split('\n').filter((line) => line !== '').length
 }
@@ -127,7 +127,7 @@ async function agree(hosts: readonly string[] = HOSTS): Promise<Numbers> {
 const open = (numbers: Numbers): number => Object.values(numbers).reduce((sum, { here }) => sum + here, 0)
 
 it('counts stay correct through a drain, a disconnect, a crash and a rejoin', async () => {
-  clients = openIdle(lab, published, CONNECTIONS)
+  clients = openIdle(lab, vips, CONNECTIONS)
   await untilPasses(() => expect(clients.now().filter(({ host }) => host !== '')).toHaveLength(2 * CONNECTIONS))
   const before = await agree()
   for (const name of HOSTS) expect(before[name]!.here, name).toBeGreaterThan(0)
@@ -167,7 +167,7 @@ it('counts stay correct through a drain, a disconnect, a crash and a rejoin', as
 })
 
 it('counts stay correct when servers reset a hundred redirected connections', async () => {
-  clients = openIdle(lab, published, 100)
+  clients = openIdle(lab, vips, 100)
   await untilPasses(() => expect(clients.now().filter(({ host }) => host !== '')).toHaveLength(200))
   const before = await agree()
   const sentOn = Object.values(before).reduce((sum, numbers) => sum + numbers.sentOn, 0)

@@ -10,7 +10,7 @@ import { afterAll, beforeAll, expect, it } from 'vitest'
 import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
 import { ProbeClient, SteadyClient } from '../../lab/load/clients.ts'
-import { CLIENT_ADDRESS, publishedBy } from '../../lab/spec.ts'
+import { CLIENT_ADDRESS, serviceAddressesOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { untilPasses } from '../patience.ts'
 import { openBrowser, type LabBrowser } from './browser.ts'
@@ -120,7 +120,7 @@ const FAULTS: readonly Fault[] = [
     name: 'a node is overloaded',
     said: /h\d.*the node is overloaded.*add a node/su,
     async begin() {
-      const addresses = lab.hosts.flatMap(publishedBy)
+      const addresses = lab.hosts.flatMap(serviceAddressesOf)
       const client = new SteadyClient(lab, addresses, { counts: { idle: 6 * FULL_AT }, intervalMs: 1_000 }, 1)
       await client.untilOpen(60_000)
       return () => client.end()
@@ -149,7 +149,7 @@ const FAULTS: readonly Fault[] = [
     async begin() {
       const rule = `ip saddr ${CLIENT_ADDRESS} tcp dport 80 drop`
       await run('h2', ['nft', `table inet site { chain in { type filter hook input priority 0; ${rule}; }; }`])
-      const client = new ProbeClient(lab, publishedBy(lab.host('h2'))[0]!, 50, 10_000)
+      const client = new ProbeClient(lab, serviceAddressesOf(lab.host('h2'))[0]!, 50, 10_000)
       return async () => {
         await run('h2', ['nft', 'delete table inet site'])
         await untilPasses(async () => expect((await lab.status('h2')).ejections).toEqual([]))
@@ -162,7 +162,7 @@ const FAULTS: readonly Fault[] = [
     said: /h2.*also uses VIP 10\.1\.0\.102.*some clients reach that host/su,
     isKept: true,
     async begin() {
-      const [address] = publishedBy(lab.host('h2'))
+      const [address] = serviceAddressesOf(lab.host('h2'))
       const asks = `const socket = require('node:dgram').createSocket('udp4')
         socket.bind(0, '${address}', () => socket.send('?', 9, '10.1.0.77', () => setTimeout(() => socket.close(), 200)))`
       await run('router', ['ip', 'address', 'add', `${address}/32`, 'dev', 'lan-a'])

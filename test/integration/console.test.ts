@@ -9,7 +9,7 @@ import type { Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
-import { publishedBy } from '../../lab/spec.ts'
+import { serviceAddressesOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { openBrowser, type LabBrowser } from './browser.ts'
 import { eventually, untilPasses } from '../patience.ts'
@@ -82,7 +82,7 @@ describe('cluster console', () => {
   })
 
   it('shows the load on a node and where the node redirects it', async () => {
-    const [address] = publishedBy(lab.host('h1'))
+    const [address] = serviceAddressesOf(lab.host('h1'))
     const load = { counts: { echo: 120, idle: 30 }, intervalMs: 1_000 }
     const client = new SteadyClient(lab, [address!], load, 1)
     await client.untilOpen(60_000)
@@ -95,7 +95,7 @@ describe('cluster console', () => {
   it('traces where a connection would go, and why', async () => {
     await page.getByRole('link', { name: 'Trace' }).click()
     await page.getByLabel('Client').fill('10.9.0.9:40000')
-    await page.getByLabel('Service', { exact: true }).fill(`${publishedBy(lab.host('h2'))[0]}:80`)
+    await page.getByLabel('Service', { exact: true }).fill(`${serviceAddressesOf(lab.host('h2'))[0]}:80`)
     await page.getByRole('button', { name: 'Trace' }).click()
     await page.getByText('new SYN', { exact: true }).waitFor(WAIT)
     await page.getByRole('heading', { name: 'On h2' }).waitFor(WAIT)
@@ -103,7 +103,7 @@ describe('cluster console', () => {
 
   it('shows a dead node and the new owner of its VIP', async () => {
     await page.getByRole('link', { name: 'Cluster' }).click()
-    const [address] = publishedBy(lab.host('h2'))
+    const [address] = serviceAddressesOf(lab.host('h2'))
     await holder(address!, 'h2').waitFor(WAIT)
     const headline = page.locator('.headline')
     await headline.filter({ hasText: /all \d nodes serving/u }).waitFor(WAIT)

@@ -27,7 +27,7 @@ const CONNECTIONS = 4
 
 let lab: Lab
 let p1: string
-/** Published IPv6 address of h1. */
+/** IPv6 VIP of h1. */
 let p6: string
 const daemons: Record<string, TestDaemon> = {}
 

@@ -71,7 +71,7 @@ afterAll(async () => {
   rmSync(directory, { recursive: true })
 })
 
-/** Published addresses, which nobody else on their segment can take over, and the hosts’ own. */
+/** VIPs, which nobody else on their segment can take over, and the hosts’ own. */
 const addressesOf = (hosts: readonly string[]) => [
   ...hosts.map((host) => lab.host(host).published[0]!),
   ...hosts.map((host) => lab.host(host).address),

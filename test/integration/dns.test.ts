@@ -19,7 +19,7 @@ let drops: DropWatch
 let address: string
 
 beforeAll(async () => {
-  // The lab is the paper's centralized router: h1 serves nothing itself, so everything at its published address is redirected.
+  // The lab is the paper's centralized router: h1 serves nothing itself, so everything at its VIP is redirected.
   const overrides = Object.fromEntries(['h1', 'h2', 'h3', 'h4'].map((host) => [host, { services: SERVICES }]))
   lab = await labUp({ name, gossipPreset: 'wan', policy: 'router', server: DNS_SERVER, overrides })
   address = lab.host('h1').published[0]!

@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
-import { publishedBy, segmentName } from '../../lab/spec.ts'
+import { serviceAddressesOf, segmentName } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { sh } from './hosts.ts'
 import { expectSurvival } from './long-lived-flows.ts'
@@ -18,7 +18,7 @@ let lab: Lab
 /** Lets the router send the addresses of h1, of both families, to these hosts. */
 async function spread(...hosts: string[]): Promise<void> {
   const links = await Promise.all(hosts.map((host) => sh(lab, host, 'ip -6 -o address show dev eth0 scope link')))
-  const [ipv4, ipv6] = publishedBy(lab.host('h1'))
+  const [ipv4, ipv6] = serviceAddressesOf(lab.host('h1'))
   const [hops, hops6] = [
     hosts.map((host) => `nexthop via ${lab.host(host).address}`),
     links.map((text) => `nexthop via ${/fe80[^/]+/u.exec(text)![0]} dev ${segmentName(1)}`),
@@ -41,7 +41,7 @@ describe('connections during ECMP rehashing, with both datapaths', () => {
 
   it('survive when one node joins and another leaves', async () => {
     const load = { counts: { echo: CONNECTIONS }, intervalMs: 500 }
-    const client = new SteadyClient(lab, publishedBy(lab.host('h1')), load, 1)
+    const client = new SteadyClient(lab, serviceAddressesOf(lab.host('h1')), load, 1)
     onTestFinished(() => client.end())
     await expectSurvival(client)
     await spread('h1', 'h2', 'h3')

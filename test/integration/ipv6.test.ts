@@ -20,11 +20,11 @@ import { openIdle } from './idle-client.ts'
 const name = `six${process.pid}`
 const directory = temporaryDirectory('ipv6')
 let lab: Lab
-/** Published IPv6 address of h1, as URLs have it. */
+/** IPv6 VIP of h1, as URLs have it. */
 let address: string
 
 beforeAll(async () => {
-  // h1 serves nothing itself, so everything at its published addresses is redirected.
+  // h1 serves nothing itself, so everything at its VIPs is redirected.
   lab = await labUp({ name, family: 'both', policy: 'router', server: NGINX_SERVER })
   address = `[${lab.host('h1').published6[0]!}]`
 })

@@ -72,7 +72,7 @@ async function daemonOnH1(): Promise<TestDaemon> {
   return daemon
 }
 
-/** Waits until h1 accepts and steers the published addresses of both hosts, and both answer. */
+/** Waits until h1 accepts and steers the VIPs of both hosts, and both answer. */
 async function acceptsAll(): Promise<void> {
   await untilSteeringFilters(lab, 'h1', 3)
   for (const address of [p1, p2]) await untilAnswerFrom(lab, address, 'h1')

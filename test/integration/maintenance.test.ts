@@ -171,10 +171,10 @@ describe.each([
 
   test('FTP sessions stay on their nodes through a drain, the restart of an entry node and an undrain', async () => {
     const clients = clientsOf(1, 24)
-    const homes = await login(clients)
-    const held = clients.filter((_, n) => homes[n] === 'h2')
+    const backends = await login(clients)
+    const held = clients.filter((_, n) => backends[n] === 'h2')
     expect(held.length).toBeGreaterThan(0)
-    await whileStaying(clients, homes, async () => {
+    await whileStaying(clients, backends, async () => {
       await post('h2', '/v1/drain')
       await untilNewClientsReach(['h1', 'h3'])
       await lab.restartDaemon('h1', SUPERVISED)
@@ -194,13 +194,13 @@ describe.each([
       await untilNewClientsReach(HOSTS)
     })
     await quit(clients)
-    for (const host of HOSTS) await untilPasses(async () => expect(await visit(clients, host)).toEqual(homes))
+    for (const host of HOSTS) await untilPasses(async () => expect(await visit(clients, host)).toEqual(backends))
   })
 
   test('a client that never goes idle moves before the command of a deploy that has timed out', async () => {
     const all = clientsOf(2, 24)
-    const homes = await login(all)
-    const held = all.filter((_, n) => homes[n] === 'h2')
+    const backends = await login(all)
+    const held = all.filter((_, n) => backends[n] === 'h2')
     const [begun, proceed] = [join(directory, 'begun'), join(directory, 'proceed')]
     const script = `touch ${begun}; until [ -e ${proceed} ]; do sleep 0.1; done; ${restart('vsftpd')}`
     const running = deploy(['--service', 'ftp', '--timeout', '2s'], script)
@@ -222,15 +222,15 @@ describe.each([
     const sessions = await start(4, 7, 18)
     const answers = () => Promise.all(sessions.map((session) => call('answers', session)))
     // A flow becomes a session after 2 s, or 20 datagrams.
-    const homes = await eventually('answers', answers, (all) => all.every(({ length }) => length > 30))
+    const backends = await eventually('answers', answers, (all) => all.every(({ length }) => length > 30))
     expect(messagesOf('h2').length).toBeGreaterThan(0)
-    const held = sessions.filter((_, n) => homes[n]!.at(-1) === 'h2')
+    const held = sessions.filter((_, n) => backends[n]!.at(-1) === 'h2')
     expect(held.length).toBeGreaterThan(0)
     const running = deploy([], restart('rsyslog'))
     const waitsFor = async () => (await get<DrainJson>('h2', '/v1/drain')).local
     await eventually(`the wait for ${held.length} sessions`, waitsFor, (count) => count === held.length)
     expect((await get<LastDeployJson>('h2', '/v1/deploy')).deploy?.phase).toMatch(/^drain/u)
-    expect((await answers()).map((all) => all.at(-1))).toEqual(homes.map((all) => all.at(-1)))
+    expect((await answers()).map((all) => all.at(-1))).toEqual(backends.map((all) => all.at(-1)))
     for (const session of sessions) await call('stop', session)
     const { code, stdout, stderr } = await running
     expect(code, stderr).toBe(0)

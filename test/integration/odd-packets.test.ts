@@ -36,7 +36,7 @@ const SERVICES = [
 ]
 let lab: Lab
 let drops: DropWatch
-/** The first published address of the first segment, h1's. */
+/** The first VIP of the first segment, h1's. */
 const address = '10.1.0.101'
 
 beforeAll(async () => {

@@ -43,7 +43,7 @@ udp.bind(${UDP_PORT}, process.argv[1])
 /** Server for `labUp({ server })`. */
 export function oddServer(address: string): string {
   return [
-    // The published address is on lo only once the daemon runs: binding is tried until then.
+    // The VIP is on lo only once the daemon runs: binding is tried until then.
     `until ${process.execPath} -e '${SERVER.replaceAll("'", `'"'"'`)}' ${address} 2>/dev/null; do sleep 0.1; done &`,
     NGINX_SERVER,
   ].join('\n')

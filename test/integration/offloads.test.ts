@@ -17,7 +17,7 @@ import { temporaryDirectory } from '../temporary.ts'
 
 const name = `offl${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3']
-/** The first published address of the first segment, h1's. */
+/** The first VIP of the first segment, h1's. */
 const address = '10.1.0.101'
 const BODY_BYTES = 3_000_000
 const MSS = 1_448

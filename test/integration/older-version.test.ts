@@ -23,7 +23,7 @@ const directory = temporaryDirectory('older')
 let lab: Lab
 
 beforeAll(async () => {
-  // h1 serves nothing itself, so everything at its published addresses is redirected.
+  // h1 serves nothing itself, so everything at its VIPs is redirected.
   const shape = { segments: 3, hostsPerSegment: 1, daemons: false }
   lab = await labUp({
     name: NAME,

@@ -6,7 +6,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import { anycastOf, publishedBy, type LabSpecOptions } from '../../lab/spec.ts'
+import { anycastOf, serviceAddressesOf, type LabSpecOptions } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { ECHO_PEER, echoPeer, type EchoPeer, type EchoRequest } from '../datapath/host/echo-peer.ts'
 import { untilPasses } from '../patience.ts'
@@ -52,7 +52,7 @@ async function cloudSite(): Promise<Site> {
 }
 
 const MODES = [
-  { mode: 'floating VIP', create: () => labSite({}, (lab) => publishedBy(lab.host('h1'))) },
+  { mode: 'floating VIP', create: () => labSite({}, (lab) => serviceAddressesOf(lab.host('h1'))) },
   { mode: 'node IP', create: () => labSite({ network: 'provider' }, () => NODE_IPS) },
   {
     mode: 'anycast',

@@ -4,7 +4,7 @@ import { anycastOf } from '../../lab/spec.ts'
 import { eventually } from '../patience.ts'
 
 /** Waits until the router has ways to so many hosts, for every address. */
-export async function untilWays(lab: Lab, hosts: number, withinMs = 90_000): Promise<void> {
+export async function untilNextHops(lab: Lab, hosts: number, withinMs = 90_000): Promise<void> {
   const ways = (): Promise<number[]> =>
     Promise.all(
       anycastOf(lab.spec).map(async (address) => {

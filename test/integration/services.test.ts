@@ -144,8 +144,8 @@ it('a canary gets its fixed share of new connections', async () => {
 })
 
 it('a client with affinity stays on one node, through any entry node and port', async () => {
-  const homes = await nodesByClient(CLIENTS.slice(0, 80), 10, allVips())
-  expect([...new Set(homes)].toSorted()).toEqual(HOSTS)
+  const placed = await nodesByClient(CLIENTS.slice(0, 80), 10, allVips())
+  expect([...new Set(placed)].toSorted()).toEqual(HOSTS)
 })
 
 it('IPv6 clients of one /64 share a node', async () => {
@@ -161,7 +161,7 @@ it('IPv6 clients of one /64 share a node', async () => {
 
 it('affinity and node selection hold while the daemon of an entry node restarts', async () => {
   const some = CLIENTS.slice(0, 20)
-  const homes = await nodesByClient(some, 1, allVips())
+  const placed = await nodesByClient(some, 1, allVips())
   const restart = { isOver: false }
   const restarted = (async () => {
     await lab.restartDaemon('h1', SUPERVISED)
@@ -170,9 +170,9 @@ it('affinity and node selection hold while the daemon of an entry node restarts'
   while (!restart.isOver) {
     const calls = some.flatMap((from) => [7000, 443].map((port) => ({ from, host: SHOP, port })))
     const served = await answers([...calls, ...some.map((from) => ({ from, host: MAIL, port: 7000 }))])
-    expect(served.slice(0, calls.length).filter((_, i) => i % 2 === 0)).toEqual(homes)
+    expect(served.slice(0, calls.length).filter((_, i) => i % 2 === 0)).toEqual(placed)
     expect(served.slice(0, calls.length).filter((node, i) => i % 2 === 1 && node !== 'h2' && node !== 'h3')).toEqual([])
-    expect(served.slice(calls.length)).toEqual(homes)
+    expect(served.slice(calls.length)).toEqual(placed)
     await sleep(ROUND_GAP_MS)
   }
   await restarted
@@ -227,7 +227,7 @@ it('two services on port 443 of one node have their own request statistics and d
 })
 
 it('after a node dies, only its clients move, and its VIP still reaches only its own nodes', async () => {
-  const homes = await nodesByClient(CLIENTS, 1, allVips())
+  const placed = await nodesByClient(CLIENTS, 1, allVips())
   await lab.killHost('h4')
   const others = HOSTS.slice(0, 3)
   const hasFailedOver = ({ address, announcer }: { address: string; announcer: string | null }) =>
@@ -238,7 +238,7 @@ it('after a node dies, only its clients move, and its VIP still reaches only its
   await untilConverged(lab, others)
   const after = await nodesByClient(CLIENTS, 2, allVips())
   expect([...new Set(after)].toSorted()).toEqual(others)
-  expect(after.filter((node, n) => node !== homes[n] && homes[n] !== 'h4')).toEqual([])
+  expect(after.filter((node, n) => node !== placed[n] && placed[n] !== 'h4')).toEqual([])
   expect([await backends(SHOP, 443), await backends(MAIL, 443)]).toEqual([['h2', 'h3'], ['h1']])
 })
 

@@ -31,8 +31,8 @@ describe('a daemon that was paused for three seconds', () => {
   it('announces no VIP and serves new flows locally while no peer responds, then announces when its link returns', async () => {
     await lab.killHost('h1')
     await stall('h1')
-    const doubting = await untilStatus(lab, 'h1', ({ unsure: stale }) => stale)
-    expect(doubting).toMatchObject({ announces: [], localLimit: null })
+    const stalled = await untilStatus(lab, 'h1', ({ unsure: stale }) => stale)
+    expect(stalled).toMatchObject({ announces: [], localLimit: null })
     const sure = await untilStatus(lab, 'h1', ({ unsure: stale }) => !stale)
     // The host has no link: nobody would hear it.
     expect(sure.announces).toEqual([])

@@ -21,7 +21,7 @@ const SERVICES = [
 const RESET_AFTER_MS = 2_000
 /** Server that takes what comes: a port without a server gets nothing from other hosts. */
 const UDP_SERVER = "require('node:dgram').createSocket('udp4').bind(7)"
-/** Node address and published address of h1. */
+/** Node address and VIP of h1. */
 const ONES = ['10.1.0.1', '10.1.0.101']
 const [, P = ''] = ONES
 

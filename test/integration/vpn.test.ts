@@ -29,8 +29,8 @@ afterAll(async () => {
 })
 
 it.for(VPN_CHECKS)('$name', async ({ run }, { onTestFailed }) => {
-  onTestFailed(() => console.error(stage.news()))
-  stage.news()
+  onTestFailed(() => console.error(stage.newLogs()))
+  stage.newLogs()
   await run(stage)
 })
 

@@ -27,7 +27,7 @@ let drops: DropWatch
 let address: string
 
 beforeAll(async () => {
-  // The lab is the paper's centralized router: h1 serves nothing itself, so everything at its published address is redirected.
+  // The lab is the paper's centralized router: h1 serves nothing itself, so everything at its VIP is redirected.
   lab = await labUp({ name, policy: 'router', server: NGINX_SERVER })
   address = lab.host('h1').published[0]!
   drops = await DropWatch.begin(lab)

@@ -77,7 +77,7 @@ export interface Chosen
   members: readonly Member[]
   /** Attachments of this host that can be used. */
   attachments?: readonly Attachment[]
-  /** Published addresses that this node claims and announces. */
+  /** VIPs that this node claims and announces. */
   announced?: ReadonlySet<string>
   ignoredClaims?: IgnoredClaims
 }
@@ -89,7 +89,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
     nowMs: chosen.nowMs ?? 0,
     members,
     version: 1,
-    unsure: false,
+    isStale: false,
     lastExchangeAgeMs: 0,
     engine: chosen.engine ?? readDatapathState(sharedCounters(sharedCountersBuffer())),
     config: { ...CONFIG, addressing, encryption, anycast, labels: chosen.labels },

@@ -17,7 +17,7 @@ import { memberOf } from './members.ts'
 export class FakeMembership implements Membership {
   readonly id: string
   list: Member[]
-  unsure = false
+  isStalled = false
   exchangeAgeMs = 10
   record: OwnRecord[] = []
   loads: LoadReport[] = []
@@ -57,7 +57,7 @@ export class FakeMembership implements Membership {
   }
 
   isStale(): boolean {
-    return this.unsure
+    return this.isStalled
   }
 
   lastExchangeAgeMs(): number {

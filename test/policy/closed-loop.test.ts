@@ -17,7 +17,7 @@ const IMBALANCE_MAX = 1.2
 function run(title: string, name: PolicyName, spec: Partial<LoopSpec> & Pick<LoopSpec, 'capacities' | 'arrivals'>) {
   const result = runLoop({
     policy: policies[name],
-    // The fallback plays no part in these runs, so its table is small.
+    // The hash table plays no part in these runs, so its table is small.
     settings: settingsWith({ name, maglevSlots: 101 }),
     seed: 20_261,
     flowsPerCapacity: 1_000,

@@ -109,7 +109,7 @@ class ClusterLoop {
       active: 0,
       placed: spec.capacities.map(() => 0),
       reports: spec.capacities.map(() => ({ load: 0, takenAtMs: 0, myFlowsAtReport: 0 })),
-      table: { localLimit: Infinity, ring: [], stateless: false, fallback: [] },
+      table: { localLimit: Infinity, ring: [], stateless: false, hashTable: [] },
       cursor: 0,
       nextArrivalMs: this.#untilNextArrivalMs(host),
     }))

@@ -286,7 +286,7 @@ describe('in anycast mode, the previous Maglev table', () => {
   })
 
   it('equals the table that was in effect before the change', () => {
-    const [before] = [tableOf('ring', viewOf(none, none, none)).fallback]
+    const [before] = [tableOf('ring', viewOf(none, none, none)).hashTable]
     expect(tableOf('ring', viewOf(served, served, served, { served: false })).settled).toEqual(before)
     expect(tableOf('ring', viewOf(served, served, { ...served, ...draining })).settled).toEqual(before)
   })

@@ -28,7 +28,7 @@ describe.each(redirecting)('%s', (name) => {
     forEveryView(views, (view, seed) => {
       const table = tableFor(view, seed)
       const nobody = !view.members.some((member) => mayReceive(member, view, SETTINGS))
-      for (const index of new Set(nobody ? table.ring : [...table.ring, ...table.fallback])) {
+      for (const index of new Set(nobody ? table.ring : [...table.ring, ...table.hashTable])) {
         const member = named(view, index)
         expect([member.status === 'dead', member.status === 'left', member.draining]).toEqual([false, false, false])
         expect(member.health).not.toBe('refused')
@@ -40,8 +40,8 @@ describe.each(redirecting)('%s', (name) => {
   it('sends nothing to a failing member while the healthy ones can carry the load', () => {
     forEveryView(views, (view, seed) => {
       if (isPanic(view, SETTINGS)) return
-      const { ring, fallback } = tableFor(view, seed)
-      const health = new Set([...ring, ...fallback].map((index) => named(view, index).health))
+      const { ring, hashTable } = tableFor(view, seed)
+      const health = new Set([...ring, ...hashTable].map((index) => named(view, index).health))
       expect(health).toEqual(new Set(['healthy']))
     })
   })
@@ -62,18 +62,18 @@ describe.each(redirecting)('%s', (name) => {
 
   it('keeps nothing on a host that must not serve while another may', () => {
     forEveryView(views, (view, seed) => {
-      const { localLimit, ring, fallback } = tableFor(view, seed)
+      const { localLimit, ring, hashTable } = tableFor(view, seed)
       const self = selfOf(view)
       if (mayReceive(self, view, SETTINGS)) return
       expect(localLimit).toBe(0)
       expect(ring).not.toContain(self.index)
       if (!view.members.some((member) => mayReceive(member, view, SETTINGS))) {
         expect(ring).toEqual([])
-        expect(fallback).toEqual([self.index])
+        expect(hashTable).toEqual([self.index])
         return
       }
       expect(ring.length).toBeGreaterThan(0)
-      expect(fallback).not.toContain(self.index)
+      expect(hashTable).not.toContain(self.index)
     })
   })
 
@@ -98,11 +98,11 @@ describe.each(redirecting)('%s', (name) => {
 
   it('returns a finite limit and valid indices for absurd numbers', () => {
     forEveryView(absurdViews, (view, seed) => {
-      const { localLimit, ring, fallback } = tableFor(view, seed)
+      const { localLimit, ring, hashTable } = tableFor(view, seed)
       expect(Number.isSafeInteger(localLimit)).toBe(true)
       expect(localLimit).toBeGreaterThanOrEqual(0)
-      expect(fallback.length).toBeGreaterThan(0)
-      for (const index of new Set([...ring, ...fallback])) expect(named(view, index)).toBeDefined()
+      expect(hashTable.length).toBeGreaterThan(0)
+      for (const index of new Set([...ring, ...hashTable])) expect(named(view, index)).toBeDefined()
     })
   })
 })

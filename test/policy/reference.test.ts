@@ -14,7 +14,7 @@ const SLOTS = 211
 describe.each(Object.keys(policies) as PolicyName[])('%s matches its reference implementation', (name) => {
   const settings = settingsWith({ name, maglevSlots: SLOTS })
 
-  it('in its limit, its shares and its fallback', { tags: 'long' }, () => {
+  it('in its limit, its shares and its hash table', { tags: 'long' }, () => {
     fc.assert(
       fc.property(views, seeds, (view, seed) => {
         const table = policies[name](view, settings, seed)
@@ -26,7 +26,7 @@ describe.each(Object.keys(policies) as PolicyName[])('%s matches its reference i
         } else expect(table.localLimit).toBe(wanted.localLimit)
 
         expect(table.stateless).toBe(name === 'hash')
-        expect(table.fallback).toEqual(wanted.table)
+        expect(table.hashTable).toEqual(wanted.table)
         if (name === 'hash') {
           expect(table.ring).toEqual(wanted.shares.size > 0 ? wanted.table : [])
           return

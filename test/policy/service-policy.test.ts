@@ -33,7 +33,7 @@ describe.each(['ring', 'hash'] as const)('panic mode with policy %s', (name) => 
 describe('client affinity', () => {
   const five = (changes: Record<number, Partial<PolicyMember>> = {}): Members =>
     [0, 1, 2, 3, 4].map((i) => changes[i] ?? {})
-  const slots = (members: Members, name?: PolicyName) => tableOf(members, name, { hasAffinity: true }).fallback
+  const slots = (members: Members, name?: PolicyName) => tableOf(members, name, { hasAffinity: true }).hashTable
   const before = slots(five())
 
   it('spreads clients by capacity', () => {
@@ -93,7 +93,7 @@ describe('fixed shares', () => {
     it.each([0, 0.05, 0.5, 1])('an idle peer gets %d, also in the Maglev table', (fixedShare) => {
       const table = tableOf([{ load: 0.9 }, {}, { load: 0, fixedShare }], name)
       expect(received(table, 2)).toBeCloseTo(fixedShare, 3)
-      expect(shareOf(table.fallback, 2)).toBeCloseTo(fixedShare, 3)
+      expect(shareOf(table.hashTable, 2)).toBeCloseTo(fixedShare, 3)
     })
 
     it('this node keeps only its share, however idle it is', () => {
@@ -124,8 +124,8 @@ describe.each(POLICY_NAMES)('a service that this node does not run, with policy 
     tableOf([{ health: 'refused', forwarding: 'yes' }, ...peers], name, { isRemote: true })
 
   it('is redirected to the nodes that run it', () => {
-    const { localLimit, ring, fallback } = remote({}, { health: 'refused' }, {}, { draining: true, forwarding: 'yes' })
-    expect([localLimit, nodesOf(ring), nodesOf(fallback)]).toEqual([0, [1, 3], [1, 3]])
+    const { localLimit, ring, hashTable } = remote({}, { health: 'refused' }, {}, { draining: true, forwarding: 'yes' })
+    expect([localLimit, nodesOf(ring), nodesOf(hashTable)]).toEqual([0, [1, 3], [1, 3]])
   })
 
   it('uses a draining node or a host without a daemon as the last resort', () => {

@@ -17,8 +17,8 @@ describe.each(Object.keys(policies) as PolicyName[])('%s', (name) => {
     const tableMs = (performance.now() - startedMs) / TABLES_TIMED
     console.log(`${name}, 300 members, ${maglevSlots} Maglev slots: ${tableMs.toFixed(2)} ms a table`)
 
-    const { ring, fallback } = policies[name]({ members }, settings, 1)
-    expect(new Set(fallback).size).toBe(name === 'local' ? 1 : 300)
+    const { ring, hashTable } = policies[name]({ members }, settings, 1)
+    expect(new Set(hashTable).size).toBe(name === 'local' ? 1 : 300)
     // The router sends to all but self, the policy that looks at loads to about half of the members, `local` to nobody.
     const receivers = {
       'above-average': [100, 200],

@@ -15,7 +15,7 @@ import { Peer } from '../../gossip/peer.ts'
 import type { Member, MembershipEvent, OwnRecord, Setting } from '../../gossip/types.ts'
 import { gossipAddressOf } from '../../lab/simulate/identities.ts'
 import { randomStream, type Random } from '../../lab/simulate/random.ts'
-import { publishedView } from '../../node/state/claims.ts'
+import { vipView } from '../../node/state/claims.ts'
 import { parseBlock } from '../../node/base/config/ipv4.ts'
 import { Forgetting } from '../../node/features/members/forgetting.ts'
 import { MemoryNetwork, MemoryWorld } from '../compliance/memory-network.ts'
@@ -100,7 +100,7 @@ class MaliciousNodeCluster {
   readonly #seats: (Seat | undefined)[] = []
   readonly #links = new Set<PeerConnection>()
   readonly #corpus: Uint8Array[] = []
-  /** Published addresses in force, by honest member in its present life. */
+  /** VIPs in force, by honest member in its present life. */
   readonly #inForce = new WeakMap<object, ReadonlySet<string>>()
   readonly #outSinceMs = new Map<string, number>()
   #lies = 0
@@ -223,12 +223,12 @@ class MaliciousNodeCluster {
   #tap(connection: PeerConnection): void {
     this.#links.add(connection)
     const send = connection.send.bind(connection)
-    connection.send = (lane, frame) => {
-      const verdict = lane === 'ask' ? undefined : decodeMessage(frame)
+    connection.send = (channel, frame) => {
+      const verdict = channel === 'ask' ? undefined : decodeMessage(frame)
       if (!this.#isPlain || this.#isAccuser || verdict?.ok !== true || !('delta' in verdict.message))
-        return send(lane, frame)
+        return send(channel, frame)
       const { records } = verdict.message.delta
-      return send(lane, encodeMessage({ ...verdict.message, delta: { records, statusUpdates: [] } }))
+      return send(channel, encodeMessage({ ...verdict.message, delta: { records, statusUpdates: [] } }))
     }
   }
 
@@ -243,10 +243,10 @@ class MaliciousNodeCluster {
         this.#links.delete(connection)
         handlers.closed(connection)
       },
-      frame: (connection, lane, frame) => {
-        if (lane !== 'ask') this.#vouch(connection, frame)
-        if (lane !== 'ask') this.#corpus[below(this.#random, CORPUS_MAX)] = frame
-        handlers.frame(connection, lane, frame)
+      frame: (connection, channel, frame) => {
+        if (channel !== 'ask') this.#vouch(connection, frame)
+        if (channel !== 'ask') this.#corpus[below(this.#random, CORPUS_MAX)] = frame
+        handlers.frame(connection, channel, frame)
       },
     }
   }
@@ -350,11 +350,11 @@ class MaliciousNodeCluster {
       const present = new Set(
         members.filter(({ status }) => status === 'alive' || status === 'suspect').map(({ record }) => record.id),
       )
-      const published = this.#publishedFor(viewer, members)
+      const vips = this.#vipsFor(viewer, members)
       for (const { index } of settled) {
         this.#note(`h${viewer.index} does not count h${index} as a member`, present.has(this.#signers[index]!.id))
-        const [home] = honestRecord(index).homes
-        this.#note(`h${viewer.index} does not accept ${home!} of h${index}`, published.has(home!))
+        const [vip] = honestRecord(index).homes
+        this.#note(`h${viewer.index} does not accept ${vip!} of h${index}`, vips.has(vip!))
       }
     }
   }
@@ -363,12 +363,12 @@ class MaliciousNodeCluster {
    * Addresses that a viewer counts as published. Those in force stay so, whoever names them as addresses of its own: a daemon's
    * record says which they are.
    */
-  #publishedFor(viewer: object, members: readonly Member[]): ReadonlySet<string> {
+  #vipsFor(viewer: object, members: readonly Member[]): ReadonlySet<string> {
     const accepts = [...(this.#inForce.get(viewer) ?? [])]
     const seen = members.map((member) => (member.self ? { ...member, record: { ...member.record, accepts } } : member))
-    const published = new Set(publishedView(seen, RANGES, new Set()).addresses.map(({ address }) => address))
-    this.#inForce.set(viewer, published)
-    return published
+    const vips = new Set(vipView(seen, RANGES, new Set()).addresses.map(({ address }) => address))
+    this.#inForce.set(viewer, vips)
+    return vips
   }
 
   #note(what: string, isRight: boolean, msMax = OUTAGE_MS_MAX): void {
@@ -384,10 +384,10 @@ class MaliciousNodeCluster {
 }
 
 function honestRecord(index: number): OwnRecord {
-  const home = `10.2.0.${index + 1}`
+  const vip = `10.2.0.${index + 1}`
   return recordOf(index, {
-    homes: [home],
-    announces: [{ address: home, epoch: 1 }],
+    homes: [vip],
+    announces: [{ address: vip, epoch: 1 }],
     encryption: { scope: 'all', publicKey: hash('sha256', `key ${index}`, 'base64'), port: 51_820 },
   })
 }

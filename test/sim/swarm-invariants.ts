@@ -59,7 +59,7 @@ export class Invariants {
   #isCut = false
   #loss = 0
   /** Time at which old news may last have come. */
-  #newsMs = 0
+  #updateMs = 0
   #wrongDeaths = 0
   #frames = 0
   #checkedMs = 0
@@ -98,7 +98,7 @@ export class Invariants {
 
   healed(): void {
     this.#isCut = false
-    this.#newsMs = this.#cluster.nowMs
+    this.#updateMs = this.#cluster.nowMs
     this.#weatherChanged()
   }
 
@@ -120,7 +120,7 @@ export class Invariants {
       const up = this.#cluster.isUp(member)
       if (up && fate.upSinceMs === undefined) {
         Object.assign(fate, { upSinceMs: nowMs, awakeFromMs: nowMs, highest: new Map(), own: 0 })
-        this.#newsMs = nowMs
+        this.#updateMs = nowMs
       } else if (!up && fate.upSinceMs !== undefined) {
         Object.assign(fate, { upSinceMs: undefined, downSinceMs: nowMs })
       }
@@ -165,7 +165,7 @@ export class Invariants {
     const { nowMs } = this.#cluster
     const seen = this.#cluster.seen(viewer, subject)
     const [from, of] = [this.#fates[viewer]!, this.#fates[subject]!]
-    const quietSinceMs = Math.max(from.awakeFromMs, this.#newsMs, this.#lastAwakening())
+    const quietSinceMs = Math.max(from.awakeFromMs, this.#updateMs, this.#lastAwakening())
     if (of.upSinceMs === undefined) {
       const sinceMs = Math.max(of.downSinceMs, quietSinceMs)
       if ((seen === 'alive' || seen === 'suspect') && nowMs - sinceMs > this.#noticedMs) {
@@ -195,7 +195,7 @@ export class Invariants {
       const { viewer, subject, atMs } = deaths[this.#wrongDeaths]!
       const [from, of] = [this.#fates[viewer]!, this.#fates[subject]!]
       if (from.upSinceMs === undefined || of.upSinceMs === undefined) continue
-      const quietSinceMs = Math.max(this.#healedSinceMs, this.#newsMs, ...this.#fates.map((fate) => fate.awakeFromMs))
+      const quietSinceMs = Math.max(this.#healedSinceMs, this.#updateMs, ...this.#fates.map((fate) => fate.awakeFromMs))
       if (atMs - Math.max(quietSinceMs, from.upSinceMs, of.upSinceMs) > this.#recoveredMs) {
         throw new Violation(`${viewer} declared ${subject} dead at ${Math.round(atMs)} ms, which was well`)
       }

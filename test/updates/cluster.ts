@@ -218,7 +218,7 @@ export class UpdatedCluster {
     return [...idle.ended.values()].filter(({ how }) => how !== 'closed').map(describeLoss)
   }
 
-  /** Waits until, after the call, every host gets new connections through each published address. */
+  /** Waits until, after the call, every host gets new connections through each VIP. */
   async everybodyServes(): Promise<void> {
     const sinceMs = epochMs()
     const missing = (): string[] =>

@@ -58,7 +58,7 @@ it('keeps the hash key if the only peer changes its vote', () =>
   withScriptedPeer({ nodes: 2, config: SETUP.config }, async (c, peer) => {
     const before = (await c.status('h1')).hashKey
     const key = new Uint8Array(16)
-    peer.membership.onAsk({ name: 'hash-key', questionBytes: 1_024, answerBytes: 1_024, read: () => true }, () => key)
+    peer.membership.onAsk({ name: 'hash-key', requestBytes: 1_024, responseBytes: 1_024, read: () => true }, () => key)
     for (const hashKey of [peer.peers[0]!.record.hashKey!, `00000000${hash('sha256', key).slice(0, 16)}`]) {
       peer.advertise({ hashKey })
       await c.pass(1_000)

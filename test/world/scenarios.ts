@@ -101,7 +101,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
   'standby-blip-takes-over': plan(ACTIVE_PASSIVE, [['isolation', 'h3', 0, 8]]),
   'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
-  'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast', hasLastingClients: false }, [
+  'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast', hasLongLivedClients: false }, [
     ['partition', 'h1', 0, 20],
   ]),
   'switchover-from-stalled-node': plan({ services: ['db'] }, [
@@ -120,16 +120,16 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['partition', 'h3', 0, 8],
     ['join', 'h3', 0.5, 0],
   ]),
-  'reused-port-during-fault': plan({ hasLastingClients: false }, [['partition', 'h1', 0, 25]]),
+  'reused-port-during-fault': plan({ hasLongLivedClients: false }, [['partition', 'h1', 0, 25]]),
   'reused-port-of-sticky-client': plan(
-    { ...CLOUD, services: ['ftp'], moves: { moveMs: 6_000 }, hasLastingClients: false },
+    { ...CLOUD, services: ['ftp'], moves: { moveMs: 6_000 }, hasLongLivedClients: false },
     [
       ['drain', 'h1', 0, 12],
       ['reload', 'h2', 13, 0],
     ],
   ),
   'reused-port-after-rehash': plan(
-    { mode: 'anycast', datapath: 'tun', hasLastingClients: false },
+    { mode: 'anycast', datapath: 'tun', hasLongLivedClients: false },
     [
       ['restart', 'h1', 0, 0],
       ['drain', 'h1', 4, 20],
@@ -137,7 +137,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     3,
   ),
   'handshake-on-two-nodes': plan(
-    { mode: 'anycast', layout: 'two-nics', services: ['web', 'ftp'], vips: 2, hasLastingClients: false },
+    { mode: 'anycast', layout: 'two-nics', services: ['web', 'ftp'], vips: 2, hasLongLivedClients: false },
     [
       ['dead-port', 'h2', 0, 5.649],
       ['stall', 'h2', 7.061, 1.223],

@@ -77,7 +77,7 @@ int dpr_bypass(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	/* A flow key starts with the fields of `struct connection`. */
 	flow = bpf_map_lookup_elem(&flows, &packet->key);
-	if (!flow || flow->ended || !d || is_target_port(d, packet->key.published_port))
+	if (!flow || flow->ended || !d || is_target_port(d, packet->key.service_port))
 		return TC_ACT_UNSPEC;
 	sequence = packet->sequence;
 	if (flags & (FIN | RST)) {

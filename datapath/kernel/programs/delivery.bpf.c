@@ -51,7 +51,7 @@ verified_once int translate_error(struct __sk_buff *skb)
 	error->alias = is_own(d, error) ? 0 : error->server;
 	error->anchor = quoted->anchor;
 	return set_client_port(skb, error, quoted, port) != 0 ||
-	       set_server_port(skb, error, quoted, quoted->key.published_port, quoted->target) != 0 ||
+	       set_server_port(skb, error, quoted, quoted->key.service_port, quoted->target) != 0 ||
 	       (error->alias != 0 && (rewrite_server(skb, 1, error->anchor) != 0 || rewrite_server(skb, 0, error->anchor) != 0));
 }
 

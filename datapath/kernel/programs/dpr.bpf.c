@@ -183,7 +183,7 @@ inline_always int is_martian_reply(const struct config *config, const struct pac
 {
 	const struct address *source = is_address_probe_reply(packet) ? find_address(config, packet->key.client) : NULL;
 
-	return source && (source->flags & ADDRESS_PUBLISHED);
+	return source && (source->flags & ADDRESS_VIP);
 }
 
 SEC("tc")
@@ -371,7 +371,7 @@ int dpr_xdp(struct xdp_md *context)
 		return XDP_PASS;
 	config = select_config(packet);
 	address = find_address(config, packet->server);
-	if (!address || (address->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS | ADDRESS_FLOATING_IP)) != ADDRESS_PUBLISHED ||
+	if (!address || (address->flags & (ADDRESS_VIP | ADDRESS_ALIAS | ADDRESS_FLOATING_IP)) != ADDRESS_VIP ||
 	    is_alias(packet, CLIENT) || !is_sender(config, mac_of(ethernet->h_dest) | OWN_MAC) || !(per_cpu = this_cpu()))
 		return XDP_PASS;
 	packet->from_member = is_sender(config, mac_of(ethernet->h_source));

@@ -24,7 +24,7 @@ inline_always struct floating_state *floating_state(void)
 inline_always int find_service(struct packet *packet)
 {
 	const struct floating_state *state = floating_state();
-	__u32 port = bpf_ntohs(packet->key.published_port);
+	__u32 port = bpf_ntohs(packet->key.service_port);
 
 	asm volatile("" : "+r"(port));
 	return state && state->ports[is_udp(packet)][port >> 3 & (PORT_BITMAP_BYTES - 1)] >> (port & 7) & 1;

@@ -214,9 +214,9 @@ export class ConfigWriter {
       if (slot < 0) continue
       const known = view.getUint16(slot + at.ADDRESS.flags, true)
       // For a known peer, the snapshot decides whether unencrypted tunnels are accepted.
-      const added = (known & at.ADDRESS_MEMBER) === 0 ? flags : flags & at.ADDRESS_PUBLISHED
+      const added = (known & at.ADDRESS_MEMBER) === 0 ? flags : flags & at.ADDRESS_VIP
       view.setUint16(slot + at.ADDRESS.flags, known | added, true)
-      if ((known & at.ADDRESS_PUBLISHED) !== 0 || (flags & at.ADDRESS_PUBLISHED) === 0) continue
+      if ((known & at.ADDRESS_VIP) !== 0 || (flags & at.ADDRESS_VIP) === 0) continue
       view.setUint32(slot + at.ADDRESS.services, listsOffsetOf(source.routing.services, address), true)
       view.setUint16(slot + at.ADDRESS.successor, successor, true)
       view.setUint32(slot + at.ADDRESS.oursSince, oursSince, true)
@@ -227,14 +227,14 @@ export class ConfigWriter {
   #addresses(base: number, { snapshot, routing, ownAddresses }: ConfigSource, nowMs: number): number[] {
     const { view } = this.#shared
     const omitted: number[] = []
-    for (const published of snapshot.addresses) {
-      const { address, isAnycast, clientsMac } = published
+    for (const vip of snapshot.addresses) {
+      const { address, isAnycast, clientsMac } = vip
       const anycast = isAnycast ? at.ADDRESS_ANYCAST : 0
       const left = routing.sentHereUntilMs(address) === Infinity ? 0 : at.ADDRESS_LEFT
       const taken = routing.flowMissPolicyOf(address) === FLOW_MISSES_HOLD ? at.ADDRESS_TAKEN_OVER : 0
-      const arrives = published.role === 'announcer' || published.isRouted ? at.ADDRESS_ARRIVES : 0
+      const arrives = vip.role === 'announcer' || vip.isRouted ? at.ADDRESS_ARRIVES : 0
       const link = clientsMac === undefined ? 0 : clientsMac.length > 0 ? at.ADDRESS_ON_LINK : at.ADDRESS_OFF_LINK
-      const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken | arrives | link)
+      const slot = this.#address(base, address, at.ADDRESS_VIP | anycast | left | taken | arrives | link)
       if (slot < 0) {
         omitted.push(address)
         continue
@@ -242,7 +242,7 @@ export class ConfigWriter {
       view.setUint32(slot + at.ADDRESS.services, listsOffsetOf(routing.services, address), true)
       view.setUint16(slot + at.ADDRESS.successor, routing.successorOf(address) ?? at.HERE, true)
       view.setUint32(slot + at.ADDRESS.oursSince, ticksOf(routing.oursSince(address) - CLOCK_LAG_MS, nowMs), true)
-      this.#alias(base, slot, published)
+      this.#alias(base, slot, vip)
     }
     for (const address of ownAddresses) this.#address(base, address, at.ADDRESS_OWN)
     for (const address of routing.memberAddresses(nowMs)) {
@@ -263,13 +263,13 @@ export class ConfigWriter {
   }
 
   /** Marks an alias address or a floating IP, and links this node's alias and node IP entries to each other. */
-  #alias(base: number, slot: number, { address, own, home, isFloatingIp }: SnapshotAddress): void {
-    if (own === undefined && home === undefined && isFloatingIp !== true) return
+  #alias(base: number, slot: number, { address, own, entryNode, isFloatingIp }: SnapshotAddress): void {
+    if (own === undefined && entryNode === undefined && isFloatingIp !== true) return
     const flag = isFloatingIp ? at.ADDRESS_FLOATING_IP : at.ADDRESS_ALIAS
     const { view } = this.#shared
     const ownSlot = own === undefined ? -1 : this.#address(base, own.address, at.ADDRESS_HAS_ALIAS)
     view.setUint16(slot + at.ADDRESS.flags, view.getUint16(slot + at.ADDRESS.flags, true) | flag, true)
-    view.setUint16(slot + at.ADDRESS.successor, home ?? at.HERE, true)
+    view.setUint16(slot + at.ADDRESS.successor, entryNode ?? at.HERE, true)
     if (own === undefined || ownSlot < 0) return
     view.setUint32(slot + at.ADDRESS.counterpart, own.ipv6 === undefined ? own.address : u32(own.ipv6, 0))
     view.setUint32(ownSlot + at.ADDRESS.counterpart, address)

@@ -35,15 +35,9 @@ export class HalfOpenFlows {
     this.#kept = new Int32Array(this.#buckets * PRESENT_WORDS)
   }
 
-  find(
-    client: number,
-    published: number,
-    ports: number,
-    protocol: number,
-    nowMs: number,
-  ): KernelHalfOpenFlow | undefined {
+  find(client: number, vip: number, ports: number, protocol: number, nowMs: number): KernelHalfOpenFlow | undefined {
     const { view } = this.#halfOpenFlows
-    const low = this.#hash.of(client, published, ports, protocol)
+    const low = this.#hash.of(client, vip, ports, protocol)
     const high = this.#hash.high
     for (let i = 0; i < BUCKET_HALF_OPEN_FLOWS; i++) {
       const at = this.#bucket(high) + i * HALF_OPEN.bytes
@@ -63,8 +57,8 @@ export class HalfOpenFlows {
   }
 
   /** Sets the presence bit of a flow that is, or is about to be, in the eBPF flow maps. */
-  notePresent(client: number, published: number, ports: number, protocol: number): void {
-    this.#hash.of(client, published, ports, protocol)
+  notePresent(client: number, vip: number, ports: number, protocol: number): void {
+    this.#hash.of(client, vip, ports, protocol)
     this.noteHashPresent(this.#hash.high)
   }
 
@@ -85,8 +79,8 @@ export class HalfOpenFlows {
     this.#kept.fill(0)
   }
 
-  keepPresent(client: number, published: number, ports: number, protocol: number): void {
-    this.#hash.of(client, published, ports, protocol)
+  keepPresent(client: number, vip: number, ports: number, protocol: number): void {
+    this.#hash.of(client, vip, ports, protocol)
     const place = this.#hash.high >>> PLACE_SHIFT
     const word = (this.#hash.high & (this.#buckets - 1)) * PRESENT_WORDS + (place >>> 5)
     this.#kept[word] = this.#kept[word]! | (1 << (place & 31))
@@ -125,11 +119,11 @@ export class FlowHash {
   }
 
   /** Hashes a flow. Returns the lower 32 bits and stores the upper 32 bits in `high`. */
-  of(client: number, published: number, ports: number, protocol: number): number {
+  of(client: number, vip: number, ports: number, protocol: number): number {
     let low = 0
     let high = 0
     for (let i = 0; i < 3; i++) {
-      const word = i === 0 ? swap32(client) >>> 0 : i === 1 ? swap32(published) >>> 0 : swapHalves(ports)
+      const word = i === 0 ? swap32(client) >>> 0 : i === 1 ? swap32(vip) >>> 0 : swapHalves(ports)
       const factorLow = this.#view.getUint32(this.#factors + i * 8, true)
       const factorHigh = this.#view.getUint32(this.#factors + i * 8 + 4, true)
       const product = Math.imul(word, factorLow) >>> 0

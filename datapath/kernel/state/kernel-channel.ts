@@ -21,7 +21,7 @@ import { wholeGeneration } from './known.ts'
 import { CLOCK_LAG } from './half-open.ts'
 import type { KernelFlows } from './kernel-flows.ts'
 import {
-  ADDRESS_PUBLISHED,
+  ADDRESS_VIP,
   EARLY_EXIT,
   EVENT,
   EVENTS,
@@ -233,7 +233,7 @@ export class KernelChannel {
   readonly #event: KernelFlowEvent = {
     kind: 'packet',
     client: 0,
-    published: 0,
+    vip: 0,
     ports: 0,
     protocol: 0,
     ageMs: 0,
@@ -393,7 +393,7 @@ export class KernelChannel {
     }
     event.kind = kind
     event.client = view.getUint32(at + EVENT.key + KEY.client)
-    event.published = view.getUint32(at + EVENT.key + KEY.published)
+    event.vip = view.getUint32(at + EVENT.key + KEY.vip)
     event.ports = view.getUint32(at + EVENT.key + KEY.clientPort)
     event.protocol = view.getUint32(at + EVENT.key + KEY.protocol, true)
     event.flags = view.getUint8(at + EVENT.tcpFlags)
@@ -410,7 +410,7 @@ export class KernelChannel {
     event.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
     const isApart = view.getUint16(at + EVENT.isApart, true) === 1
     if (!isApart && flows.absorb(event, view.getInt32(at + EVENT.hash, true), core, nowMs)) return
-    flows.beginEvent(event.client, event.published, event.ports, event.protocol, isApart)
+    flows.beginEvent(event.client, event.vip, event.ports, event.protocol, isApart)
     core.follow(event, nowMs)
     flows.endEvent()
   }
@@ -476,7 +476,7 @@ export class KernelChannel {
     const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop, offloadsTunnels: this.#isOffloading }
     const kept = nowMs < this.#keepMembersUntilMs ? this.#kept : undefined
     this.#earlyExit.addAddresses(snapshot.addresses)
-    if (kept) this.#earlyExit.addAddresses(kept.addresses.filter(({ flags }) => flags & ADDRESS_PUBLISHED))
+    if (kept) this.#earlyExit.addAddresses(kept.addresses.filter(({ flags }) => flags & ADDRESS_VIP))
     this.#options.values[COUNTER.puntedServices] = this.#configWriter.publish(source, nowMs, kept)
     this.#publishedMs = nowMs
     this.#tunnelPaths = this.#currentTunnelPaths(nextHop)

@@ -129,8 +129,8 @@ export class KernelFlows implements KernelFlowTable {
       records: halfOpenFlows.words,
       rows: memory.handshakes.words,
       bucketOf: (high) => this.#halfOpenFlows.recordsAt(high),
-      hashOf(client, published, ports, protocol) {
-        hash.of(client, published, ports, protocol)
+      hashOf(client, vip, ports, protocol) {
+        hash.of(client, vip, ports, protocol)
         return hash.high
       },
     }
@@ -201,9 +201,9 @@ export class KernelFlows implements KernelFlowTable {
    * Starts applying an eBPF event. Until `endEvent`, table changes to this flow are not written back to the eBPF maps.
    * @param isApart true if the flow is in the overflow map `flows`
    */
-  beginEvent(client: number, published: number, ports: number, protocol: number, isApart: boolean): void {
+  beginEvent(client: number, vip: number, ports: number, protocol: number, isApart: boolean): void {
     this.#eventKey[0] = client
-    this.#eventKey[1] = published
+    this.#eventKey[1] = vip
     this.#eventKey[2] = ports
     this.#eventKey[3] = protocol
     this.#isEventInOverflow = isApart
@@ -220,7 +220,7 @@ export class KernelFlows implements KernelFlowTable {
 
   /** Returns true if an event belongs to a short flow (short-flows.ts), and must not reach the flow table. */
   absorb(event: KernelFlowEvent, hashHint: number, core: ForwardingCore, nowMs: number): boolean {
-    const { kind, client, published, ports, protocol, initialSequence } = event
+    const { kind, client, vip, ports, protocol, initialSequence } = event
     if (event.destination !== LOCAL || protocol !== PROTOCOL_TCP || core.newFlows.isWatching) return false
     const known = this.#known
     const at = known.findHashed(hashHint, event)
@@ -229,10 +229,10 @@ export class KernelFlows implements KernelFlowTable {
     const isShort = this.#short.has(at)
     if (kind !== 'opened') return isShort && (kind === 'syn' || (event.flags & TCP_FIN) !== 0)
     const { flows } = core
-    const hash = flows.hashOf(client, published, ports, protocol)
-    if (!isShort && (flows.entries === flows.capacity || flows.find(hash, client, published, ports, protocol) >= 0))
+    const hash = flows.hashOf(client, vip, ports, protocol)
+    if (!isShort && (flows.entries === flows.capacity || flows.find(hash, client, vip, ports, protocol) >= 0))
       return false
-    core.flowMisses.asked.answered(hash, client, published, ports)
+    core.flowMisses.asked.answered(hash, client, vip, ports)
     this.#halfOpenFlows.noteHashPresent(hashHint)
     this.#rules = core
     this.#short.add(at, initialSequence, core.addresses, nowMs)
@@ -240,8 +240,8 @@ export class KernelFlows implements KernelFlowTable {
     return true
   }
 
-  restoreShort(client: number, published: number, ports: number, protocol: number): number {
-    const at = this.#short.count === 0 ? -1 : this.#known.find(client, published, ports, protocol)
+  restoreShort(client: number, vip: number, ports: number, protocol: number): number {
+    const at = this.#short.count === 0 ? -1 : this.#known.find(client, vip, ports, protocol)
     return at >= 0 && this.#short.has(at) ? this.#restore(at) : -1
   }
 
@@ -257,15 +257,15 @@ export class KernelFlows implements KernelFlowTable {
   #restore(at: number): number {
     const nowMs = this.#nowMs()
     const found = this.#known.read(at, nowMs)
-    const { client, published, ports, protocol } = found
+    const { client, vip, ports, protocol } = found
     const state = stateOf(found, nowMs)
     // An event looks up only its own flow.
     const isInEvent = this.#isApplyingEvent
     this.#short.delete(at)
-    if (!isInEvent) this.beginEvent(client, published, ports, protocol, false)
+    if (!isInEvent) this.beginEvent(client, vip, ports, protocol, false)
     const entry = insert(this.#rules!, found, timeOf(found.seen, nowMs), state === FIN ? ENDED : state)
     this.#isApplyingEvent = isInEvent
-    if (entry < 0) this.forget(client, published, ports, protocol)
+    if (entry < 0) this.forget(client, vip, ports, protocol)
     return entry
   }
 
@@ -294,7 +294,7 @@ export class KernelFlows implements KernelFlowTable {
       this.#isApplyingEvent &&
       flows.client[entry] === this.#eventKey[0] &&
       flows.ports[entry] === this.#eventKey[2] &&
-      flows.published[entry] === this.#eventKey[1] &&
+      flows.vip[entry] === this.#eventKey[1] &&
       flows.protocol[entry] === this.#eventKey[3]
     // Write the flow back if it leaves the `STRAYED` state, because the eBPF map entry has a flag for that state that
     // must be cleared.
@@ -344,11 +344,11 @@ export class KernelFlows implements KernelFlowTable {
     this.#halfOpenFlows.endRebuild()
   }
 
-  findHalfOpen(client: number, published: number, ports: number, protocol: number): KernelHalfOpenFlow | undefined {
+  findHalfOpen(client: number, vip: number, ports: number, protocol: number): KernelHalfOpenFlow | undefined {
     const nowMs = this.#nowMs()
     return (
-      this.#halfOpenFlows.find(client, published, ports, protocol, nowMs) ??
-      this.#memory.predecessor?.find(client, published, ports, protocol, nowMs)
+      this.#halfOpenFlows.find(client, vip, ports, protocol, nowMs) ??
+      this.#memory.predecessor?.find(client, vip, ports, protocol, nowMs)
     )
   }
 
@@ -403,28 +403,26 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   #recoverOne(rules: Rules, found: FoundFlow, isApart: boolean, nowMs: number): void {
-    const { client, published, ports, protocol } = found
+    const { client, vip, ports, protocol } = found
     const entry = entryOf(rules.flows, found)
     if (entry >= 0 && protocol === PROTOCOL_TCP) {
       if (isApart) this.#overflow.know(entry, true)
       return
     }
-    this.beginEvent(client, published, ports, protocol, isApart)
+    this.beginEvent(client, vip, ports, protocol, isApart)
     // An event that waited for this daemon makes a UDP session look new. The map knows its true age.
     if (entry >= 0) rules.flows.remove(entry)
     const isInserted = insert(rules, found, nowMs) >= 0
     this.endEvent()
-    if (!isInserted) this.forget(client, published, ports, protocol)
+    if (!isInserted) this.forget(client, vip, ports, protocol)
   }
 
-  acknowledged(client: number, published: number, ports: number): number {
-    return this.#find(client, published, ports, PROTOCOL_TCP)
-      ? this.#view.getUint32(this.#at + KNOWN.acknowledged, true)
-      : 0
+  acknowledged(client: number, vip: number, ports: number): number {
+    return this.#find(client, vip, ports, PROTOCOL_TCP) ? this.#view.getUint32(this.#at + KNOWN.acknowledged, true) : 0
   }
 
-  next(client: number, published: number, ports: number): number {
-    return this.#find(client, published, ports, PROTOCOL_TCP) ? this.#view.getUint32(this.#at + KNOWN.next, true) : 0
+  next(client: number, vip: number, ports: number): number {
+    return this.#find(client, vip, ports, PROTOCOL_TCP) ? this.#view.getUint32(this.#at + KNOWN.next, true) : 0
   }
 
   seenAtMs(flows: FlowTable, entry: number): number {
@@ -446,13 +444,13 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   /** Looks up a flow in the eBPF maps and points `#view` and `#at` to it. */
-  #find(client: number, published: number, ports: number, protocol: number): boolean {
-    this.#at = this.#known.find(client, published, ports, protocol)
+  #find(client: number, vip: number, ports: number, protocol: number): boolean {
+    this.#at = this.#known.find(client, vip, ports, protocol)
     this.#view = this.#known.view
     if (this.#at >= 0) return true
     this.#at = 0
     this.#view = this.#one.values.view
-    writeKey(this.#one, 0, [client, published, ports, protocol])
+    writeKey(this.#one, 0, [client, vip, ports, protocol])
     return this.#flows.find(this.#one, 0)
   }
 
@@ -460,7 +458,7 @@ export class KernelFlows implements KernelFlowTable {
    * Copies a newer ACK number from the eBPF map before the map entry is overwritten. A RST needs the latest ACK number.
    */
   #catchUp(flows: FlowTable, entry: number): void {
-    const there = this.acknowledged(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!)
+    const there = this.acknowledged(flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!)
     const here = flows.lastAck[entry]!
     const isSame = there !== 0 && this.#view.getUint32(this.#at + KNOWN.initial, true) === flows.initialSequence[entry]
     // Do not overwrite a 0 in the flow table. It was set deliberately, so that no RST is sent with the old ACK number.
@@ -468,8 +466,8 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   /** Starts or stops punting all packets of a flow. Does nothing if the flow is not in the eBPF maps. */
-  watch(client: number, published: number, ports: number, protocol: number, isWatched: boolean): void {
-    if (!this.#find(client, published, ports, protocol)) return
+  watch(client: number, vip: number, ports: number, protocol: number, isWatched: boolean): void {
+    if (!this.#find(client, vip, ports, protocol)) return
     if (this.#view === this.#known.view) {
       this.#known.watch(this.#at, isWatched)
       return
@@ -479,15 +477,15 @@ export class KernelFlows implements KernelFlowTable {
     this.#flows.addOne(this.#one, 0)
   }
 
-  forget(client: number, published: number, ports: number, protocol: number): void {
-    this.#known.remove(client, published, ports, protocol)
-    writeKey(this.#one, 0, [client, published, ports, protocol])
+  forget(client: number, vip: number, ports: number, protocol: number): void {
+    this.#known.remove(client, vip, ports, protocol)
+    writeKey(this.#one, 0, [client, vip, ports, protocol])
     this.#flows.removeOne(this.#one, 0)
   }
 }
 
-function entryOf(flows: FlowTable, { client, published, ports, protocol }: FoundFlow): number {
-  return flows.find(flows.hashOf(client, published, ports, protocol), client, published, ports, protocol)
+function entryOf(flows: FlowTable, { client, vip, ports, protocol }: FoundFlow): number {
+  return flows.find(flows.hashOf(client, vip, ports, protocol), client, vip, ports, protocol)
 }
 
 /** Inserts a flow from an eBPF map into the flow table. Returns its entry, or −1 if the table is full. */
@@ -497,11 +495,11 @@ function insert(
   nowMs: number,
   state = flows.importedState(stateOf(found, nowMs)),
 ): number {
-  const { client, published, ports, protocol, destination } = found
-  const hash = flows.hashOf(client, published, ports, protocol)
+  const { client, vip, ports, protocol, destination } = found
+  const hash = flows.hashOf(client, vip, ports, protocol)
   const generation = wholeGeneration(found.generation, routing.generation[destination] ?? 0)
   const seenMs = timeOf(found.seen, nowMs)
-  const entry = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
+  const entry = flows.insert(hash, client, vip, ports, protocol, state, destination, generation, nowMs)
   if (entry < 0) return entry
   if (protocol === PROTOCOL_TCP) {
     flows.initialSequence[entry] = found.initialSequence
@@ -523,25 +521,25 @@ function stateOf(found: FoundFlow, nowMs: number): number {
 }
 
 /** A flow key. `ports` is packed as in the flow table. */
-type Tuple = [client: number, published: number, ports: number, protocol: number]
+type Tuple = [client: number, vip: number, ports: number, protocol: number]
 
 function tupleOf(flows: FlowTable, entry: number): Tuple {
-  return [flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, flows.protocol[entry]!]
+  return [flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!, flows.protocol[entry]!]
 }
 
 function tcpTupleAt(view: DataView, at: number): Tuple {
   return [
     view.getUint32(at + KNOWN.client),
-    view.getUint32(at + KNOWN.published),
+    view.getUint32(at + KNOWN.vip),
     view.getUint32(at + KNOWN.clientPort),
     PROTOCOL_TCP,
   ]
 }
 
-function writeKey({ keys }: Entries, index: number, [client, published, ports, protocol]: Tuple): void {
+function writeKey({ keys }: Entries, index: number, [client, vip, ports, protocol]: Tuple): void {
   const at = index * KEY.bytes
   put32(keys.bytes, at + KEY.client, client)
-  put32(keys.bytes, at + KEY.published, published)
+  put32(keys.bytes, at + KEY.vip, vip)
   put32(keys.bytes, at + KEY.clientPort, ports)
   keys.view.setUint32(at + KEY.protocol, protocol, true)
 }

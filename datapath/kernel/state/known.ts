@@ -54,7 +54,7 @@ const NOWHERE = -1
 /** A flow read from an eBPF map. */
 export interface FoundFlow extends KernelHalfOpenFlow {
   client: number
-  published: number
+  vip: number
   ports: number
   protocol: number
   /** A value of `enum state`. */
@@ -94,13 +94,13 @@ export class KnownFlows {
   }
 
   /** Returns the flow's byte offset in `view`, or a negative number if it is not found. */
-  find(client: number, published: number, ports: number, protocol: number): number {
-    return this.#find(this.#bucket(client, published, ports, protocol), client, published, ports, protocol)
+  find(client: number, vip: number, ports: number, protocol: number): number {
+    return this.#find(this.#bucket(client, vip, ports, protocol), client, vip, ports, protocol)
   }
 
   /** Like `find`, given the upper half of the flow hash. */
-  findHashed(high: number, { client, published, ports, protocol }: KernelFlowEvent): number {
-    return this.#find((high >>> this.#shift) * this.#bucketBytes, client, published, ports, protocol)
+  findHashed(high: number, { client, vip, ports, protocol }: KernelFlowEvent): number {
+    return this.#find((high >>> this.#shift) * this.#bucketBytes, client, vip, ports, protocol)
   }
 
   /**
@@ -108,11 +108,11 @@ export class KnownFlows {
    * @returns false if the bucket is full
    */
   put(flows: FlowTable, entry: number, nowMs: number): boolean {
-    const [client, published, ports] = [flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!]
+    const [client, vip, ports] = [flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!]
     const protocol = flows.protocol[entry]!
     const { words, view } = this.#memory
-    const bucket = this.#bucket(client, published, ports, protocol)
-    let at = this.#find(bucket, client, published, ports, protocol)
+    const bucket = this.#bucket(client, vip, ports, protocol)
+    let at = this.#find(bucket, client, vip, ports, protocol)
     for (let place = bucket; at < 0; place += KNOWN.bytes) {
       if (place === bucket + this.#bucketBytes) return false
       if (Atomics.compareExchange(words, place / 4, 0, TAKEN | 0) === 0) at = place
@@ -123,21 +123,21 @@ export class KnownFlows {
   }
 
   /** Removes a flow. Returns true if it was in the map. */
-  remove(client: number, published: number, ports: number, protocol: number): boolean {
-    return this.#remove(this.#bucket(client, published, ports, protocol), client, published, ports, protocol)
+  remove(client: number, vip: number, ports: number, protocol: number): boolean {
+    return this.#remove(this.#bucket(client, vip, ports, protocol), client, vip, ports, protocol)
   }
 
   /** Removes the TCP flow at a byte offset. */
   removeAt(at: number): void {
     const { view } = this
     const [client, ports] = [view.getUint32(at + KNOWN.client), view.getUint32(at + KNOWN.clientPort)]
-    this.#remove(at - (at % this.#bucketBytes), client, view.getUint32(at + KNOWN.published), ports, PROTOCOL_TCP)
+    this.#remove(at - (at % this.#bucketBytes), client, view.getUint32(at + KNOWN.vip), ports, PROTOCOL_TCP)
   }
 
-  #remove(bucket: number, client: number, published: number, ports: number, protocol: number): boolean {
+  #remove(bucket: number, client: number, vip: number, ports: number, protocol: number): boolean {
     let isHere = false
     // Two CPUs may have added the flow concurrently, so remove all copies.
-    for (let at; (at = this.#find(bucket, client, published, ports, protocol)) >= 0; isHere = true) {
+    for (let at; (at = this.#find(bucket, client, vip, ports, protocol)) >= 0; isHere = true) {
       Atomics.store(this.#memory.words, at / 4, TAKEN | 0)
       this.#leaving.push(at)
     }
@@ -209,12 +209,12 @@ export class KnownFlows {
     return client !== 0 && client !== (TAKEN | 0)
   }
 
-  #bucket(client: number, published: number, ports: number, protocol: number): number {
-    this.#hash.of(client, published, ports, protocol)
+  #bucket(client: number, vip: number, ports: number, protocol: number): number {
+    this.#hash.of(client, vip, ports, protocol)
     return (this.#hash.high >>> this.#shift) * this.#bucketBytes
   }
 
-  #find(bucket: number, client: number, published: number, ports: number, protocol: number): number {
+  #find(bucket: number, client: number, vip: number, ports: number, protocol: number): number {
     const { view } = this.#memory
     const at = this.#at
     const flag = protocol === PROTOCOL_UDP ? KNOWN_UDP : 0
@@ -222,7 +222,7 @@ export class KnownFlows {
       if (
         view.getUint32(place + at.client) === client &&
         view.getUint32(place + at.clientPort) === ports &&
-        view.getUint32(place + at.published) === published &&
+        view.getUint32(place + at.vip) === vip &&
         (view.getUint32(place + at.what, true) & KNOWN_UDP) === flag &&
         this.#isPublished(place)
       )
@@ -245,7 +245,7 @@ export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: 
     isUdp && inKernel === STATE_OPENED ? dueOf(flows.initialSequence[entry]!, nowMs) : (now >>> UNIT_SHIFT) - 1
   const report = inKernel === STATE_HALF_OPEN ? now >>> SPAN_SHIFT : due
   view.setUint32(at + KNOWN.clientPort, flows.ports[entry]!)
-  view.setUint32(at + KNOWN.published, flows.published[entry]!)
+  view.setUint32(at + KNOWN.vip, flows.vip[entry]!)
   if (isUdp) writeUdp(view, at, flows, entry, nowMs)
   else {
     view.setUint32(at + KNOWN.initial, flows.initialSequence[entry]!, true)
@@ -298,7 +298,7 @@ export function readKnown(at: KnownLayout, view: DataView, place: number, nowMs:
   const what = view.getUint32(place + at.what, true)
   return {
     client: view.getUint32(place + at.client),
-    published: view.getUint32(place + at.published),
+    vip: view.getUint32(place + at.vip),
     ports: view.getUint32(place + at.clientPort),
     protocol: (what & KNOWN_UDP) === 0 ? PROTOCOL_TCP : PROTOCOL_UDP,
     state: (what & KNOWN_STATE) - 1,

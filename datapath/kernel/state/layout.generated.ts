@@ -11,9 +11,9 @@ export const PROBES = 8
 export const TABLES = 1024
 export const FLOW_KEY = {
   client: 0,
-  published: 4,
+  vip: 4,
   clientPort: 8,
-  publishedPort: 10,
+  servicePort: 10,
   protocol: 12,
   bytes: 16,
 } as const
@@ -32,9 +32,9 @@ export const ENUM_STATE = {
 export const KNOWN = {
   client: 0,
   clientPort: 4,
-  publishedPort: 6,
+  servicePort: 6,
   who: 0,
-  published: 8,
+  vip: 8,
   what: 12,
   initial: 16,
   next: 20,
@@ -100,7 +100,7 @@ export const MEMBER = {
   port: 30,
   bytes: 32,
 } as const
-export const ADDRESS_PUBLISHED = 1
+export const ADDRESS_VIP = 1
 export const ADDRESS_OWN = 2
 export const ADDRESS_MEMBER = 4
 export const ADDRESS_CLEAR = 8
@@ -184,7 +184,7 @@ export const ENUM_TABLE_OPTION = {
 } as const
 export const TABLE = {
   limit: 0,
-  openingMax: 4,
+  halfOpenMax: 4,
   options: 8,
   isLoaded: 12,
   ring: 16,

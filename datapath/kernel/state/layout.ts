@@ -57,7 +57,7 @@ interface FlowPlaces {
 export interface KnownLayout extends FlowPlaces {
   client: number
   clientPort: number
-  published: number
+  vip: number
   what: number
 }
 /** `struct flow` (up to layout 2). `seen` has 32 bits. */
@@ -69,7 +69,7 @@ export interface FlowLayout extends FlowPlaces {
 
 /** Byte offsets and sizes of one layout version. Byte order and state, mode and flag values are as in layout.h. */
 export interface Layout {
-  key: { client: number; published: number; clientPort: number; bytes: number }
+  key: { client: number; vip: number; clientPort: number; bytes: number }
   /** Value type of the `flows` map. */
   flow: FlowLayout | KnownLayout
   /** Flows per bucket of the `known` map (since layout 3). */
@@ -99,7 +99,7 @@ export interface Layout {
 
 /** Offsets in layout 2, most of which later layouts share. */
 const SINCE_2 = {
-  key: { client: 0, published: 4, clientPort: 8, bytes: 16 },
+  key: { client: 0, vip: 4, clientPort: 8, bytes: 16 },
   opening: { hash: 0, generation: 8, initial: 12, created: 16, destination: 20, bytes: 24 },
   bucket: { openings: 0, count: 2, bytes: 64 },
   image: { members: 16, addresses: 32_784, senders: 81_936, bytes: 442_896 },
@@ -124,7 +124,7 @@ const SINCE_3 = {
   flow: {
     client: 0,
     clientPort: 4,
-    published: 8,
+    vip: 8,
     what: 12,
     initial: 16,
     next: 20,

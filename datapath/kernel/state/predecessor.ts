@@ -180,23 +180,17 @@ export class Predecessor {
   }
 
   /** Looks up an established or half-open flow in the previous daemon's maps. */
-  find(
-    client: number,
-    published: number,
-    ports: number,
-    protocol: number,
-    nowMs: number,
-  ): KernelHalfOpenFlow | undefined {
+  find(client: number, vip: number, ports: number, protocol: number, nowMs: number): KernelHalfOpenFlow | undefined {
     const { key } = this.layout
     const { bytes, view } = this.#one.keys
     put32(bytes, key.client, client)
-    put32(bytes, key.published, published)
+    put32(bytes, key.vip, vip)
     put32(bytes, key.clientPort, ports)
     view.setUint32(key.clientPort + 4, protocol, true)
-    const known = this.#known?.find(client, published, ports, protocol) ?? -1
+    const known = this.#known?.find(client, vip, ports, protocol) ?? -1
     if (known >= 0) return this.#known!.read(known, nowMs)
     if (this.#flows.find(this.#one, 0)) return this.#read(this.#one, 0, nowMs)
-    return this.#halfOpen(client, published, ports, protocol, nowMs)
+    return this.#halfOpen(client, vip, ports, protocol, nowMs)
   }
 
   /** Closes the maps after the migration. They must not be read afterward. */
@@ -209,14 +203,14 @@ export class Predecessor {
 
   #halfOpen(
     client: number,
-    published: number,
+    vip: number,
     ports: number,
     protocol: number,
     nowMs: number,
   ): KernelHalfOpenFlow | undefined {
     const { opening: halfOpen, bucket } = this.layout
     const { view } = this.#halfOpenFlows
-    const low = this.#hash.of(client, published, ports, protocol)
+    const low = this.#hash.of(client, vip, ports, protocol)
     const { high } = this.#hash
     const base = (high & (this.#buckets - 1)) * bucket.bytes + bucket.openings
     for (let at = base; at < base + bucket.count * halfOpen.bytes; at += halfOpen.bytes) {
@@ -240,7 +234,7 @@ export class Predecessor {
     if ('what' in flow) return readKnown(flow, values.view, at, nowMs)
     return {
       client: keys.view.getUint32(from + key.client),
-      published: keys.view.getUint32(from + key.published),
+      vip: keys.view.getUint32(from + key.vip),
       ports: keys.view.getUint32(from + key.clientPort),
       protocol: PROTOCOL_TCP,
       state: values.view.getUint8(at + flow.state),

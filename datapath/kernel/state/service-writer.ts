@@ -111,14 +111,14 @@ export class ServiceWriter {
     const isLimited = localLimit < 2 ** 31
     const halfOpenMax = isLimited ? Math.ceil(localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1
     view.setUint32(slot + at.TABLE.limit, isLimited ? Math.ceil(localLimit) : at.NO_LIMIT, true)
-    view.setUint32(slot + at.TABLE.openingMax, halfOpenMax, true)
+    view.setUint32(slot + at.TABLE.halfOpenMax, halfOpenMax, true)
     const options = OPTIONS.reduce((bits, [name, bit]) => (table[name] ? bits | bit : bits), 0)
     view.setUint32(slot + at.TABLE.options, options, true)
     for (const member of refusing) {
       if (member < at.MEMBERS) bytes[slot + at.TABLE.refusing + (member >>> 3)]! |= 1 << (member & 7)
     }
     const isLoaded =
-      this.#slots(slot + at.TABLE.maglev, table.fallback, parts) &&
+      this.#slots(slot + at.TABLE.maglev, table.hashTable, parts) &&
       this.#slots(slot + at.TABLE.ring, table.ring, parts) &&
       this.#slots(slot + at.TABLE.fixed, table.fixed, parts) &&
       this.#pinned(slot + at.TABLE.pinned, table.pinned, parts)

@@ -30,7 +30,7 @@ function compileHop(scope: Scope, lab: Lab, section: 'mac' | 'ipip' | 'relay'): 
     return [...words].map((word) => `${word}u`).join(',')
   }
   const { path, remove } = compileForKernel(join(import.meta.dirname, 'hop.bpf.c'), {
-    PUBLISHED: `${parseIpv4(h1.published[0]!)}u`,
+    VIP: `${parseIpv4(h1.published[0]!)}u`,
     HERE: `${parseIpv4(h1.address)}u`,
     THERE: `${parseIpv4(h2.address)}u`,
     MACS: macsTo(h2.mac),

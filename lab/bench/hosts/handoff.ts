@@ -164,7 +164,7 @@ function measureTake(flows: number) {
   const { core, transfer, values } = newTransfer()
   const handed = createHandoffFlows(flows, 'destination', 0)
   handed.protocol.fill(6)
-  handed.published.fill(parseIpv4(P1))
+  handed.vip.fill(parseIpv4(P1))
   handed.state.fill(1)
   handed.destination.fill(B)
   handed.generation.fill(1)
@@ -181,7 +181,7 @@ function measureTake(flows: number) {
 function measureForget() {
   const { core, transfer } = newTransfer()
   core.flows.insert(1, 1, parseIpv4(P1), 1, 6, 3, B, 1, 0)
-  transfer.forget({ published: parseIpv4(P1), destinations: [{ index: B, generation: 2 }] }, () => undefined)
+  transfer.forget({ vip: parseIpv4(P1), destinations: [{ index: B, generation: 2 }] }, () => undefined)
   return { name: 'scanning for stale flows', ...timeSlices(transfer, 1_000) }
 }
 

@@ -30,7 +30,7 @@ static __attribute__((always_inline)) inline struct iphdr *header_of(struct __sk
 
 	if (data + HEADER_BYTES > (void *)(long)skb->data_end || skb->protocol != bpf_htons(ETH_P_IP))
 		return NULL;
-	return ip->daddr == bpf_htonl(PUBLISHED) && ip->protocol == IPPROTO_TCP ? ip : NULL;
+	return ip->daddr == bpf_htonl(VIP) && ip->protocol == IPPROTO_TCP ? ip : NULL;
 }
 
 static __attribute__((always_inline)) inline void write_macs(void *data, int is_reply)
@@ -62,9 +62,9 @@ int hop_relay(struct __sk_buff *skb)
 
 	if (data + HEADER_BYTES > (void *)(long)skb->data_end)
 		return TC_ACT_UNSPEC;
-	if (ip->daddr == bpf_htonl(PUBLISHED))
+	if (ip->daddr == bpf_htonl(VIP))
 		write_macs(data, 0);
-	else if (ip->saddr == bpf_htonl(PUBLISHED))
+	else if (ip->saddr == bpf_htonl(VIP))
 		write_macs(data, 1);
 	else
 		return TC_ACT_UNSPEC;

@@ -10,7 +10,14 @@ import type { RunContext } from '../context.ts'
 import { runOn } from '../labs.ts'
 import { clusterKeyFile } from '../../files.ts'
 import type { Lab } from '../../lab.ts'
-import { CLIENT_ADDRESS, GOSSIP_PORT, labSpec, type LabSpecOptions, publishedBy, publishedRanges } from '../../spec.ts'
+import {
+  CLIENT_ADDRESS,
+  GOSSIP_PORT,
+  labSpec,
+  type LabSpecOptions,
+  serviceAddressesOf,
+  publishedRanges,
+} from '../../spec.ts'
 
 const PROCESSES = 3
 /** Members that start at a time, four per process. Each one connects to many others. */
@@ -45,7 +52,7 @@ export async function startGossipOnlyMembers(context: RunContext, lab: Lab, coun
   const input = members.map(({ address }) => `addr add ${address}/32 dev lo\n`).join('')
   await runOn(lab, 'client', ['ip', '-batch', '-'], { input })
   await runOn(lab, 'router', ['ip', 'route', 'add', NODE_IPS, 'via', CLIENT_ADDRESS])
-  const accepts = [...members.flatMap(({ published }) => published), ...lab.hosts.flatMap(publishedBy)]
+  const accepts = [...members.flatMap(({ published }) => published), ...lab.hosts.flatMap(serviceAddressesOf)]
   const cluster = { clusterKeyFile: clusterKeyFile(lab.name), seeds: SEEDS, accepts }
   for (let from = 0; from < count; from += BATCH) {
     const batch = members.slice(from, from + BATCH)

@@ -100,11 +100,11 @@ function intercepting(handlers: NetworkHandlers): NetworkHandlers {
       links.delete(connection)
       handlers.closed(connection)
     },
-    frame: (connection, lane, frame) => {
-      if (lane !== 'ask') corpus[below(chance, CORPUS_MAX)] = Uint8Array.from(frame)
-      handlers.frame(connection, lane, frame)
+    frame: (connection, channel, frame) => {
+      if (channel !== 'ask') corpus[below(chance, CORPUS_MAX)] = Uint8Array.from(frame)
+      handlers.frame(connection, channel, frame)
     },
-    unsupported: (connection, lane) => handlers.unsupported(connection, lane),
+    unsupported: (connection, channel) => handlers.unsupported(connection, channel),
     unknownPeer: (address, reason) => handlers.unknownPeer(address, reason),
   }
 }
@@ -113,10 +113,10 @@ function intercepting(handlers: NetworkHandlers): NetworkHandlers {
 function tap(connection: PeerConnection): void {
   links.add(connection)
   const send = connection.send.bind(connection)
-  connection.send = (lane, frame) => {
-    const rpc = lane === 'ask' && isMutatingResponses ? decodeRpc(frame) : undefined
-    if (rpc?.ok !== true || rpc.message.kind !== 'answer' || chance() > CHANGED_SHARE) return send(lane, frame)
-    return send(lane, encodeRpc({ ...rpc.message, content: mutated(rpc.message.content) }))
+  connection.send = (channel, frame) => {
+    const rpc = channel === 'ask' && isMutatingResponses ? decodeRpc(frame) : undefined
+    if (rpc?.ok !== true || rpc.message.kind !== 'answer' || chance() > CHANGED_SHARE) return send(channel, frame)
+    return send(channel, encodeRpc({ ...rpc.message, content: mutated(rpc.message.content) }))
   }
 }
 
@@ -146,7 +146,7 @@ function sendInvalidRequest(link: PeerConnection, random: Random): void {
   const { topic, questions } = pick(random, topics)
   const content = mutated(pick(random, questions))
   // Longer requests would get the malicious node disconnected every time.
-  sendRequest(link, topic.name, random() < 0.01 ? content : content.subarray(0, topic.questionBytes))
+  sendRequest(link, topic.name, random() < 0.01 ? content : content.subarray(0, topic.requestBytes))
 }
 
 function forgeGossip(link: PeerConnection, random: Random): void {

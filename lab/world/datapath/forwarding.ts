@@ -69,7 +69,7 @@ function fallbackDecap(filters: SimulatedFilters): FallbackDecap {
   return {
     attach: () => void (filters.fallback = maps),
     setMembers: (addresses) => void (maps.members = new Set(addresses.map(parseIpv4))),
-    setPublished: (addresses) => void (maps.vips = new Set(addresses.map(parseIpv4))),
+    setVips: (addresses) => void (maps.vips = new Set(addresses.map(parseIpv4))),
     isMissing: () => filters.fallback === undefined,
     detach: () => void (filters.fallback = undefined),
   }

@@ -119,7 +119,7 @@ export class SimulatedPrograms {
   egress(frame: Uint8Array, { source, hasPorts }: Headers): boolean {
     if (this.#rules === undefined || !hasPorts) return false
     const { routing } = this.#rules.core
-    const peer = routing.aliasOwnerOf(source) ?? routing.floatingIp(source)?.home
+    const peer = routing.aliasOwnerOf(source) ?? routing.floatingIp(source)?.entryNode
     if (peer === undefined || routing.mode[peer] !== MODE_IPIP || routing.isGone(peer, routing.generation[peer]!))
       return false
     return this.#run(frame) !== 'punted'
@@ -184,7 +184,7 @@ function entryOf({ flows }: ForwardingCore, client: number, vip: number, ports: 
 
 function copyFlows(from: FlowTable, to: FlowTable, nowMs: number): void {
   for (const old of from.used()) {
-    const key = [from.client[old]!, from.published[old]!, from.ports[old]!, from.protocol[old]!] as const
+    const key = [from.client[old]!, from.vip[old]!, from.ports[old]!, from.protocol[old]!] as const
     const hash = to.hashOf(...key)
     if (to.find(hash, ...key) >= 0) continue
     const entry = to.insert(hash, ...key, from.state[old]!, from.destination[old]!, from.generation[old]!, nowMs)

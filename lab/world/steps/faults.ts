@@ -5,7 +5,7 @@ import { GOSSIP_PORT } from '../../simulate/identities.ts'
 import { hasPort, isIpv4, PROTOCOL_AT } from '../network/frames.ts'
 import type { DropRule, Hop } from '../network/switch.ts'
 import type { SimulatedProcess } from '../time/scheduler.ts'
-import { lasting, type StepContext, type StepType } from './step.ts'
+import { sustained, type StepContext, type StepType } from './step.ts'
 
 /** Peers declare no node dead that stalls for less. */
 export const SHORT_STALL_MS = 1_300
@@ -14,21 +14,21 @@ export const SHORT_STALL_MS = 1_300
 const STICKY_STALL_MS = { bpf: 4_500, tun: SHORT_STALL_MS }
 
 export const FAULTS = {
-  'power-loss': lasting('NODE loses power', (context) => [outage(context, 'host'), context.node.kill('power')]),
-  crash: lasting('the daemon of NODE is killed', (context) => [
+  'power-loss': sustained('NODE loses power', (context) => [outage(context, 'host'), context.node.kill('power')]),
+  crash: sustained('the daemon of NODE is killed', (context) => [
     outage(context, 'ineligible'),
     context.node.kill('daemon'),
   ]),
-  stall: lasting('the daemon of NODE stalls', (context) => [
+  stall: sustained('the daemon of NODE stalls', (context) => [
     ...(context.durationMs > STICKY_STALL_MS[context.site.world.spec.datapath] ? [outage(context, 'ineligible')] : []),
     stall(context.node.daemon?.process),
   ]),
-  'dead-server': lasting('the server of NODE is killed', (context) => [
+  'dead-server': sustained('the server of NODE is killed', (context) => [
     outage(context, 'server'),
     context.node.kill('server'),
   ]),
   // A failed check ends the sessions of a service with `shutdown-sessions`.
-  'hung-server': lasting('the server of NODE hangs', (context) => [
+  'hung-server': sustained('the server of NODE hangs', (context) => [
     outage(context, 'server', ['db']),
     stall(context.node.server),
   ]),
@@ -64,12 +64,12 @@ export const FAULTS = {
       involves(hop, node.name) &&
       (hasPort(frame, GOSSIP_PORT) || (isIpv4(frame) && frame[PROTOCOL_AT] === PROTOCOL_ICMP)),
   ),
-  'client-loss': lasting('frames from clients are dropped', (context) => [
+  'client-loss': sustained('frames from clients are dropped', (context) => [
     drop(context, ({ from }) => from === 'client'),
   ]),
 
-  'api-down': lasting("the provider's API is down", (context) => [breakApi(context, 'down')]),
-  'api-wrong': lasting("the provider's API confirms moves that do not happen", (context) => [
+  'api-down': sustained("the provider's API is down", (context) => [breakApi(context, 'down')]),
+  'api-wrong': sustained("the provider's API confirms moves that do not happen", (context) => [
     breakApi(context, 'wrong'),
   ]),
 } satisfies Record<string, StepType>
@@ -99,12 +99,12 @@ function breakApi({ site: { api } }: StepContext, kind: 'down' | 'wrong'): () =>
 
 /** Makes a fault that cuts a node off from its clients. */
 function isolating(text: string, drops: (hop: Hop, node: string) => boolean): StepType {
-  return lasting(text, (context) => [...unreachable(context), drop(context, (hop) => drops(hop, context.node.name))])
+  return sustained(text, (context) => [...unreachable(context), drop(context, (hop) => drops(hop, context.node.name))])
 }
 
 /** Makes a fault that drops only frames between nodes. */
 function partitioning(text: string, drops: (context: StepContext, hop: Hop, frame: Uint8Array) => boolean): StepType {
-  return lasting(text, (context) => {
+  return sustained(text, (context) => {
     const { nics } = context.site.world.topology
     return [
       ...unreachable(context),

@@ -18,7 +18,7 @@ export interface StepType {
 }
 
 /** Makes a step of changes that last for its duration. `apply` returns the functions that undo them. */
-export function lasting(text: string, apply: (context: StepContext) => (() => unknown)[]): StepType {
+export function sustained(text: string, apply: (context: StepContext) => (() => unknown)[]): StepType {
   return {
     text,
     async run(context) {

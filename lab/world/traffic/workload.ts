@@ -39,7 +39,7 @@ export class Workload {
       for (const [kind, count] of SESSIONS[service]) {
         for (let i = 0; i < count; i++) {
           const to = { service, address: addresses[i % addresses.length]!, client: service === 'ftp' ? i : 0 }
-          this.#hold(to, kind, spec.hasLastingClients && i < (2 * count) / 3)
+          this.#hold(to, kind, spec.hasLongLivedClients && i < (2 * count) / 3)
         }
       }
       if (service === 'web' || service === 'db') for (const address of addresses) this.#visit(service, address)
@@ -63,18 +63,18 @@ export class Workload {
     for (const { connection } of this.#sessions) if (connection !== undefined) this.#machine.ended(connection, 'hung')
   }
 
-  #hold(to: Destination, kind: TcpKind | 'udp', isLasting: boolean): void {
+  #hold(to: Destination, kind: TcpKind | 'udp', isLongLived: boolean): void {
     const machine = this.#machine
     // The pause lets a draining node see that a sticky client has left.
     this.#after(machine.random() * 3_000, () => {
       if (!this.#isOffered(to.service)) return
       const replace = (): void => {
         this.#sessions.delete(session)
-        this.#hold(to, kind, isLasting)
+        this.#hold(to, kind, isLongLived)
       }
       const session = kind === 'udp' ? new UdpSession(machine, to, replace) : new TcpSession(machine, to, kind, replace)
       this.#sessions.add(session)
-      if (!isLasting) this.#after(LIFE_MS.min + machine.random() * LIFE_MS.spread, () => session.finish())
+      if (!isLongLived) this.#after(LIFE_MS.min + machine.random() * LIFE_MS.spread, () => session.finish())
       if (to.service === 'ftp') this.#transfer(to, session)
     })
   }

@@ -31,7 +31,7 @@ export const floatingIpsSchema = a.section({
   }),
   addresses: key(
     a
-      .list(`list of 1 to ${FLOATING_IPS_MAX} unicast IPv4 or IPv6 addresses`, a.published, '["203.0.113.10"]')
+      .list(`list of 1 to ${FLOATING_IPS_MAX} unicast IPv4 or IPv6 addresses`, a.vip, '["203.0.113.10"]')
       .min(1, { error: 'list at least one address' })
       .max(FLOATING_IPS_MAX, { error: `use at most ${FLOATING_IPS_MAX} addresses` }),
     {

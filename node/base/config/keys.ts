@@ -30,7 +30,7 @@ export const REQUESTS_FULL_AT = 100
  * Maximum numbers of VIPs and interfaces, and maximum restart grace period. They must fit in the node's
  * gossip member record (see member-record.ts).
  */
-export const PUBLISHED_MAX = 256
+export const NODE_VIPS_MAX = 256
 export const ATTACHMENTS_MAX = 16
 const RESTART_LEASE_MS_MAX = 600_000
 /**
@@ -235,8 +235,8 @@ export const configSchema = a.section({
   }),
   published: key(
     a
-      .list(`list of unicast IPv4 or IPv6 addresses, at most ${PUBLISHED_MAX}`, a.published, '["10.1.0.101"]')
-      .max(PUBLISHED_MAX, { error: `use at most ${PUBLISHED_MAX} addresses, and assign the rest to other nodes` })
+      .list(`list of unicast IPv4 or IPv6 addresses, at most ${NODE_VIPS_MAX}`, a.vip, '["10.1.0.101"]')
+      .max(NODE_VIPS_MAX, { error: `use at most ${NODE_VIPS_MAX} addresses, and assign the rest to other nodes` })
       .default([]),
     {
       is:
@@ -270,8 +270,8 @@ export const configSchema = a.section({
   }),
   anycast: key(
     a
-      .list(`list of unicast IPv4 or IPv6 addresses, at most ${PUBLISHED_MAX}`, a.published, '["203.0.113.10"]')
-      .max(PUBLISHED_MAX, { error: `use at most ${PUBLISHED_MAX} addresses` })
+      .list(`list of unicast IPv4 or IPv6 addresses, at most ${NODE_VIPS_MAX}`, a.vip, '["203.0.113.10"]')
+      .max(NODE_VIPS_MAX, { error: `use at most ${NODE_VIPS_MAX} addresses` })
       .default([]),
     {
       is:

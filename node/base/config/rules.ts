@@ -3,7 +3,7 @@
  * that passed schema validation, so one typo does not hide errors in other keys.
  */
 import { ALIAS_RANGE } from '../../../system/ip/alias-address.ts'
-import { PUBLISHED_MAX } from './keys.ts'
+import { NODE_VIPS_MAX } from './keys.ts'
 import { endpointText, hostOf, readEndpoint } from '../../../gossip/endpoint.ts'
 import { FLOATING_IP_RULES } from './floating-ip-rules.ts'
 import { parseBlock } from './ipv4.ts'
@@ -22,7 +22,7 @@ import {
 import { SERVICE_RULES } from './service-rules.ts'
 
 /** Returns this node's floating and anycast VIPs, each with its configuration path. */
-function publishedHere({ published, anycast }: Sections): { text: string; path: KeyPath }[] {
+function configuredVips({ published, anycast }: Sections): { text: string; path: KeyPath }[] {
   const listed = { published, anycast }
   return Object.entries(listed).flatMap(([key, texts]) =>
     (texts ?? []).map((text, index) => ({ text, path: [key, index] })),
@@ -30,7 +30,7 @@ function publishedHere({ published, anycast }: Sections): { text: string; path: 
 }
 
 /** At least one VIP range is required, except in node-IP mode or with floating IPs. */
-const somethingIsPublished: Rule = (sections) => {
+const hasServiceAddress: Rule = (sections) => {
   const { publishedRanges, publishNodeAddress, floatingIps } = sections
   if (publishedRanges === undefined || publishedRanges.length > 0) return []
   const isMalformed = !('floatingIps' in sections)
@@ -99,7 +99,7 @@ const ipv6OnlyHostFits: Rule = (sections) => {
     ...Object.entries(surplus).flatMap(([key, value]) =>
       value === undefined ? [] : [{ path: [key], because, remedy: 'remove the key' }],
     ),
-    ...publishedHere(sections)
+    ...configuredVips(sections)
       .filter(({ text }) => !text.includes(':'))
       .map(({ path }) => ({ path, because, remedy: 'move this VIP to a node that has an IPv4 address' })),
   ]
@@ -115,10 +115,10 @@ const translatedNeedsUdp: Rule = ({ reachedAt, nodeAddress, encryption, tunnels 
   return [{ path: ['reachedAt'], because, remedy: 'set encryption: all or tunnels: udp on every node' }]
 }
 
-const publishedWithinRanges: Rule = (sections) => {
+const vipsWithinRanges: Rule = (sections) => {
   const { publishedRanges, addressing } = sections
   if (publishedRanges === undefined) return []
-  return publishedHere(sections)
+  return configuredVips(sections)
     .filter(({ text }) => !publishedRanges.some((range) => blockContains(range, text)))
     .map(({ text, path }) => ({
       path,
@@ -132,8 +132,8 @@ const publishedWithinRanges: Rule = (sections) => {
     }))
 }
 
-const publishedIsNotNodeAddress: Rule = (sections) =>
-  publishedHere(sections)
+const vipIsNotNodeAddress: Rule = (sections) =>
+  configuredVips(sections)
     .filter(({ text }) => text === sections.nodeAddress)
     .map(({ path }) => ({
       path,
@@ -160,14 +160,14 @@ const addressesFitRecord: Rule = (sections) => {
   const { publishNodeAddress, nodeAddress, nodeAddressIpv6 } = sections
   const nodeIps = publishNodeAddress === true ? [nodeAddress, nodeAddressIpv6] : []
   const nodeIpCount = nodeIps.filter((address) => address !== undefined && !isPlaceholder(address)).length
-  const surplus = publishedHere(sections).slice(PUBLISHED_MAX - nodeIpCount)
+  const surplus = configuredVips(sections).slice(NODE_VIPS_MAX - nodeIpCount)
   if (surplus[0] === undefined) return []
   const counted = nodeIpCount === 0 ? 'published and anycast' : 'published, anycast and its node IPs'
-  const total = PUBLISHED_MAX + surplus.length
+  const total = NODE_VIPS_MAX + surplus.length
   return [
     {
       path: surplus[0].path,
-      because: `but a node can have at most ${PUBLISHED_MAX} addresses in ${counted} together, and this node has ${total}`,
+      because: `but a node can have at most ${NODE_VIPS_MAX} addresses in ${counted} together, and this node has ${total}`,
       remedy: `move ${surplus.length === 1 ? '1 VIP' : `${surplus.length} VIPs`} to another node`,
     },
   ]
@@ -175,7 +175,7 @@ const addressesFitRecord: Rule = (sections) => {
 
 const nodeAddressOutsideRanges: Rule = (sections) => {
   const { nodeAddress, publishedRanges } = sections
-  if (nodeAddress === undefined || publishedHere(sections).some(({ text }) => text === nodeAddress)) return []
+  if (nodeAddress === undefined || configuredVips(sections).some(({ text }) => text === nodeAddress)) return []
   const range = publishedRanges?.find((range) => blockContains(range, nodeAddress))
   if (range === undefined) return []
   return [
@@ -484,7 +484,7 @@ const wireguardHasItsDevice: Rule = ({ wireguard, datapath, attachments, encrypt
 }
 
 const RULES: readonly Rule[] = [
-  somethingIsPublished,
+  hasServiceAddress,
   ownIpv6IsPublished,
   majorityHasHook,
   nodeIpIsNoAlias,
@@ -496,8 +496,8 @@ const RULES: readonly Rule[] = [
   wireguardHasItsDevice,
   natHasOneAddress,
   bpfSettingsFit,
-  publishedWithinRanges,
-  publishedIsNotNodeAddress,
+  vipsWithinRanges,
+  vipIsNotNodeAddress,
   nodeAddressOutsideRanges,
   floatingOrAnycast,
   addressesFitRecord,

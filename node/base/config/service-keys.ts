@@ -147,7 +147,7 @@ const service = a.service({
     otherwise: 'none',
     is: 'several ports or port ranges, which share their health and their backend nodes',
   }),
-  vips: key(some('VIPs', VIPS_MAX, a.published, '["10.1.0.101"]'), {
+  vips: key(some('VIPs', VIPS_MAX, a.vip, '["10.1.0.101"]'), {
     otherwise: 'all VIPs and node IPs at which no other service lists the port',
     is: 'the only VIPs at which the service is offered',
   }),

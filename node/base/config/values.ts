@@ -189,7 +189,7 @@ export const workers = z
   .describe(`1 to ${WORKERS_MAX}, \`auto\``)
 
 export const unicast = ipv4Text('unicast IPv4 address', 'use a unicast IPv4 address such as 10.1.0.1', isUnicastText)
-const PUBLISHED_RIGHT = 'use a unicast address such as 10.1.0.101 or 2001:db8::101'
+const VIP_REMEDY = 'use a unicast address such as 10.1.0.101 or 2001:db8::101'
 const BLOCK_RIGHT = 'use an IPv4 block in CIDR form without host bits, such as 10.1.0.96/28'
 const IPV6_BLOCK_RIGHT = 'use a block in CIDR form without host bits, such as 2001:db8:0:1::/64'
 
@@ -212,9 +212,9 @@ function ip(accepted: string, right: string, remedyFor: (text: string) => string
     .describe(accepted)
 }
 
-export const published = ip('unicast address', PUBLISHED_RIGHT, (text) => {
+export const vip = ip('unicast address', VIP_REMEDY, (text) => {
   const address = parseIp(text)
-  if (typeof address === 'number') return isUnicast(address) ? undefined : PUBLISHED_RIGHT
+  if (typeof address === 'number') return isUnicast(address) ? undefined : VIP_REMEDY
   return address === undefined ? remedyForNone(text) : remedyForIpv6(address)
 })
 
@@ -273,7 +273,7 @@ function asBlock(text: string): string {
   return text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`
 }
 
-function remedyForIpv6(address: bigint, right = PUBLISHED_RIGHT): string | undefined {
+function remedyForIpv6(address: bigint, right = VIP_REMEDY): string | undefined {
   const ipv4 = mappedIpv4(address)
   if (ipv4 !== undefined) return `write it as an IPv4 address: ${formatIp(ipv4)}`
   const name = specialIpv6(address)
@@ -285,7 +285,7 @@ function remedyForNone(text: string): string {
   const [, inBrackets, port] = /^\[([^\]]+)\](:\d+)?$/u.exec(text) ?? []
   const [address, rest = ''] = (inBrackets ?? text).split(/(?=[%/])/u)
   const found = parseIp(address!)
-  if (found === undefined) return PUBLISHED_RIGHT
+  if (found === undefined) return VIP_REMEDY
   const other = typeof found === 'bigint' ? remedyForIpv6(found) : undefined
   if (other !== undefined) return other
   let without = 'a prefix length'

@@ -20,7 +20,7 @@ export function drainedHost(
     drain: (drained) => control.record.setDrained(drained),
     isDrained: () => control.clusterState.own.drained,
     sockets: () => sockets.list(),
-    isCheck: (client, published) => isCheckSocket(control.record.scope?.own, client, published),
+    isCheck: (client, vip) => isCheckSocket(control.record.scope?.own, client, vip),
     async localClients() {
       const { clusterState } = control
       // On Kubernetes, kube-proxy serves the local clients.
@@ -37,7 +37,7 @@ export function drainedHost(
       ]
       // A node IP cannot fail over, so flows redirected from it break when this node stops.
       const own = addresses.filter(
-        (one) => one.own !== undefined && one.homes.some((preferredOwner) => preferredOwner.self),
+        (one) => one.own !== undefined && one.preferredOwners.some((preferredOwner) => preferredOwner.self),
       )
       const numbers = new Set([...announced, ...own.map(({ address }) => address)].map(ipNumber))
       return { self: self.index, addresses: numbers, texts: announced }

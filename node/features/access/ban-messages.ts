@@ -92,13 +92,13 @@ function cursorOf(value: unknown): Cursor | undefined {
 
 export const TOPIC_BANS_PUSH: Topic<Page> = {
   name: 'bans.push',
-  questionBytes: PAGE_BYTES,
-  answerBytes: 1_024,
+  requestBytes: PAGE_BYTES,
+  responseBytes: 1_024,
   read: readPage,
 }
 export const TOPIC_BANS_PULL: Topic<Pull> = {
   name: 'bans.pull',
-  questionBytes: 4_096,
-  answerBytes: PAGE_BYTES,
+  requestBytes: 4_096,
+  responseBytes: PAGE_BYTES,
   read: readPull,
 }

@@ -19,15 +19,15 @@ export type VerifiedHeader = DocumentHeader & { readonly signed: SignedText }
 
 export const TOPIC_DOCUMENT_HEADER: Topic<true> = {
   name: 'document.header',
-  questionBytes: 64,
-  answerBytes: HEADER_LIMITS.bytes,
+  requestBytes: 64,
+  responseBytes: HEADER_LIMITS.bytes,
   read: () => true,
 }
 
 export const TOPIC_DOCUMENT_PAGE: Topic<{ hash: string; page: number }> = {
   name: 'document.page',
-  questionBytes: 64,
-  answerBytes: PAGE_BYTES,
+  requestBytes: 64,
+  responseBytes: PAGE_BYTES,
   read(bytes) {
     const page = bytes[HASH_BYTES]
     return page === undefined ? undefined : { hash: Buffer.from(bytes).toString('hex', 0, HASH_BYTES), page }

@@ -6,7 +6,7 @@
  * A request that cannot be granted leaves the Service with the addresses that it has.
  */
 import { parseIp } from '../../base/config/ip.ts'
-import { PUBLISHED_MAX } from '../../base/config/keys.ts'
+import { NODE_VIPS_MAX } from '../../base/config/keys.ts'
 import { someOf } from '../../base/format.ts'
 import { Capacity, openDecisions, type Decision, type Notice } from './decision.ts'
 import { ADDRESS_COUNT_MAX, ANNOTATIONS, familyOf, SHARED_ON_REQUEST, type KubeService } from './objects.ts'
@@ -110,7 +110,7 @@ class PoolAllocator {
 
   holdWithdrawn({ service }: Decision): void {
     for (const address of service.assigned.addresses) {
-      if (this.#vips.size < PUBLISHED_MAX && !this.#vips.has(address) && this.#addressProblem(address) === undefined)
+      if (this.#vips.size < NODE_VIPS_MAX && !this.#vips.has(address) && this.#addressProblem(address) === undefined)
         this.#vipAt(address, service)
     }
   }
@@ -214,7 +214,7 @@ class PoolAllocator {
   }
 
   #nextUnused(offered: readonly Pool[], family: string): string | Notice {
-    if (this.#vips.size >= PUBLISHED_MAX) return TOO_MANY_ADDRESSES
+    if (this.#vips.size >= NODE_VIPS_MAX) return TOO_MANY_ADDRESSES
     const cursors = offered.map((pool) => this.#cursorOf(pool, family))
     for (const cursor of cursors) {
       for (let address; (address = cursor.addresses.next().value) !== undefined;) {
@@ -286,7 +286,7 @@ class PoolAllocator {
 
   #limitProblem(addresses: readonly string[]): Notice | undefined {
     const added = addresses.filter((address) => !this.#vips.has(address)).length
-    return this.#vips.size + added > PUBLISHED_MAX ? TOO_MANY_ADDRESSES : undefined
+    return this.#vips.size + added > NODE_VIPS_MAX ? TOO_MANY_ADDRESSES : undefined
   }
 
   #poolOf(address: string): Pool {
@@ -319,7 +319,7 @@ interface Cursor {
 /** A single surviving node must be able to announce all VIPs. */
 const TOO_MANY_ADDRESSES: Notice = {
   reason: 'LimitExceeded',
-  message: `DPR assigns at most ${PUBLISHED_MAX} addresses; share addresses with the annotation ${ANNOTATIONS.sharedAddress}`,
+  message: `DPR assigns at most ${NODE_VIPS_MAX} addresses; share addresses with the annotation ${ANNOTATIONS.sharedAddress}`,
 }
 
 function claims({ sharingKey, requested }: KubeService, address: string): boolean {

@@ -18,8 +18,8 @@ const ENTRY_BYTES = 4
 const ENTRIES_MAX = 16_000
 const TOPIC_PORTS: Topic<true> = {
   name: 'host-ports',
-  questionBytes: 1_024,
-  answerBytes: ENTRIES_MAX * ENTRY_BYTES,
+  requestBytes: 1_024,
+  responseBytes: ENTRIES_MAX * ENTRY_BYTES,
   read: () => true,
 }
 const ANSWER_MS = 3_000

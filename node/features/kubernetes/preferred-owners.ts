@@ -51,9 +51,11 @@ export class PreferredOwners {
     const candidates = serving.filter(present)
     // An isolated node sees all peers as dead. As their preferred owner it would claim VIPs without proving that it is
     // connected, so a dead member's VIPs are left to failover until Kubernetes also considers the Node down.
-    const unconfirmed = homesOf(serving.filter((member) => member.status === 'dead' && nodeOf(member).isReady))
+    const unconfirmed = preferredOwnersOf(
+      serving.filter((member) => member.status === 'dead' && nodeOf(member).isReady),
+    )
     const peers = candidates.filter(({ self }) => !self)
-    const elsewhere = homesOf(peers)
+    const elsewhere = preferredOwnersOf(peers)
     const before = new Set(this.own)
     const isFirst = this.#ranking(known, candidates, nodeOf)
     const yielded = this.#yielded(elsewhere, members, staleAtMs)
@@ -113,6 +115,6 @@ export class PreferredOwners {
 }
 
 /** Returns one of the members that list each VIP. */
-function homesOf(members: readonly Member[]): Map<string, Member> {
+function preferredOwnersOf(members: readonly Member[]): Map<string, Member> {
   return new Map(members.flatMap((member) => member.record.homes.map((vip) => [vip, member] as const)))
 }

@@ -7,7 +7,7 @@
 import { existsSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { boottimeMs } from '../../../system/linux/libc.ts'
-import { PUBLISHED_MAX, type Config } from '../../base/config/keys.ts'
+import { NODE_VIPS_MAX, type Config } from '../../base/config/keys.ts'
 import { Memo } from '../../base/memo.ts'
 import { isUnmet } from '../../state/cluster-state.ts'
 import { errorLines } from '../../base/errors.ts'
@@ -158,7 +158,7 @@ export class KubernetesSource implements ServiceSource {
     const [{ table }, { nodes }] = [services.current, this.#objects!]
     const staleAtMs = this.#watches.areNodesCurrent ? undefined : Math.floor(boottimeMs() / 1_000) * 1_000
     this.#ranking.get([table, nodes, parts.membership.version(), staleAtMs], () => {
-      const vips = [...new Set(table.all.flatMap(({ vips: own = [] }) => own))].slice(0, PUBLISHED_MAX)
+      const vips = [...new Set(table.all.flatMap(({ vips: own = [] }) => own))].slice(0, NODE_VIPS_MAX)
       this.#owners.update(vips, parts.membership.members(), nodes, staleAtMs)
     })
     if (stored !== services.current || published !== this.#owners.own) {

@@ -35,8 +35,8 @@ import type { Warnings } from '../../base/warnings.ts'
  */
 export const TOPIC_POLICY: Topic<true> = {
   name: 'policy.stand',
-  questionBytes: 1_024,
-  answerBytes: 4_096,
+  requestBytes: 1_024,
+  responseBytes: 4_096,
   read: () => true,
 }
 const ASK_MS = 1_000

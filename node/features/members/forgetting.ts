@@ -130,9 +130,10 @@ export class Forgetting {
       .flatMap(({ record: { homes, own = [] } }) => homes.filter((vip) => own.every(({ inner }) => inner !== vip)))
     const result: Required<ForgetJson> = { forgotten, kept: [], retired: [] }
     for (const address of new Set(vips)) {
-      const homes = others.filter(({ record }) => record.homes.includes(address))
-      if (homes.length === 0) result.retired.push(address)
-      else if (homes.every((one) => keeps(one, address))) result.kept.push({ address, by: homes[0]!.record.name })
+      const preferredOwners = others.filter(({ record }) => record.homes.includes(address))
+      if (preferredOwners.length === 0) result.retired.push(address)
+      else if (preferredOwners.every((one) => keeps(one, address)))
+        result.kept.push({ address, by: preferredOwners[0]!.record.name })
     }
     return result
   }

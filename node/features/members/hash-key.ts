@@ -17,7 +17,7 @@ import type { Cluster } from './cluster.ts'
 import { readHashKeyFile, writeKeyState, type HashKey } from './key-state.ts'
 
 /** The request is empty, and the response is the key. */
-const TOPIC_HASH_KEY: Topic<true> = { name: 'hash-key', questionBytes: 1_024, answerBytes: 1_024, read: () => true }
+const TOPIC_HASH_KEY: Topic<true> = { name: 'hash-key', requestBytes: 1_024, responseBytes: 1_024, read: () => true }
 /** A start waits at most this long for the key. */
 const FETCH_MS = 2_000
 const RETRY_MS = 1_000

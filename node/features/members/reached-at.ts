@@ -32,11 +32,11 @@ import { readJsonFile, writeJsonFile } from '../../host/files/json-file.ts'
  */
 export const TOPIC_REACH: Topic<true> = {
   name: 'reached-at',
-  questionBytes: 1_024,
-  answerBytes: 1_024,
+  requestBytes: 1_024,
+  responseBytes: 1_024,
   read: () => true,
 }
-const RESPONSE_LIMITS = { bytes: TOPIC_REACH.answerBytes, values: 64 }
+const RESPONSE_LIMITS = { bytes: TOPIC_REACH.responseBytes, values: 64 }
 /** Response timeout. Allows for connection setup and the peer's dial-back. */
 const ANSWER_MS = 5_000
 /** Maximum peers to ask: enough to detect one wrong report. */

@@ -18,12 +18,12 @@ const buffer = Buffer.from(memory.bytes.buffer, memory.bytes.byteOffset, BUFFER_
 
 /** Behaves like `WebConnection.get` on a new connection. */
 export function polledGet(request: WebRequest): Promise<WebReply> {
-  const { way, port, timeoutMs, signal } = request
+  const { endpoints, port, timeoutMs, signal } = request
   const { promise, resolve } = Promise.withResolvers<WebReply>()
   const reader = new ResponseReader()
   const endMs = performance.now() + timeoutMs
   let unsent = requestText(request, false)
-  const fd = openTcpSocket(way.address)
+  const fd = openTcpSocket(endpoints.address)
   const end = (head: WebReply['head'], code?: string): void => {
     if (fd >= 0) libc.close(fd)
     resolve({
@@ -52,8 +52,9 @@ export function polledGet(request: WebRequest): Promise<WebReply> {
     else setTimeout(poll, pauseMs, Math.min(POLL_MS_MAX.head, 2 * pauseMs))
   }
   if (fd >= 0) markLocal(fd)
-  const isBound = fd >= 0 && libc.bind(fd, socketAddress(way.localAddress, 0), ADDRESS_BYTES) === 0
-  const code = isBound && libc.connect(fd, socketAddress(way.address, port), ADDRESS_BYTES) === 0 ? '' : errnoName()
+  const isBound = fd >= 0 && libc.bind(fd, socketAddress(endpoints.localAddress, 0), ADDRESS_BYTES) === 0
+  const code =
+    isBound && libc.connect(fd, socketAddress(endpoints.address, port), ADDRESS_BYTES) === 0 ? '' : errnoName()
   if (code === '' || code === 'EINPROGRESS') poll(1)
   else end('closed', code)
   return promise

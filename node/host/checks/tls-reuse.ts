@@ -50,7 +50,7 @@ export class TlsReuse {
   async #reuse(known: Handshake, request: WebRequest): Promise<WebReply | undefined> {
     if (known.isKept) {
       // An open connection does not show that the port admits new ones.
-      const { outcome } = await halfOpenCheck({ timeoutMs: 0 }, request.way, request.port)
+      const { outcome } = await halfOpenCheck({ timeoutMs: 0 }, request.endpoints, request.port)
       if (outcome !== 'passed' || !known.connection.isIdle) return undefined
     } else if (performance.now() < this.#resumesFromMs) return undefined
     else known.connection = new WebConnection(request, known.connection)

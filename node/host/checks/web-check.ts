@@ -53,7 +53,7 @@ const WITHOUT_STATUS = {
 type Scheme = 'http' | 'https'
 
 interface Target {
-  readonly way: HairpinAddresses
+  readonly endpoints: HairpinAddresses
   readonly port: number
   /** Host header. Checks of several addresses may share a target, and must not alternate between virtual hosts. */
   readonly host: string
@@ -119,7 +119,7 @@ export class WebCheck {
     const isNamed = isIP(nameIn(host)) === 0
     // Several services may check different virtual hosts on one check port.
     const key = `${hairpin.address} ${port} ${spec.path} ${isNamed || spec.port !== undefined ? host : ''}`
-    const target = this.#targets.get(key) ?? newTarget({ way: hairpin, port, host, isNamed, generation })
+    const target = this.#targets.get(key) ?? newTarget({ endpoints: hairpin, port, host, isNamed, generation })
     if (generation > target.generation) Object.assign(target, { generation, running: undefined, last: undefined })
     this.#targets.set(key, target)
     const nowMs = this.#options.now()
@@ -187,7 +187,7 @@ export class WebCheck {
   /** Requests the page, and follows redirects within the site. @returns undefined after a timeout */
   async #follow(spec: CheckSpec, target: Target, timeoutMs: number): Promise<CheckResult | undefined> {
     const { now, signal } = this.#options
-    const { way, port, isNamed } = target
+    const { endpoints, port, isNamed } = target
     const scheme = this.#options.schemeOf(spec, port)
     const guessedName = this.#guessName(target)
     let page = {
@@ -198,7 +198,7 @@ export class WebCheck {
     const tls = scheme === 'https' ? { authority: spec.authority, isNamed } : undefined
     const startedMs = now()
     for (let redirects = 0; ; redirects++) {
-      const request = { way, port, host: page.host, path: page.path, timeoutMs, tls, signal }
+      const request = { endpoints, port, host: page.host, path: page.path, timeoutMs, tls, signal }
       const { head, verdict, presented: seen } = await get(spec, target, request)
       if (certificate === undefined && !isNamed && seen?.otherName) this.#certificateNames.set(port, seen.otherName)
       // After a redirect to another name, clients depend on both certificates.
@@ -225,13 +225,13 @@ function get(spec: CheckSpec, target: Target, request: WebRequest): Promise<WebR
   return isFast ? polledGet(request) : new WebConnection(request).get(request)
 }
 
-function newTarget(place: Pick<Target, 'way' | 'port' | 'host' | 'isNamed' | 'generation'>): Target {
+function newTarget(place: Pick<Target, 'endpoints' | 'port' | 'host' | 'isNamed' | 'generation'>): Target {
   return { ...place, reuse: new TlsReuse(), expiresMs: 0, responseTimesMs: [], hasStraggler: false }
 }
 
 /** The hairpin device carries a connection only during its check. */
-function mayReuse({ reuse }: CheckSpec, { last, way }: Target): boolean {
-  return reuse === true && last?.isSteady === true && way.address === way.localAddress
+function mayReuse({ reuse }: CheckSpec, { last, endpoints }: Target): boolean {
+  return reuse === true && last?.isSteady === true && endpoints.address === endpoints.localAddress
 }
 
 /** Records a response, and returns the length of its streak. The first response is not a change. */

@@ -12,7 +12,7 @@ import { readCertificate } from './server-certificate.ts'
 const buffer = Buffer.alloc(16_384)
 
 export interface WebRequest {
-  readonly way: HairpinAddresses
+  readonly endpoints: HairpinAddresses
   readonly port: number
   readonly host: string
   readonly path: string
@@ -44,9 +44,9 @@ export class WebConnection {
   #pending: { reader: ResponseReader; resolve: (reply: WebReply) => void; timer: NodeJS.Timeout } | undefined
 
   /** @param resumed an earlier connection, whose TLS session is offered to the server */
-  constructor({ way, port, host, tls, signal }: WebRequest, resumed?: WebConnection) {
+  constructor({ endpoints, port, host, tls, signal }: WebRequest, resumed?: WebConnection) {
     const onread = { buffer, callback: (bytes: number) => this.#read(bytes) }
-    const options = { host: way.address, port, localAddress: way.localAddress, onread }
+    const options = { host: endpoints.address, port, localAddress: endpoints.localAddress, onread }
     if (tls === undefined) this.#socket = connect(options)
     else {
       const name = nameIn(host)
@@ -65,7 +65,7 @@ export class WebConnection {
         this.#isInHandshake = false
         try {
           this.#presented = socket.isSessionReused() ? before : readCertificate(socket, name, tls.isNamed)
-          if (this.#isKept) socket.once('close', hideCheckConnection(way.address, socket.localPort!, port))
+          if (this.#isKept) socket.once('close', hideCheckConnection(endpoints.address, socket.localPort!, port))
         } catch {
           this.#fail()
         }

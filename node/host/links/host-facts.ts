@@ -112,8 +112,8 @@ export function attachmentsAtStart(
   }
   const there = config.attachments.filter((wanted) => ownOf(wanted) !== undefined)
   const own = there.map((wanted) => ownOf(wanted)!)
-  const isHere = (published: string): boolean => {
-    const address = parseIp(published)!
+  const isHere = (vip: string): boolean => {
+    const address = parseIp(vip)!
     return typeof address === 'bigint' || own.some((one) => isIn(parseIpBlock(cidrOf(one))!, address))
   }
   const isEnough = own.some(({ address }) => address === config.nodeAddress) && config.published.every(isHere)
@@ -223,16 +223,16 @@ export function leftoverAddresses(
   interfaces: readonly KernelLink[],
 ): LeftoverAddresses {
   const ranges = publishedRanges.map((text) => parseIpBlock(text)!)
-  const publishedOn = (links: readonly KernelLink[]): string[] =>
+  const vipsOn = (links: readonly KernelLink[]): string[] =>
     links
       .flatMap(({ addresses }) => addresses.map(({ address }) => address))
       .filter((address) => ranges.some((range) => isIn(range, parseIp(address)!)))
-  const anycast = publishedOn(interfaces.filter(({ name }) => name === ANYCAST_DEVICE))
-  const onLoopback = publishedOn(interfaces.filter(({ name }) => name === 'lo'))
+  const anycast = vipsOn(interfaces.filter(({ name }) => name === ANYCAST_DEVICE))
+  const onLoopback = vipsOn(interfaces.filter(({ name }) => name === 'lo'))
   return {
     served: [...new Set([...onLoopback, ...anycast])],
     anycast,
-    answered: publishedOn(interfaces.filter(({ name }) => name !== 'lo' && name !== ANYCAST_DEVICE)),
+    answered: vipsOn(interfaces.filter(({ name }) => name !== 'lo' && name !== ANYCAST_DEVICE)),
   }
 }
 

@@ -29,8 +29,7 @@ export class LinuxLocalClients implements LocalClientTable {
       const here = selected.filter(({ server }) => server === 'here').map(({ atServer }) => atServer)
       const keys = new Set(here.map(({ client, ports }) => [client, ports >>> 16, ports & 0xffff].join()))
       for (const socket of here.length === 0 ? [] : await connections.sockets(new Set(here.map((one) => one.client))))
-        if (keys.has([socket.published, socket.ports & 0xffff, socket.ports >>> 16].join()))
-          await connections.destroy(socket)
+        if (keys.has([socket.vip, socket.ports & 0xffff, socket.ports >>> 16].join())) await connections.destroy(socket)
       return ended
     })
   }
@@ -59,8 +58,8 @@ export class LinuxLocalClients implements LocalClientTable {
       const stays = origin.kind === 'routed' && origin.stays
       const flow = stays ? undefined : flows.get(keyOf(translated))
       const { client, ports } = flow?.onWire ?? translated
-      const local = stays ? undefined : table?.localPortsOf(client, translated.published, ports)
-      const isHere = stays || local !== undefined || (origin.kind === 'program' && client === translated.published)
+      const local = stays ? undefined : table?.localPortsOf(client, translated.vip, ports)
+      const isHere = stays || local !== undefined || (origin.kind === 'program' && client === translated.vip)
       return {
         ...connection,
         source: translated.client,
@@ -72,8 +71,8 @@ export class LinuxLocalClients implements LocalClientTable {
   }
 }
 
-function keyOf({ client, published, ports }: Ends): string {
-  return [client, published, ports].join()
+function keyOf({ client, vip, ports }: Ends): string {
+  return [client, vip, ports].join()
 }
 
 function serverOf({ destination: index, generation }: LocalFlow): LocalClient['server'] {

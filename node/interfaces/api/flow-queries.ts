@@ -164,7 +164,7 @@ function tupleOf({ protocol, client, published }: TraceRequest, directory: Membe
     ...(client.ipv6 !== undefined && { clientIpv6: parseIpv6(client.ipv6)! }),
     clientPort: client.port,
     vip: directory.numberOf(published.address),
-    publishedPort: published.port,
+    servicePort: published.port,
   }
 }
 
@@ -223,7 +223,7 @@ interface Row {
   client: number
   /** Address of an IPv6 client; all zeros if unknown. */
   ipv6: Uint8Array | undefined
-  published: number
+  vip: number
   ports: number
   state: number
   destination: number
@@ -297,7 +297,7 @@ function rowAt(page: FlowPage, i: number): Row {
     protocol: page.protocol[i]!,
     client: page.client[i]!,
     ipv6: isIpv6Number(page.client[i]!) ? page.ipv6?.slice(i * 16, (i + 1) * 16) : undefined,
-    published: page.published[i]!,
+    vip: page.vip[i]!,
     ports: page.ports[i]!,
     state: page.state[i]!,
     destination: page.destination[i]!,
@@ -313,7 +313,7 @@ type KeyOf = (page: FlowPage, i: number) => number
 /** Numeric sort keys. Addresses sort by address and port; `seen` and `age` sort the most recent first. */
 const KEYS: Readonly<Record<SortKey, (directory: MemberDirectory) => KeyOf>> = {
   client: () => (page, i) => page.client[i]! * 65_536 + (page.ports[i]! >>> 16),
-  service: () => (page, i) => page.published[i]! * 65_536 + (page.ports[i]! & 0xffff),
+  service: () => (page, i) => page.vip[i]! * 65_536 + (page.ports[i]! & 0xffff),
   state: () => (page, i) => page.state[i]!,
   seen: () => (page, i) => -page.seenMs[i]!,
   age: () => (page, i) => -page.createdMs[i]!,
@@ -327,7 +327,7 @@ const KEYS: Readonly<Record<SortKey, (directory: MemberDirectory) => KeyOf>> = {
 }
 
 function filterOf(request: FlowsRequest, directory: MemberDirectory): FlowFilter {
-  const { protocol, client, clientIpv6, clientPort, published, publishedPort, states, to } = request
+  const { protocol, client, clientIpv6, clientPort, vip, servicePort, states, to } = request
   return {
     ...(protocol !== undefined && { protocol }),
     ...(client !== undefined && { client }),
@@ -335,8 +335,8 @@ function filterOf(request: FlowsRequest, directory: MemberDirectory): FlowFilter
       clientIpv6: { base: parseIpv6(clientIpv6.address)!, prefixLength: clientIpv6.prefixLength },
     }),
     ...(clientPort !== undefined && { clientPort }),
-    ...(published !== undefined && { published: directory.numberOf(published) }),
-    ...(publishedPort !== undefined && { publishedPort }),
+    ...(vip !== undefined && { vip: directory.numberOf(vip) }),
+    ...(servicePort !== undefined && { servicePort }),
     ...(states !== undefined && { states }),
     ...(to !== undefined && { destination: directory.find(to) }),
   }
@@ -359,7 +359,7 @@ function flowJson(row: Row, request: FlowsRequest, directory: MemberDirectory, n
   return {
     protocol: row.protocol === 17 ? 'udp' : 'tcp',
     client: flowEndText(clientText(row, request), row.ports >>> 16),
-    published: flowEndText(directory.addressOf(row.published) ?? UNKNOWN, row.ports & 0xffff),
+    published: flowEndText(directory.addressOf(row.vip) ?? UNKNOWN, row.ports & 0xffff),
     state: FLOW_STATES[row.state]!,
     to: known?.name ?? null,
     here: known?.self === true,

@@ -33,8 +33,8 @@ export interface FlowsRequest {
   /** IPv6 client prefix, without host bits. */
   clientIpv6?: { address: string; prefixLength: number }
   clientPort?: number
-  published?: number
-  publishedPort?: number
+  vip?: number
+  servicePort?: number
   states?: (typeof FLOW_STATES)[number][]
   /** Name or id of the backend node, or `here`. */
   to?: string
@@ -87,8 +87,8 @@ export function flowsRequest(params: QueryParams, naming = (name: string): strin
   return {
     ...(protocol !== undefined && { protocol }),
     ...read.block(),
-    ...(service.address !== undefined && { published: service.address }),
-    ...(service.port !== undefined && { publishedPort: service.port }),
+    ...(service.address !== undefined && { vip: service.address }),
+    ...(service.port !== undefined && { servicePort: service.port }),
     ...(states !== undefined && { states: states as (typeof FLOW_STATES)[number][] }),
     ...(to !== undefined && { to }),
     ...(sort !== undefined && { sort }),

@@ -176,7 +176,7 @@ export const METRIC_GROUPS = {
       '1 while the cluster state may be stale after a process stall. The node then announces no VIPs and keeps new ' +
         'flows local.',
       [],
-      (s) => [[s.control.unsure ? 1 : 0]],
+      (s) => [[s.control.isStale ? 1 : 0]],
     ),
     gauge('draining', '1 while this node is draining or stopping and accepts no new flows.', [], (s) => [
       [s.control.draining ? 1 : 0],
@@ -473,7 +473,7 @@ export const METRIC_GROUPS = {
       'Number of service addresses (VIPs and published node IPs), by role.',
       ['role'],
       (s) => [
-        [s.control.published, 'accepted'],
+        [s.control.vipCount, 'accepted'],
         [s.control.announced, 'announced'],
         [s.control.anycast, 'anycast'],
         [s.control.unannounced, 'unannounced'],

@@ -37,7 +37,7 @@ export function rotationRoutes(cluster: Pick<Cluster, 'membership' | 'expiredMem
       },
     },
     '/v1/cluster-key/relay': {
-      bodyBytesMax: TOPIC_ROTATION.questionBytes,
+      bodyBytesMax: TOPIC_ROTATION.requestBytes,
       postMsMax: 2 * ASK_MS,
       async post(body): Promise<Relayed> {
         const { id, ...request } = parseBody(relayBody, body)

@@ -47,7 +47,7 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
     client: endpointOf(request.client),
     published: endpointOf(request.published),
     steering,
-    isPublished: trace.isPublished,
+    isPublished: trace.isVip,
     picture: clusterState.number,
     announcer: row?.isAnycast === true ? null : (vipOwners[0] ?? null),
     ...(row?.isAnycast && { anycast: vipOwners }),

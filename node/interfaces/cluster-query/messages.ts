@@ -116,8 +116,8 @@ export function decodeClusterQueryRequest(bytes: Uint8Array): ClusterQueryReques
 /** RPC topic for cluster queries. */
 export const TOPIC_CLUSTER_QUERY: Topic<ClusterQueryRequest> = {
   name: 'survey',
-  questionBytes: REQUEST_LIMITS.bytes,
-  answerBytes: 65_536,
+  requestBytes: REQUEST_LIMITS.bytes,
+  responseBytes: 65_536,
   read: decodeClusterQueryRequest,
 }
 

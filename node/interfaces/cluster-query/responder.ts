@@ -143,7 +143,7 @@ export class ClusterQueryResponder {
         cpuAccount.work(() => JSON.stringify(all.slice(all.length - count))),
         cpuAccount,
       )
-      if (answer.length <= TOPIC_CLUSTER_QUERY.answerBytes || count === 0) return answer
+      if (answer.length <= TOPIC_CLUSTER_QUERY.responseBytes || count === 0) return answer
     }
   }
 

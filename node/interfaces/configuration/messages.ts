@@ -32,15 +32,15 @@ export interface Page {
 
 export const TOPIC_CONFIG_REPORT: Topic<true> = {
   name: 'config.report',
-  questionBytes: 1_024,
-  answerBytes: RESPONSE_LIMITS.bytes,
+  requestBytes: 1_024,
+  responseBytes: RESPONSE_LIMITS.bytes,
   read: () => true,
 }
 
 export const TOPIC_CONFIG_VALIDATE: Topic<Page> = {
   name: 'config.validate',
-  questionBytes: HEAD_BYTES + PAGE_BYTES,
-  answerBytes: RESPONSE_LIMITS.bytes,
+  requestBytes: HEAD_BYTES + PAGE_BYTES,
+  responseBytes: RESPONSE_LIMITS.bytes,
   read(request) {
     if (request.length <= HEAD_BYTES || request[0]! > 1) return undefined
     const view = new DataView(request.buffer, request.byteOffset)

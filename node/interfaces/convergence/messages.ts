@@ -10,8 +10,8 @@ export const WHY_CHARACTERS_MAX = 512
 /** The request is empty, and any payload from a newer version is ignored. */
 export const TOPIC_CONVERGENCE: Topic<true> = {
   name: 'convergence',
-  questionBytes: 1_024,
-  answerBytes: REPORT_LIMITS.bytes,
+  requestBytes: 1_024,
+  responseBytes: REPORT_LIMITS.bytes,
   read: () => true,
 }
 

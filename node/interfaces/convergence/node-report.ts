@@ -80,7 +80,7 @@ export class NodeReporter {
     const unsynced = state.announced.filter((address) => !handoff.isPulled(address))
     return {
       members: [
-        state.unsure && 'process stalled; cluster state may be stale',
+        state.isStale && 'process stalled; cluster state may be stale',
         isUnjoined(state, seeds()) && naming('no response from the seeds', state.config.gossip.seeds),
         naming('waiting for a response from suspect', suspects),
         naming('waiting for the start or restart of', expected),
@@ -133,9 +133,9 @@ function isExpected({ status, member, isReturning, policy }: KnownMember, state:
 }
 
 /** Whether the forwarding mode to a peer may still change. Modes that rank below a working one do not matter. */
-function isPathChanging({ status, ways, path }: KnownMember, membersSeenMs: number, recentMs: number): boolean {
+function isPathChanging({ status, allowedPaths, path }: KnownMember, membersSeenMs: number, recentMs: number): boolean {
   if (status !== 'alive' || path?.probed === undefined) return false
-  for (const mode of ways.modes) {
+  for (const mode of allowedPaths.modes) {
     const { state, lastAnswerMs } = path.probed[mode]
     if (state === 'up') return !path.open || path.mode !== mode
     if (state === 'unknown' || Math.max(lastAnswerMs, membersSeenMs) > recentMs) return true

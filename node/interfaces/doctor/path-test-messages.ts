@@ -46,8 +46,8 @@ export type Responses = { [Name in Step]: z.output<(typeof RESPONSE_SCHEMAS)[Nam
 
 export const TOPIC_PATH_TEST: Topic<PathTestRequest> = {
   name: 'path-test',
-  questionBytes: REQUEST_LIMITS.bytes,
-  answerBytes: RESPONSE_LIMITS.bytes,
+  requestBytes: REQUEST_LIMITS.bytes,
+  responseBytes: RESPONSE_LIMITS.bytes,
   read: (bytes) => requestSchema.safeParse(parseJson(bytes, REQUEST_LIMITS)).data,
 }
 

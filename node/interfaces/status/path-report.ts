@@ -29,16 +29,16 @@ export function modeText(mode: string, encrypted: boolean, tunnelPort?: number):
 
 /** Describes a path: `mac, 0.12 ms (same L2 segment)`, `ipip in WireGuard, 0.41 ms, MTU 1420 (encryption: all)` */
 export function pathText(path: PathJson, paint: Paint): string {
-  const { mode, encrypted, open, why, tunnelMtu, tunnelPort, ...ways } = path
+  const { mode, encrypted, open, why, tunnelMtu, tunnelPort, ...results } = path
   if (mode === null || !open) return paint('bad', `closed (${why})`)
-  const rttMicros = ways[mode]?.rttMicros ?? null
+  const rttMicros = results[mode]?.rttMicros ?? null
   const facts = [
     modeText(mode, encrypted, tunnelPort),
     rttMicros !== null && `${(rttMicros / 1_000).toFixed(2)} ms`,
     mode !== 'mac' && tunnelMtu !== null && `MTU ${tunnelMtu}`,
   ]
   const text = `${facts.filter(Boolean).join(', ')} (${why})`
-  return mode === 'ipip' && ways.mac !== null ? paint('warning', text) : text
+  return mode === 'ipip' && results.mac !== null ? paint('warning', text) : text
 }
 
 /** Returns the paths to the live peers. */
@@ -46,22 +46,22 @@ export function pathsJson(clusterState: Pick<ClusterState, 'known' | 'nowMs'>): 
   return liveMembers(clusterState).map((known) => pathJson(known, clusterState.nowMs))
 }
 
-function pathJson({ member, path, ways }: KnownMember, nowMs: number): PathJson {
+function pathJson({ member, path, allowedPaths }: KnownMember, nowMs: number): PathJson {
   const probed = path?.probed
   const pathMode = (name: ProbedMode): PathModeJson | null =>
-    probed === undefined || !ways.modes.includes(name) ? null : modeJson(probed[name], nowMs)
+    probed === undefined || !allowedPaths.modes.includes(name) ? null : modeJson(probed[name], nowMs)
   const found = { mac: pathMode('mac'), ipip: pathMode('ipip'), nat: pathMode('nat') }
   const open = path?.open ?? false
   const mode = path?.mode ?? null
   return {
     name: member.record.name,
     mode,
-    encrypted: mode === 'ipip' && ways.encryption !== 'none',
-    ...(mode === 'ipip' && ways.tunnelPort !== undefined && { tunnelPort: ways.tunnelPort }),
+    encrypted: mode === 'ipip' && allowedPaths.encryption !== 'none',
+    ...(mode === 'ipip' && allowedPaths.tunnelPort !== undefined && { tunnelPort: allowedPaths.tunnelPort }),
     open,
-    why: why(mode, open, found, ways),
+    why: why(mode, open, found, allowedPaths),
     ...found,
-    tunnelMtu: mtuJson(found, ways, probed),
+    tunnelMtu: mtuJson(found, allowedPaths, probed),
   }
 }
 
@@ -85,10 +85,10 @@ function mtuJson({ ipip, nat }: ProbeResults, { link }: AllowedPaths, probed: Me
 function why(
   mode: PathJson['mode'],
   open: boolean,
-  ways: ProbeResults,
+  results: ProbeResults,
   { addressing, encryption, tunnelPort, isApart, isRelaying }: AllowedPaths,
 ): string {
-  const { mac, ipip, nat } = ways
+  const { mac, ipip, nat } = results
   if (mode === null) {
     if (isApart) return 'an IPv6-only host needs WireGuard over IPv6 on both nodes'
     return addressing === 'nat'
@@ -103,7 +103,7 @@ function why(
   if (open) return addressing === 'auto' ? 'no shared L2 segment' : `addressing: ${addressing}`
   const isEncrypted = (name: ProbedMode) => name === 'ipip' && encryption !== 'none'
   return PROBED_MODES.map(
-    (name) => ways[name] !== null && noAnswer(modeText(name, isEncrypted(name), tunnelPort), ways[name]),
+    (name) => results[name] !== null && noAnswer(modeText(name, isEncrypted(name), tunnelPort), results[name]),
   )
     .filter(Boolean)
     .join(', ')
@@ -159,11 +159,11 @@ export function countPaths(clusterState: Pick<ClusterState, 'known'>): PathCount
     peers: { mac: 0, ipip: 0, nat: 0, closed: 0 },
     rttMicros: [],
   }
-  for (const { path, ways } of liveMembers(clusterState)) {
+  for (const { path, allowedPaths } of liveMembers(clusterState)) {
     if (path?.mode === undefined || !path.open) counts.peers.closed++
     else counts.peers[path.mode]++
     if (path?.probed === undefined) continue
-    for (const mode of ways.modes) counts.ways[mode][path.probed[mode].state]++
+    for (const mode of allowedPaths.modes) counts.ways[mode][path.probed[mode].state]++
     const rttMicros = path.open && path.mode !== undefined ? path.probed[path.mode].rttMicros : 0
     if (rttMicros > 0) counts.rttMicros.push(rttMicros)
   }

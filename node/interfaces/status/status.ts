@@ -86,7 +86,7 @@ export function peersJson(clusterState: ClusterState): PeerJson[] {
 function peerJson(known: KnownMember, clusterState: ClusterState): PeerJson {
   const { engine: datapath, nowMs } = clusterState
   const ejections = ejectionsJson(clusterState).filter(({ id }) => id === known.id)
-  const { member, mode, ways, index, drains, drainingSinceMs } = known
+  const { member, mode, allowedPaths, index, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
   const requests = nodeRequestsJson(known, clusterState)
   const services = servicesJson(known, clusterState)
@@ -112,8 +112,8 @@ function peerJson(known: KnownMember, clusterState: ClusterState): PeerJson {
     ...(record.own !== undefined && { ownAddresses: record.own.map((own) => own.address) }),
     ...(routesOut(record).length > 0 && { anycast: routesOut(record) }),
     mode: mode ?? null,
-    encrypted: mode === 'ipip' && ways.encryption !== 'none',
-    ...(mode === 'ipip' && ways.tunnelPort !== undefined && { tunnelPort: ways.tunnelPort }),
+    encrypted: mode === 'ipip' && allowedPaths.encryption !== 'none',
+    ...(mode === 'ipip' && allowedPaths.tunnelPort !== undefined && { tunnelPort: allowedPaths.tunnelPort }),
     eligible: mode !== undefined && mayServe(known) && !isFullyEjected(ejections, known, clusterState),
     ...(ejections.length > 0 && { ejections }),
     statusForMs: Math.max(0, Math.round(nowMs - member.statusSinceMs)),
@@ -161,7 +161,7 @@ export function statusJson(
   host: HostStatus,
   startedMs: number,
 ): StatusJson {
-  const { number, config, engine: datapath, self, known, unsure: stale, lastExchangeAgeMs, nowMs } = clusterState
+  const { number, config, engine: datapath, self, known, isStale, lastExchangeAgeMs, nowMs } = clusterState
   const { counters } = datapath
   const { record } = self.member
   const requests = requestsJson(clusterState, host.requests ?? [])
@@ -178,7 +178,7 @@ export function statusJson(
     datapathReason: host.datapathReason,
     hook: host.hook,
     announces: [
-      ...(stale ? [] : clusterState.announced),
+      ...(isStale ? [] : clusterState.announced),
       ...routesOut(record),
       ...floatingIpsHere(clusterState),
       ...ownAnnounced(clusterState),
@@ -203,7 +203,7 @@ export function statusJson(
     bypass: host.bypass,
     workers: host.workers,
     encryption: host.encryption,
-    unsure: stale,
+    unsure: isStale,
     lastExchangeAgeMs: Number.isFinite(lastExchangeAgeMs) ? Math.round(lastExchangeAgeMs) : null,
     paths,
     members: countStatuses(known.map(({ status }) => status)),
@@ -306,11 +306,11 @@ export interface ControlFigures {
   /** Number of active flows up to which new flows stay local. Infinity means that all new flows stay local. */
   localLimit: number
   requests?: RequestMetrics | undefined
-  unsure: boolean
+  isStale: boolean
   /** Whether this node has been drained or is stopping. */
   draining: boolean
   /** Service address counts: total in the cluster, announced by this node, anycast, and announced by no live node. */
-  published: number
+  vipCount: number
   announced: number
   anycast: number
   unannounced: number
@@ -336,7 +336,7 @@ export function controlFigures(
   sockets: SocketCounters,
   startedMs: number,
 ): ControlFigures {
-  const { number, engine: datapath, self, addresses, announced, unsure: stale, nowMs } = clusterState
+  const { number, engine: datapath, self, addresses, announced, isStale, nowMs } = clusterState
   const cluster = {
     hosts: peersJson(clusterState),
     addresses: addresses.map((row) => addressJson(row, clusterState)),
@@ -349,10 +349,10 @@ export function controlFigures(
     clusterLoad: clusterLoad(clusterState),
     localLimit,
     requests: requestMetrics(clusterState, requests),
-    unsure: stale,
+    isStale,
     draining: self.drains,
-    published: addresses.length,
-    announced: (stale ? 0 : announced.length) + floatingIpsHere(clusterState).length,
+    vipCount: addresses.length,
+    announced: (isStale ? 0 : announced.length) + floatingIpsHere(clusterState).length,
     anycast: addresses.filter(({ isAnycast }) => isAnycast).length,
     unannounced: addresses.filter(({ vipOwners }) => vipOwners.length === 0).length,
     floatingIps: addresses
@@ -425,11 +425,11 @@ function floatingIpJson(row: AnnouncedAddress, { config, members, nowMs }: Clust
 
 function addressJson(row: AnnouncedAddress, clusterState: ClusterState): AddressJson {
   const { nowMs } = clusterState
-  const { address, own, homes, vipOwners, isAnycast, isFloatingIp, epoch, sinceMs, why } = row
+  const { address, own, preferredOwners, vipOwners, isAnycast, isFloatingIp, epoch, sinceMs, why } = row
   return {
     address: shownAddress(row),
     ...(own !== undefined && { inner: address }),
-    homes: isFloatingIp ? [] : homes.map(({ record }) => record.name),
+    homes: isFloatingIp ? [] : preferredOwners.map(({ record }) => record.name),
     ...(isFloatingIp && { floatingIp: floatingIpJson(row, clusterState) }),
     announcer: isAnycast === true ? null : (vipOwners[0]?.record.name ?? null),
     ...(isAnycast && { anycast: vipOwners.map(({ record }) => record.name) }),

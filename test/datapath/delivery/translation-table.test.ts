@@ -14,9 +14,9 @@ const TRANSLATING = {
 }
 
 function connection(address: string, clientPort: number) {
-  const published = parseIpv6(address)
-  const ipv6 = published && { client: parseIpv6('2001:db8:9::9')!, published }
-  return { client: 9, published: ipNumber(address), ports: (clientPort << 16) | 80, ...(ipv6 && { ipv6 }) }
+  const vip = parseIpv6(address)
+  const ipv6 = vip && { client: parseIpv6('2001:db8:9::9')!, vip }
+  return { client: 9, vip: ipNumber(address), ports: (clientPort << 16) | 80, ...(ipv6 && { ipv6 }) }
 }
 
 it.each([

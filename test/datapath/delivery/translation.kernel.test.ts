@@ -184,7 +184,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(departs(answer(local))).toEqual(answer(VIP))
       const list = new SocketList(new SocketScope([number(VIP)], [80], undefined, delivery.table), 0)
       for (const address of [local, OWN]) list.add(number(CLIENT), 40_000, number(address), 80, TCP_ESTABLISHED)
-      expect([...list.finish().published]).toEqual([number(VIP)])
+      expect([...list.finish().vip]).toEqual([number(VIP)])
     })
 
     it.each([
@@ -287,8 +287,8 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     const scope = new SocketScope([ALIAS, OTHER_ALIAS].map(number), [80], new Map([[number(OWN), 7]]), delivery.table)
     const list = new SocketList(scope, 0)
     list.add(number(CLIENT), port, number(OWN), 80, TCP_ESTABLISHED)
-    const { published, ports } = list.finish()
-    expect([published[0], ports[0]! >>> 16]).toEqual([second === OWN ? 7 : number(second), 40_000])
+    const { vip, ports } = list.finish()
+    expect([vip[0], ports[0]! >>> 16]).toEqual([second === OWN ? 7 : number(second), 40_000])
   })
 
   it('the port of a closed connection can be reused', () => {

@@ -100,7 +100,7 @@ describe('bypass of a killed daemon', () => {
     async (env) => {
       const host = newHost()
       const first = await steered(host)
-      await first.must({ do: 'admit', client: CLIENT_ADDRESS, published: P1, clientPort: PORT })
+      await first.must({ do: 'admit', client: CLIENT_ADDRESS, vip: P1, clientPort: PORT })
       await first.kill()
       await eventually('the guard has opened the steering', () => filtersOf(host).join() === '48100 bpf', Boolean)
       rmSync(join(host.runtimeDirectory, 'host.json'))
@@ -160,7 +160,7 @@ it('handles only frames of local flows', async () => {
   const host = newHost()
   const program = await steered(host)
   const clientIfindex = host.runInClient('ip -o link show eth0').split(':')[0]!
-  await program.must({ do: 'admit', client: CLIENT_ADDRESS, published: P1, clientPort: PORT })
+  await program.must({ do: 'admit', client: CLIENT_ADDRESS, vip: P1, clientPort: PORT })
 
   async function passedOf(...frames: string[]): Promise<number> {
     const sender = host.start(

@@ -35,7 +35,7 @@ export type HostRequest =
   /**
    * `admit` names a flow to port 80 that may bypass the device; `passed` asks how many packets did since the last time, as text.
    */
-  | { do: 'admit'; client: string; published: string; clientPort: number }
+  | { do: 'admit'; client: string; vip: string; clientPort: number }
   | { do: 'passed' | 'bypass' }
   /** `crash` is for crash-at.ts. */
   | { do: 'crash'; at: number }
@@ -92,7 +92,7 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
     case 'fallback': {
       const decap = createFallbackDecap()
       decap.setMembers(['10.77.0.2'])
-      decap.setPublished([...request.plan.vips])
+      decap.setVips([...request.plan.vips])
       decap.attach([...request.plan.interfaces])
       return undefined
     }
@@ -108,10 +108,10 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
       await setup.announced(request.announced)
       return undefined
     case 'admit': {
-      const [client, published] = [parseIpv4(request.client), parseIpv4(request.published)]
+      const [client, vip] = [parseIpv4(request.client), parseIpv4(request.vip)]
       const ports = ((request.clientPort << 16) | 80) >>> 0
-      const hash = table.hashOf(client, published, ports, 6)
-      bypassFlows!.admit(table, table.insert(hash, client, published, ports, 6, ESTABLISHED, LOCAL, 0, 0))
+      const hash = table.hashOf(client, vip, ports, 6)
+      bypassFlows!.admit(table, table.insert(hash, client, vip, ports, 6, ESTABLISHED, LOCAL, 0, 0))
       bypassFlows!.flush()
       return undefined
     }

@@ -239,7 +239,7 @@ describe('update', () => {
     await program.must({ do: 'update', plan: { ...plan, interfaces: [] } })
     const guarding = () => host.run('nft list table ip dpr_guard')
     expect(guarding()).toMatch(new RegExp(`elements = { ${P1}, ${P2} }.*iifname "eth0" ip daddr @published `, 's'))
-    expect(sysctl('all/arp_ignore'), 'or its return would answer ARP for published addresses').toBe('1')
+    expect(sysctl('all/arp_ignore'), 'or its return would answer ARP for VIPs').toBe('1')
     host.run('ip link add eth0 type veth peer name far0; ip address add 10.77.0.1/24 dev eth0; ip link set eth0 up')
     const [link] = JSON.parse(host.run('ip -j link show eth0')) as { ifindex: number; address: string }[]
     const recreate = { ...host.eth0, ifindex: link!.ifindex, mac: link!.address }

@@ -81,8 +81,8 @@ describe('anycast routes', () => {
       const server = createServer().listen(80, '::')
       console.log('listening')
       const [{ remotePort }] = await once(server, 'connection')
-      const ipv6 = { client: parseIpv6('${CLIENT}'), published: parseIpv6('${A6}') }
-      new ClientProber().ask({ client: 0, published: 0, ports: remotePort * 0x10000 + 80, ipv6 })
+      const ipv6 = { client: parseIpv6('${CLIENT}'), vip: parseIpv6('${A6}') }
+      new ClientProber().ask({ client: 0, vip: 0, ports: remotePort * 0x10000 + 80, ipv6 })
       console.log('probed')`
       const output = host.start([process.execPath, '--input-type=module', '-e', script]).stdout!
       await once(output, 'data')

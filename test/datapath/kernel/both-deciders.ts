@@ -76,7 +76,12 @@ const HEADROOM = 64
 const FLOWS = 4_096
 const TABLES = 3
 /** An ordinary VIP, a floating IP that this node receives, and one that a peer receives. */
-const PLAIN_OR_FLOATING = [{}, {}, { isFloatingIp: true, isRouted: true }, { isFloatingIp: true, home: C }] as const
+const PLAIN_OR_FLOATING = [
+  {},
+  {},
+  { isFloatingIp: true, isRouted: true },
+  { isFloatingIp: true, entryNode: C },
+] as const
 /** Blocks that contain some of the clients in random-packets.ts. */
 const BLOCKS = ['10.9.0.1/32', '10.9.0.2/31', '10.0.0.0/8', '2001:db8::a09:3/128', '2001:db8::a09:0/127', '::/0']
 /**
@@ -88,7 +93,7 @@ const LATE_MS = 50
 
 interface FlowKey {
   client: number
-  published: number
+  vip: number
   ports: number
   protocol: number
 }
@@ -273,7 +278,7 @@ export class BothDeciders {
       ...(kind === 'fixed' && { fixed: slots([SELF, B, C, NOT_FIXED, NOT_FIXED]) }),
       ...(random.chance(0.3) && { isRemote: true }),
       ...(random.chance(0.3) && { sendsLocalClients: true }),
-      fallback: slots([SELF, B, C]),
+      hashTable: slots([SELF, B, C]),
       ...(random.chance(0.3) && { settled: random.one([Uint16Array.of(C, SELF, SELF), Uint16Array.of(B)]) }),
       refusing: Uint16Array.from([SELF, B, C].filter(() => random.chance(0.15))),
     }
@@ -293,7 +298,7 @@ export class BothDeciders {
           flowMisses: { do: 'local' },
           own: vip(OWN),
         },
-        { ...vip(ALIAS_OF_C), role: 'other', flowMisses: { do: 'local' }, home: C },
+        { ...vip(ALIAS_OF_C), role: 'other', flowMisses: { do: 'local' }, entryNode: C },
       ]
       return [
         { ...vip(P1), role: 'announcer', flowMisses, ...anycast },
@@ -353,36 +358,26 @@ export class BothDeciders {
       return []
     const { source, destination, sourcePort, destinationPort, ports, protocol } = view
     if (protocol !== TCP && protocol !== UDP) return []
-    const published = routing.localAliasByNodeIp(destination)?.address ?? destination
+    const vip = routing.localAliasByNodeIp(destination)?.address ?? destination
     const reply = ((destinationPort << 16) | sourcePort) >>> 0
     return [
-      { client: source, published, ports, protocol },
-      { client: destination, published: source, ports: reply, protocol },
+      { client: source, vip, ports, protocol },
+      { client: destination, vip: source, ports: reply, protocol },
     ]
   }
 
   /** Makes the core know a flow as the programs do. */
   #copy(key: FlowKey): void {
-    const { client, published, ports, protocol } = key
+    const { client, vip, ports, protocol } = key
     const { flows } = this.#alone.core
-    const hash = flows.hashOf(client, published, ports, protocol)
+    const hash = flows.hashOf(client, vip, ports, protocol)
     this.#bucketOf(key, this.#handshakes).set(this.#bucketOf(key, this.#behind.kernelFlows.handshakes.records))
-    const before = flows.find(hash, client, published, ports, protocol)
+    const before = flows.find(hash, client, vip, ports, protocol)
     if (before >= 0) flows.remove(before)
     const known = this.#inKernel(key)
     if (known === undefined) return
     const { state, destination, generation, initial, next, acknowledged, seenMs } = known
-    const entry = flows.insert(
-      hash,
-      client,
-      published,
-      ports,
-      protocol,
-      state,
-      destination,
-      generation,
-      this.#alone.nowMs,
-    )
+    const entry = flows.insert(hash, client, vip, ports, protocol, state, destination, generation, this.#alone.nowMs)
     flows.initialSequence[entry] = initial
     flows.nextSequence[entry] = next
     flows.lastAck[entry] = acknowledged
@@ -390,9 +385,9 @@ export class BothDeciders {
   }
 
   /** The handshake records among which the flow's would be. */
-  #bucketOf({ client, published, ports, protocol }: FlowKey, words: Int32Array): Int32Array {
+  #bucketOf({ client, vip, ports, protocol }: FlowKey, words: Int32Array): Int32Array {
     const { handshakes } = this.#behind.kernelFlows
-    const at = handshakes.bucketOf(handshakes.hashOf(client, published, ports, protocol))
+    const at = handshakes.bucketOf(handshakes.hashOf(client, vip, ports, protocol))
     return words.subarray(at, at + HANDSHAKE_WAYS * 2)
   }
 
@@ -404,7 +399,7 @@ export class BothDeciders {
   }
 
   #inKernel(key: FlowKey): (Flow & { seenMs: number }) | undefined {
-    const { client, published, ports, protocol } = key
+    const { client, vip, ports, protocol } = key
     const { memory, kernelFlows, nowMs } = this.#behind
     const found = knownFlow(memory, key, nowMs)
     if (found !== undefined) {
@@ -413,7 +408,7 @@ export class BothDeciders {
       if (protocol === TCP) return { ...found, state: STATES[state] ?? HALF_OPEN, initial, seenMs }
       return { ...UNNUMBERED, state: STATES_OF_UDP[state]!, destination, generation, seenMs }
     }
-    const halfOpen = kernelFlows.findHalfOpen(client, published, ports, protocol)
+    const halfOpen = kernelFlows.findHalfOpen(client, vip, ports, protocol)
     if (halfOpen === undefined) return undefined
     const { destination, generation, initialSequence: initial } = halfOpen
     if (protocol !== TCP) return { ...UNNUMBERED, state: UDP_UNCONFIRMED, destination, generation, seenMs: nowMs }
@@ -428,9 +423,9 @@ export class BothDeciders {
     }
   }
 
-  #inCore({ client, published, ports, protocol }: FlowKey): Flow | undefined {
+  #inCore({ client, vip, ports, protocol }: FlowKey): Flow | undefined {
     const { flows } = this.#alone.core
-    const entry = flows.find(flows.hashOf(client, published, ports, protocol), client, published, ports, protocol)
+    const entry = flows.find(flows.hashOf(client, vip, ports, protocol), client, vip, ports, protocol)
     if (entry < 0) return undefined
     if (protocol !== TCP) {
       return {
@@ -531,16 +526,12 @@ export class BothDeciders {
 }
 
 /** Flow as the programs know it, in its places or apart. */
-function knownFlow(
-  { known, shared, maps }: KernelMemory,
-  { client, published, ports, protocol }: FlowKey,
-  nowMs: number,
-) {
+function knownFlow({ known, shared, maps }: KernelMemory, { client, vip, ports, protocol }: FlowKey, nowMs: number) {
   const flows = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
-  const at = flows.find(client, published, ports, protocol)
+  const at = flows.find(client, vip, ports, protocol)
   if (at >= 0) return flows.read(at, nowMs)
   const key = Buffer.alloc(16)
-  for (const [i, word] of [client, published, ports].entries()) key.writeUInt32BE(word, i * 4)
+  for (const [i, word] of [client, vip, ports].entries()) key.writeUInt32BE(word, i * 4)
   key.writeUInt32LE(protocol, 12)
   const value = readFromMap(maps.flows, key, KNOWN.bytes)
   return value && readKnown(KNOWN, new DataView(value.buffer, value.byteOffset), 0, nowMs)

@@ -9,7 +9,7 @@ import { makeHashMap, putInMap, readFromMap } from '../../../lab/harness/bpf-cal
 import { BypassFlows } from '../../../datapath/kernel/bypass.ts'
 
 const CAPACITY = 2_048
-const PUBLISHED = 0x0a010065
+const VIP = 0x0a010065
 const CLIENT = 0xc8000009
 const NEW = Buffer.alloc(BYPASSED.bytes)
 const USED = Buffer.alloc(BYPASSED.bytes, 7)
@@ -40,8 +40,8 @@ afterEach(() => {
 /** Makes a new entry for a client port. */
 function entryOf(port: number): number {
   const ports = ((port << 16) | 80) >>> 0
-  const hash = table.hashOf(CLIENT, PUBLISHED, ports, 6)
-  return table.insert(hash, CLIENT, PUBLISHED, ports, 6, ESTABLISHED, LOCAL, 0, 0)
+  const hash = table.hashOf(CLIENT, VIP, ports, 6)
+  return table.insert(hash, CLIENT, VIP, ports, 6, ESTABLISHED, LOCAL, 0, 0)
 }
 
 function keyOf(port: number): Buffer {

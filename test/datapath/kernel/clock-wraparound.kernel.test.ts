@@ -15,7 +15,7 @@ test.each([
   ['while a daemon runs', DAY_MS],
   ['after a previous daemon left the timestamp unchanged', AGAIN_MS - DAY_MS],
 ])('a flow table that never overflowed does not look recently full: %s', (_name, firstMs) => {
-  const h = new KernelHarness({ localLimit: Infinity, fallback: Uint16Array.of(B) })
+  const h = new KernelHarness({ localLimit: Infinity, hashTable: Uint16Array.of(B) })
   const againMs = h.nowMs + AGAIN_MS
   for (h.nowMs += firstMs; h.nowMs < againMs; h.nowMs += DAY_MS) h.keepUp()
   h.nowMs = againMs + 60_000

@@ -63,12 +63,12 @@ describe('a daemon that inherits the previous maps', () => {
 it('a flow rewritten by the worker keeps the newer client ACK number', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   open(h, 1)
-  const [client, published, ports] = [parseIpv4('10.9.0.9'), parseIpv4(P1), ((1 << 16) | 80) >>> 0]
+  const [client, vip, ports] = [parseIpv4('10.9.0.9'), parseIpv4(P1), ((1 << 16) | 80) >>> 0]
   expect(h.sendUnread(tcpPacket({ sourcePort: 1, sequence: 1_001, acknowledgement: 9_000, flags: 'A' }))).toBe('mac b')
   const { flows } = h.core
-  flows.setState(flows.find(flows.hashOf(client, published, ports, 6), client, published, ports, 6), FIN, h.nowMs)
+  flows.setState(flows.find(flows.hashOf(client, vip, ports, 6), client, vip, ports, 6), FIN, h.nowMs)
   h.kernelFlows.flush()
-  expect(h.kernelFlows.acknowledged(client, published, ports)).toBe(9_000)
+  expect(h.kernelFlows.acknowledged(client, vip, ports)).toBe(9_000)
 })
 
 it('known flows are still forwarded while no worker reads events', () => {
@@ -76,7 +76,7 @@ it('known flows are still forwarded while no worker reads events', () => {
   open(h, 1)
   h.nowMs += 3_600_000
   h.keepUp()
-  h.fillNews()
+  h.fillEventRing()
   expect(h.sendUnread(tcpPacket({ sourcePort: 1, sequence: 1_001, flags: 'PA', payload: pattern(9) }))).toBe('mac b')
 })
 

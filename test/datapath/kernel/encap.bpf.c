@@ -5,7 +5,7 @@
 #include "../../../datapath/kernel/programs/include/frame.h"
 
 const volatile struct {
-	__be32 published;
+	__be32 vip;
 	__be32 source;
 	__be32 destination;
 	__u32 ifindex;
@@ -23,7 +23,7 @@ int encap(struct __sk_buff *skb)
 	} __attribute__((packed)) head = { .type = bpf_htons(ETH_P_IP) };
 	struct iphdr inner, outer = { .version = 4, .ihl = 5, .ttl = 64, .protocol = IPPROTO_IPIP };
 
-	if (copy_packet(skb, &inner, sizeof(inner)) != 0 || !is_plain(&inner) || inner.daddr != way.published)
+	if (copy_packet(skb, &inner, sizeof(inner)) != 0 || !is_plain(&inner) || inner.daddr != way.vip)
 		return TC_ACT_UNSPEC;
 	outer.tot_len = bpf_htons(bpf_ntohs(inner.tot_len) + sizeof(outer));
 	outer.frag_off = bpf_htons(DONT_FRAGMENT);

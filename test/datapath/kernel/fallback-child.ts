@@ -50,7 +50,7 @@ function encap(): void {
   const macs = ['destinationMac', 'sourceMac'].map((name) => parseMac(options[name]!))
   // The constants are `way` of the program.
   const constants = Buffer.concat([
-    ...['published', 'source', 'destination'].map((name) => addressBytes(options[name]!)),
+    ...['vip', 'source', 'destination'].map((name) => addressBytes(options[name]!)),
     new Uint8Array(Uint32Array.of(ifindexOf(options['out']!)).buffer),
     ...macs,
   ])

@@ -15,8 +15,8 @@ const OWN = ['10.1.0.2', '172.16.0.2', '200.0.0.2']
 const MEMBERS = ['10.1.0.1', '10.1.0.3', '200.0.0.1']
 /** A member that may not send tunnels in clear. */
 const SILENT = '10.1.0.4'
-const PUBLISHED = ['10.1.0.101', '203.0.113.7']
-const PUBLISHED_IPV6 = '2001:db8:1::101'
+const VIPS = ['10.1.0.101', '203.0.113.7']
+const VIP_IPV6 = '2001:db8:1::101'
 const PASSED = 0xffffffff // TC_ACT_UNSPEC
 const DELIVERED = 0 // TC_ACT_OK
 const DROPPED = 2 // TC_ACT_SHOT
@@ -25,7 +25,7 @@ const SETS = {
   own: OWN,
   members: [...MEMBERS, SILENT],
   clear: MEMBERS,
-  published: [...PUBLISHED, formatIpv4(ipNumber(PUBLISHED_IPV6))],
+  published: [...VIPS, formatIpv4(ipNumber(VIP_IPV6))],
 }
 const NAMES = ['own', 'members', 'clear', 'published'] as const
 const load = () =>
@@ -187,7 +187,7 @@ describe('on the WireGuard ingress device', () => {
 })
 
 describe('random frames against a reference model', () => {
-  const addresses = [...OWN, ...MEMBERS, ...PUBLISHED, '0.1.2.3', '127.9.9.9', '192.0.2.9', '239.1.1.1', '240.0.0.1']
+  const addresses = [...OWN, ...MEMBERS, ...VIPS, '0.1.2.3', '127.9.9.9', '192.0.2.9', '239.1.1.1', '240.0.0.1']
   // Good values are drawn often, so that many frames reach the last rules.
   const field = <T>(good: T, ...others: T[]) =>
     fc.oneof({ weight: 12, arbitrary: fc.constant(good) }, { weight: 1, arbitrary: fc.constantFrom(good, ...others) })
@@ -204,7 +204,7 @@ describe('random frames against a reference model', () => {
     innerVersionIhl: field(0x45, 0x4f, 0x65, 0x05),
     innerTos: fc.nat(255),
     innerSource: field('192.0.2.9', ...addresses),
-    innerDestination: field(PUBLISHED[0]!, ...addresses),
+    innerDestination: field(VIPS[0]!, ...addresses),
     payloadBytes: fc.nat(64),
   })
 
@@ -214,10 +214,10 @@ describe('random frames against a reference model', () => {
     if (f.outerVersionIhl !== 0x45 || f.outerProtocol !== 4 || (f.outerFragment & 0x3fff) !== 0) return untouched
     if (!OWN.includes(f.outerDestination) || !MEMBERS.includes(f.outerSource)) return untouched
     if (f.outerChecksumError !== 0 || f.innerVersionIhl >> 4 !== 4) return untouched
-    if (!PUBLISHED.includes(f.innerDestination)) return untouched
+    if (!VIPS.includes(f.innerDestination)) return untouched
     const first = Number(f.innerSource.split('.')[0])
     if (first === 0 || first === 127 || (first >= 224 && first < 240)) return untouched
-    if ([...OWN, ...PUBLISHED].includes(f.innerSource)) return untouched
+    if ([...OWN, ...VIPS].includes(f.innerSource)) return untouched
     if ((f.outerTos & 3) !== 3) return { verdict: DELIVERED, frame: stripped(f) }
     if ((f.innerTos & 3) === 0) return { verdict: DROPPED, frame: frame(f) }
     return { verdict: DELIVERED, frame: stripped(f, f.innerTos | 3) }

@@ -56,7 +56,7 @@ const framed = (packet: Uint8Array, etherType = 0x0800, mac = [0, 0, 0, 0, 0, 0]
 const run = (frame: Buffer, services = SERVICES) =>
   runBpfProgram((objects.get(services) ?? load(services)).programs.dpr_restore, frame)
 
-/** Restores the published address by the engine's code, which its own tests compare with a slow sum. */
+/** Restores the VIP by the engine's code, which its own tests compare with a slow sum. */
 function restored(packet: Uint8Array): Uint8Array {
   const out = packet.slice()
   const view = new IpView()

@@ -67,7 +67,7 @@ async function decapsulator(members: string[]): Promise<Child> {
   const child = new Child(HOST, 'decap', { address: '10.1.0.2' })
   expect(await child.answer()).toBe('ready')
   expect(await child.ask('setMembers', members)).toBe('done')
-  expect(await child.ask('setPublished', [P])).toBe('done')
+  expect(await child.ask('setVips', [P])).toBe('done')
   expect(await child.ask('attach', ['eth0'])).toBe('done')
   return child
 }
@@ -133,7 +133,7 @@ beforeAll(async () => {
   const encap = new Child(PEER, 'encap', {
     in: 'client',
     out: 'lan',
-    published: P,
+    vip: P,
     source: '10.1.0.1',
     destination: '10.1.0.2',
     sourceMac: macOf(PEER, 'lan'),
@@ -205,11 +205,11 @@ describe('tunneled flows', () => {
 
   test('packets to a removed VIP are not delivered', async () => {
     const daemon = await decapsulator(['10.1.0.1'])
-    expect(await daemon.ask('setPublished', ['10.1.0.102'])).toBe('done')
+    expect(await daemon.ask('setVips', ['10.1.0.102'])).toBe('done')
     const unreachable = snmp('Icmp', 'OutDestUnreachs')
     const connection = upload()
     await eventually('ICMP for the address', () => snmp('Icmp', 'OutDestUnreachs') > unreachable, Boolean)
-    expect(await daemon.ask('setPublished', [P])).toBe('done')
+    expect(await daemon.ask('setVips', [P])).toBe('done')
     expect(await connection).toEqual(INTACT)
   })
 })

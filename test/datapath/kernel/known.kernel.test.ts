@@ -11,7 +11,7 @@ import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
-const PUBLISHED = parseIpv4(P1)
+const VIP = parseIpv4(P1)
 const portsOf = (port: number): number => ((port << 16) | 80) >>> 0
 const syn = (port: number) => tcpPacket({ sourcePort: port })
 const ack = (port: number) => tcpPacket({ sourcePort: port, sequence: 1_001, acknowledgement: 5_000, flags: 'A' })
@@ -47,13 +47,7 @@ function open(h: KernelHarness, port: number): void {
 function forget(h: KernelHarness, port: number): void {
   const { flows } = h.core
   flows.remove(
-    flows.find(
-      flows.hashOf(CLIENT, PUBLISHED, portsOf(port), PROTOCOL_TCP),
-      CLIENT,
-      PUBLISHED,
-      portsOf(port),
-      PROTOCOL_TCP,
-    ),
+    flows.find(flows.hashOf(CLIENT, VIP, portsOf(port), PROTOCOL_TCP), CLIENT, VIP, portsOf(port), PROTOCOL_TCP),
   )
   h.kernelFlows.flush()
 }
@@ -95,8 +89,8 @@ it.each([
     'by the worker',
     (h: KernelHarness, port: number) => {
       const { flows } = h.core
-      const hash = flows.hashOf(CLIENT, PUBLISHED, portsOf(port), PROTOCOL_TCP)
-      flows.insert(hash, CLIENT, PUBLISHED, portsOf(port), PROTOCOL_TCP, OPENED, B, 1, h.nowMs)
+      const hash = flows.hashOf(CLIENT, VIP, portsOf(port), PROTOCOL_TCP)
+      flows.insert(hash, CLIENT, VIP, portsOf(port), PROTOCOL_TCP, OPENED, B, 1, h.nowMs)
       h.kernelFlows.flush()
     },
   ],
@@ -204,10 +198,10 @@ describe('the next daemon', () => {
     before.nowMs += 3 * 3_600_000
     const after = next(before)
     after.keepUp()
-    const news = (): number => after.memory.shared.words[SHARED.written / 4]!
-    const told = news()
+    const updates = (): number => after.memory.shared.words[SHARED.written / 4]!
+    const told = updates()
     expect(isKnown(after, 1)).toBe(true)
-    expect(news() - told).toBe(1)
+    expect(updates() - told).toBe(1)
   })
 })
 
@@ -215,7 +209,7 @@ it('a UDP flow with the same ports is a separate flow', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   const known = new KnownFlows(h.memory.known, h.memory.shared, LAYOUTS[LAYOUT]!)
   const { flows } = h.core
-  const key = [CLIENT, PUBLISHED, portsOf(1)] as const
+  const key = [CLIENT, VIP, portsOf(1)] as const
   for (const protocol of [PROTOCOL_TCP, PROTOCOL_UDP]) {
     const entry = flows.insert(flows.hashOf(...key, protocol), ...key, protocol, OPENED, B, 1, h.nowMs)
     expect(known.put(flows, entry, h.nowMs)).toBe(true)

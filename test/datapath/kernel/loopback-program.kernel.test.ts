@@ -61,7 +61,7 @@ describe('local clients', { tags: 'long' }, () => {
       const common = { role: 'other', flowMisses: { do: 'local' } } as const
       const aliases = [
         { ...vip(ALIAS), ...common, isRouted: true, own: vip(OWN) } as const,
-        { ...vip(ALIAS_OF_B), ...common, home: B },
+        { ...vip(ALIAS_OF_B), ...common, entryNode: B },
       ]
       const addresses = mode === 'node-IP' ? aliases : [P1, P2].map((address) => ({ ...vip(address), ...common }))
       h.change({ addresses, services: [{ protocol: 6, port: 80, table: 0, slot }] })

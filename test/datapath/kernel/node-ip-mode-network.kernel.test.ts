@@ -108,9 +108,9 @@ beforeAll(async () => {
   const flowMisses = { do: 'local' } as const
   const inner = [{ address: parseIpv4(ALIAS_OF_H1) }, numbered(ALIAS_IPV6_OF_H1)]
   const own = [{ address: parseIpv4(H1) }, numbered(H1_IPV6)]
-  const atHome = inner.map((address, i) => ({ ...address, role: 'announcer', own: own[i]!, flowMisses }) as const)
-  h1 = begin('h1', H1, H2, atHome)
-  const elsewhere = inner.map((address) => ({ ...address, role: 'other', home: B, flowMisses }) as const)
+  const atEntryNode = inner.map((address, i) => ({ ...address, role: 'announcer', own: own[i]!, flowMisses }) as const)
+  h1 = begin('h1', H1, H2, atEntryNode)
+  const elsewhere = inner.map((address) => ({ ...address, role: 'other', entryNode: B, flowMisses }) as const)
   h2 = begin('h2', H2, H1, elsewhere)
   keepUp()
   timer = setInterval(keepUp, TICK_MS)

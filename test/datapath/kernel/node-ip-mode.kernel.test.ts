@@ -44,7 +44,7 @@ const BY_TUNNEL: Partial<SnapshotMember> = { mode: 'ipip', ifindex: 0, mac: new 
 const ADDRESSES: SnapshotAddress[] = [
   { ...vip(P1), role: 'announcer', flowMisses: { do: 'local' } },
   { address: parseIpv4(INNER), own: { address: parseIpv4(OWN) }, role: 'announcer', flowMisses: { do: 'local' } },
-  { address: parseIpv4(ALIAS_OF_B), home: B, role: 'other', flowMisses: { do: 'local' } },
+  { address: parseIpv4(ALIAS_OF_B), entryNode: B, role: 'other', flowMisses: { do: 'local' } },
 ]
 
 /** Makes host a, of a cluster on a rented network. */
@@ -321,7 +321,7 @@ describe('node-IP mode with IPv6', () => {
       addresses: [
         { ...vip(P1), role: 'announcer', flowMisses },
         { ...numbered(inner), own: numbered(own), role: 'announcer', flowMisses },
-        { ...numbered(innerOfB), home: B, role: 'other', flowMisses },
+        { ...numbered(innerOfB), entryNode: B, role: 'other', flowMisses },
       ],
     })
   })

@@ -15,7 +15,7 @@ import { ipipPacket, ipPacket, udpPacket } from '../../../lab/harness/packets.ts
 const NAME = 'paged0'
 const HOST = '10.1.0.2'
 const MEMBER = '10.1.0.1'
-const PUBLISHED = '10.1.0.101'
+const VIP = '10.1.0.101'
 const GOSSIP_PORT = 7_600
 const SERVICE_PORT = 53
 const ETHERNET_BYTES = 14
@@ -30,7 +30,7 @@ for (const command of [
   'link set lo up',
   `link set ${NAME} mtu 9000`,
   `address add ${HOST}/24 dev ${NAME}`,
-  `address add ${PUBLISHED}/32 dev lo`,
+  `address add ${VIP}/32 dev lo`,
   `route add default dev ${NAME}`,
 ]) {
   execFileSync('ip', command.split(' '))
@@ -42,7 +42,7 @@ const [{ ifindex }] = JSON.parse(execFileSync('ip', ['-json', 'link', 'show', NA
 const link = { name: NAME, ifindex }
 const fallback = createFallbackDecap()
 fallback.setMembers([MEMBER])
-fallback.setPublished([PUBLISHED])
+fallback.setVips([VIP])
 fallback.attach([{ ...link, address: HOST }])
 const tunnels = new UdpTunnels({ own: HOST, port: GOSSIP_PORT })
 tunnels.setMembers(new Map([[MEMBER, GOSSIP_PORT]]))
@@ -51,7 +51,7 @@ tunnels.attach([link], HOST)
 const inner = (kind: string): Uint8Array =>
   udpPacket({
     source: '192.0.2.9',
-    destination: PUBLISHED,
+    destination: VIP,
     destinationPort: SERVICE_PORT,
     payload: Buffer.from(kind.padEnd(PAYLOAD_BYTES)),
   })
@@ -75,7 +75,7 @@ function write(packet: Uint8Array): void {
   if (written !== memory.bytes.length) throw new Error(libc.describeErrno(libc.errno()))
 }
 
-const socket = createSocket('udp4').bind(SERVICE_PORT, PUBLISHED)
+const socket = createSocket('udp4').bind(SERVICE_PORT, VIP)
 await once(socket, 'listening')
 const heard: string[] = []
 socket.on('message', (bytes) => {

@@ -22,7 +22,7 @@ type FlatLayout = Layout & { flow: FlowLayout }
 
 /** A layout in which everything lies elsewhere, and takes more room. */
 const LATER: FlatLayout = {
-  key: { client: 4, published: 8, clientPort: 12, bytes: 24 },
+  key: { client: 4, vip: 8, clientPort: 12, bytes: 24 },
   flow: { generation: 8, destination: 12, state: 15, initial: 20, next: 24, acknowledged: 28, seen: 40, bytes: 48 },
   opening: { hash: 8, generation: 20, initial: 16, created: 24, destination: 28, bytes: 32 },
   bucket: { openings: 64, count: 2, bytes: 192 },
@@ -47,7 +47,7 @@ const FLOWS = 64
 /** Place where no program is. */
 const NOWHERE = { ifindex: 1, priority: 1 }
 const CLIENT = parseIpv4('10.9.0.9')
-const PUBLISHED = parseIpv4(P1)
+const VIP = parseIpv4(P1)
 
 afterEach(() => KernelHarness.closeAll())
 
@@ -83,7 +83,7 @@ function putFlows(
   known.walk(0, Infinity, nowMs, (found) => {
     const [keyBytes, value] = [Buffer.alloc(key.bytes), Buffer.alloc(flow.bytes)]
     keyBytes.writeUInt32BE(found.client, key.client)
-    keyBytes.writeUInt32BE(found.published, key.published)
+    keyBytes.writeUInt32BE(found.vip, key.vip)
     keyBytes.writeUInt32BE(found.ports, key.clientPort)
     keyBytes.writeUInt32LE(PROTOCOL_TCP, key.clientPort + 4)
     value.writeUInt8(found.state, flow.state)
@@ -212,7 +212,7 @@ describe.each(VERSIONS)('$name', ({ maps, follow }) => {
     expect(after.sendUnread(data(1))).toBe('mac b')
     expect(after.sendUnread(data(2))).toMatch(/^ipip/u)
     expect(after.sendUnread(ack(3)), 'known to no program').toBe('punted')
-    expect(after.kernelFlows.findHalfOpen(CLIENT, PUBLISHED, ((3 << 16) | 80) >>> 0, 6)).toMatchObject({
+    expect(after.kernelFlows.findHalfOpen(CLIENT, VIP, ((3 << 16) | 80) >>> 0, 6)).toMatchObject({
       destination: C,
     })
   })

@@ -18,6 +18,6 @@ it.each([
   ['0', 1],
   ['0-3\n', 4],
   ['0-3,8-11\n', 12],
-])('CPU list %j needs %i per-CPU counter sets', (possible, lanes) => {
-  expect(processorsOf(possible)).toBe(lanes)
+])('CPU list %j needs %i per-CPU counter sets', (possible, count) => {
+  expect(processorsOf(possible)).toBe(count)
 })

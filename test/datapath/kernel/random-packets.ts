@@ -103,7 +103,7 @@ export class RandomPackets {
       : this.one([...NODES, OWN, OWN_OF_C, ALIAS_OF_C, P1, '127.0.0.1', '0.0.0.0', '224.0.0.1', '255.255.255.255'])
   }
 
-  #published(): string {
+  #vip(): string {
     return this.chance(0.97) ? this.one([P1, P1, P2, OWN]) : this.one([INNER, ALIAS_OF_C, ...NODES, OUTSIDER])
   }
 
@@ -118,7 +118,7 @@ export class RandomPackets {
   #ends() {
     return {
       source: this.#client(),
-      destination: this.#published(),
+      destination: this.#vip(),
       id: this.one([0, 1, this.below(65_536)]),
       tos: this.#tos(),
       ttl: this.one([64, 64, 64, 64, 255, 5, 4, 2, 1, 0]),

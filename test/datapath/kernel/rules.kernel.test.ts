@@ -17,7 +17,7 @@ const flowOf = (clientPort: number) => ({
   clientAddress: parseIpv4('10.9.0.9'),
   clientPort,
   vip: parseIpv4(P1),
-  publishedPort: 80,
+  servicePort: 80,
 })
 
 afterEach(() => KernelHarness.closeAll())
@@ -62,7 +62,7 @@ it('a UDP request that passes both XDP and tc counts once', () => {
 })
 
 it('new anycast UDP flows need no worker after a node has joined, so they keep their backend through a restart', () => {
-  const h = new KernelHarness({ fallback: Uint16Array.of(C, C), settled: Uint16Array.of(B, B) })
+  const h = new KernelHarness({ hashTable: Uint16Array.of(C, C), settled: Uint16Array.of(B, B) })
   h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
   expect(h.sendUnread(udpPacket({ sourcePort: 7, payload: new Uint8Array(30) }))).toBe('mac b')
 })

@@ -52,7 +52,7 @@ describe.each([4, 6] as const)('without a worker, IPv%i', (family) => {
     const h = new KernelHarness({ isRemote: true, ring: Uint16Array.of(C, B) })
     h.changeMember(C, { existing: 'hold' })
     h.stopWorker(600_000)
-    if (isFull) h.fillNews()
+    if (isFull) h.fillEventRing()
     const quic = udpPacket({ payload: Uint8Array.of(0xc0, 0, 0, 0, 1, 8, ...pattern(30)) })
     const connection = ['A', 'PA', 'FA'].map((flags) => tcpPacket({ flags, sequence: 1_001 }))
     expect(new Set([tcpPacket(), ...connection, quic].map((one) => h.sendUnread(one)))).toEqual(new Set(['mac b']))
@@ -67,7 +67,7 @@ describe('capacity', () => {
     Array.from({ length: count }, (_, i) =>
       tableOf({
         ring: new Uint16Array(Math.min(slots, 1_024)).fill(nodeOf(i, round)),
-        fallback: new Uint16Array(slots).fill(nodeOf(i, round)),
+        hashTable: new Uint16Array(slots).fill(nodeOf(i, round)),
         ...(i % 3 === 0 && { affinity: true }),
       }),
     )

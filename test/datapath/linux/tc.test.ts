@@ -46,7 +46,7 @@ filter protocol ip pref 48120 bpf chain 0
 filter protocol ip pref 48120 bpf chain 0 handle 0x1 dpr-decap direct-action not_in_hw id 7 
 `
 
-/** Filters of IPv6: solicitations that go on their way, and a published address. */
+/** Filters of IPv6: solicitations that go on their way, and a VIP. */
 const IPV6_LISTING = `filter protocol ipv6 pref 48110 u32 chain 0 
 filter protocol ipv6 pref 48110 u32 chain 0 fh 800: ht divisor 1 
 filter protocol ipv6 pref 48110 u32 chain 0 fh 800::800 order 2048 key ht 800 bkt 0 *flowid bbee:1 not_in_hw 

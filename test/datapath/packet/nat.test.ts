@@ -320,7 +320,7 @@ describe('the backend node: packets to the node IP', () => {
     const h = destination()
     expect(h.send(tcpPacket(to))).toBe('local, restored')
     expect([h.count('flowsReceived'), h.count('packetsRestored')]).toEqual([1, 1])
-    expect(h.send(tcpPacket({ flags: 'A', sequence: 1_001 })), 'the same flow at the published address').toBe('local')
+    expect(h.send(tcpPacket({ flags: 'A', sequence: 1_001 })), 'the same flow at the VIP').toBe('local')
     expect(h.core.flows.destination[0]).not.toBe(SELF + 1)
     expect(h.count('orphansLocal')).toBe(0)
   })

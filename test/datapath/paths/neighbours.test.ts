@@ -81,7 +81,7 @@ describe('that a neighbor receives our frames is proven', () => {
   ])('%s', (_name, frame, isProof) => {
     const questions = new PendingQueries()
     const answers: unknown[] = []
-    const question = { mac: OURS, sender: parseIpv4(OWN), target: parseIpv4(TARGET), mustHearUs: true }
+    const question = { mac: OURS, sender: parseIpv4(OWN), target: parseIpv4(TARGET), isTwoWay: true }
     questions.ask(question, 1_000, (answer) => answers.push(answer))
     questions.receive(arp(frame))
     questions.expire(1_000)

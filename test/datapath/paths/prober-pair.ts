@@ -11,7 +11,13 @@ import {
   type PathType,
 } from '../../../datapath/paths/path-states.ts'
 import { sipKey } from '../../../system/siphash.ts'
-import { MEMBERS_MAX, type Snapshot, type SnapshotMember, type SnapshotProbe, OUTER_HEADER_BYTES } from '../../../datapath/snapshot.ts'
+import {
+  MEMBERS_MAX,
+  type Snapshot,
+  type SnapshotMember,
+  type SnapshotProbe,
+  OUTER_HEADER_BYTES,
+} from '../../../datapath/snapshot.ts'
 import { member, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { UnansweredSyns } from '../../../datapath/rules/active-flows.ts'
 

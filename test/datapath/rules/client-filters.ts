@@ -63,7 +63,7 @@ export function clientFilterRules(Kind: typeof Harness): void {
     // Few distinct bytes make blocks nest, touch and end at a carry.
     const byte = () => [0, 1, 127, 128, 254, 255][Math.floor(random() * 6)]!
     const address = () => `${[9, 10, 255][Math.floor(random() * 3)]}.${byte()}.${byte()}.${byte() & 254}`
-    const h = new Kind({ localLimit: Infinity, fallback: new Uint16Array(0) })
+    const h = new Kind({ localLimit: Infinity, hashTable: new Uint16Array(0) })
     for (let shortest = 1; shortest <= 32; shortest += 3) {
       const length = () => shortest + Math.floor(random() * (33 - shortest))
       const blocks = (count: number) => Array.from({ length: count }, () => block(`${address()}/${length()}`))
@@ -163,7 +163,7 @@ export function clientFilterRules(Kind: typeof Harness): void {
   it('a trace names the list that drops a client', () => {
     const h = filtered({ allow: [] }, [block('10.9.0.1/32')])
     const reasons = ['10.9.0.1', '10.9.0.2'].map((client) => {
-      const flow = { clientAddress: h.clientNumber(client), clientPort: 1, vip: vip(P1).address, publishedPort: 80 }
+      const flow = { clientAddress: h.clientNumber(client), clientPort: 1, vip: vip(P1).address, servicePort: 80 }
       return h.core.trace({ ...flow, protocol: 6 }, h.nowMs).opening
     })
     expect(reasons).toEqual(['banned', 'denied'].map((reason) => ({ verdict: 'drop', reason })))

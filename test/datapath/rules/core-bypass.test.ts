@@ -42,11 +42,11 @@ class FakeBypass implements LocalBypass {
 }
 
 function keyOf(table: flow.FlowTable, entry: number): string {
-  return `${table.client[entry]} ${table.published[entry]} ${table.ports[entry]}`
+  return `${table.client[entry]} ${table.vip[entry]} ${table.ports[entry]}`
 }
 
-const key = (port: number, published = P1): string =>
-  `${parseIpv4('10.9.0.9')} ${parseIpv4(published)} ${((port << 16) | 80) >>> 0}`
+const key = (port: number, vip = P1): string =>
+  `${parseIpv4('10.9.0.9')} ${parseIpv4(vip)} ${((port << 16) | 80) >>> 0}`
 
 function harness(table: Parameters<typeof tableOf>[0] = { localLimit: Infinity }, entries = 1_024) {
   const bypass = new FakeBypass()
@@ -141,7 +141,7 @@ describe('a flow is bypassed', () => {
   })
 
   it('until its half-open entry is evicted', () => {
-    const { bypass, send } = harness({ localLimit: Infinity, fallback: new Uint16Array(0) }, 16)
+    const { bypass, send } = harness({ localLimit: Infinity, hashTable: new Uint16Array(0) }, 16)
     for (let port = 1; port <= 10; port++) send({ sourcePort: port })
     expect(bypass.flows).toEqual(new Set([7, 8, 9, 10].map((port) => key(port))))
   })
@@ -219,7 +219,7 @@ describe('a reused client port whose new flow is redirected', () => {
       clientAddress: parseIpv4('10.9.0.9'),
       clientPort: 40_000,
       vip: parseIpv4(P1),
-      publishedPort: 80,
+      servicePort: 80,
       state: 'established' as const,
     }
     importFlows(h.core.flows, h.core.routing, [{ ...item, destination: B }], h.nowMs)
@@ -258,7 +258,7 @@ describe('random histories', () => {
       arbitrary: fc.record({
         do: fc.constant('packet' as const),
         port,
-        published: fc.constantFrom(P1, P2),
+        vip: fc.constantFrom(P1, P2),
         flags: fc.constantFrom('S', 'S', 'A', 'A', 'PA', 'FA', 'R', 'SA'),
         sequence: fc.constantFrom(1_000, 1_001, 90_000, 2 ** 31),
         fromMember: fc.boolean(),
@@ -295,7 +295,7 @@ describe('random histories', () => {
 
   function take(h: Harness, now: Step): void {
     if (now.do === 'packet') {
-      const { port: sourcePort, published: destination, flags, sequence, fromMember } = now
+      const { port: sourcePort, vip: destination, flags, sequence, fromMember } = now
       h.send(tcpPacket({ sourcePort, destination, flags, sequence }), { fromMember })
     } else if (now.do === 'table') {
       h.change({ tables: [tableOf({ ...now, ring: Uint16Array.from(now.ring) })] })
@@ -317,7 +317,7 @@ describe('random histories', () => {
         protocol: 6,
         clientAddress,
         clientPort: now.port,
-        publishedPort: 80,
+        servicePort: 80,
         state: 'established',
       } as const
       const flows = [{ ...item, vip: parseIpv4(P1), destination: now.destination }]

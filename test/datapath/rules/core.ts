@@ -97,7 +97,7 @@ export function coreRules(Kind: typeof Harness): void {
           clientAddress: h.clientNumber('10.9.0.9'),
           clientPort: 1,
           vip: vip(P1).address,
-          publishedPort: 80,
+          servicePort: 80,
         }
         importFlows(
           h.core.flows,

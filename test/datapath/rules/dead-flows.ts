@@ -24,8 +24,8 @@ export function deadFlowRules(Kind: typeof Harness): void {
       const waitMs = h.core.dead.waitMs(h.nowMs)
       if (h.nowMs + waitMs > untilMs) break
       h.nowMs += waitMs
-      h.core.dead.step(h.nowMs, (client, published, ports, sequence, isQuestion) => {
-        expect([h.addressText(client), h.addressText(published), ports & 0xffff]).toEqual([CLIENT, P1, 80])
+      h.core.dead.step(h.nowMs, (client, vip, ports, sequence, isQuestion) => {
+        expect([h.addressText(client), h.addressText(vip), ports & 0xffff]).toEqual([CLIENT, P1, 80])
         sent.push(`${ports >>> 16} ${isQuestion ? '?' : sequence}`)
       })
       h.keepUp()
@@ -131,7 +131,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       gone(h)
       sweep(h, 999)
       const sent: unknown[] = []
-      h.core.dead.step(++h.nowMs, (_client, _published, _ports, ...segment) => sent.push(segment))
+      h.core.dead.step(++h.nowMs, (_client, _vip, _ports, ...segment) => sent.push(segment))
       expect(sent).toEqual([
         [5_999, true, 1_010],
         [6_000, false],
@@ -202,7 +202,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
         clientAddress: h.clientNumber(CLIENT),
         clientPort: 1,
         vip: vip(P1).address,
-        publishedPort: 80,
+        servicePort: 80,
       }
       importFlows(
         h.core.flows,
@@ -401,12 +401,12 @@ export function deadFlowRules(Kind: typeof Harness): void {
               }
             }
             if (one.do !== 'member' && one.do !== 'restart') continue
-            const isNews = h.core.dead.waitMs(h.nowMs) === 0
+            const isChange = h.core.dead.waitMs(h.nowMs) === 0
             const told = sweep(h)
             // A client that was told and then heard of more is told again; nobody else ever is.
             // The second scan adds a probe to each RST.
             const withProbes = [...new Set([...wanted, ...wanted.map((text) => `${text.split(' ')[0]} ?`)])]
-            if (isNews) expect([wanted.toSorted(), withProbes.toSorted()]).toContainEqual(told.toSorted())
+            if (isChange) expect([wanted.toSorted(), withProbes.toSorted()]).toContainEqual(told.toSorted())
             else expect(told).toEqual([])
           }
         }),

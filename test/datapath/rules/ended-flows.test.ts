@@ -8,7 +8,7 @@ import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { socketsOn } from '../../system/sockets/socket-lists.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
-const PUBLISHED = parseIpv4(P1)
+const VIP = parseIpv4(P1)
 const PORTS = ((1 << 16) | 80) >>> 0
 const INITIAL = 1_000
 
@@ -27,7 +27,7 @@ function end(
   changes: { ports?: number; initial?: number; index?: number; generation?: number; sinceMs?: number } = {},
 ): number {
   const { ports = PORTS, initial = INITIAL, index = B, generation = 1, sinceMs = Infinity } = changes
-  const ended = Uint32Array.of(CLIENT, PUBLISHED, ports, initial)
+  const ended = Uint32Array.of(CLIENT, VIP, ports, initial)
   return endFlows(h.core.flows, ended, { index, generation }, sinceMs, h.nowMs)
 }
 
@@ -72,18 +72,18 @@ describe('a local connection that ends without a client FIN or RST', () => {
     {
       name: 'is reported if another node owns its VIP',
       address: { role: 'other' as const },
-      told: [[CLIENT, PUBLISHED, PORTS, INITIAL]],
+      told: [[CLIENT, VIP, PORTS, INITIAL]],
     },
     {
       name: 'is reported if its VIP is anycast',
       address: { isAnycast: true as const, isRouted: true as const },
-      told: [[CLIENT, PUBLISHED, PORTS, INITIAL]],
+      told: [[CLIENT, VIP, PORTS, INITIAL]],
     },
     { name: 'is not reported if this node owns its VIP', address: {}, told: [] },
   ])('$name', ({ address, told }) => {
     const h = new Harness({ ring: Uint16Array.of(SELF) })
     h.change({
-      addresses: h.snapshot.addresses.map((one) => (one.address === PUBLISHED ? { ...one, ...address } : one)),
+      addresses: h.snapshot.addresses.map((one) => (one.address === VIP ? { ...one, ...address } : one)),
     })
     h.send(tcpPacket({ sourcePort: 1, flags: 'S', sequence: INITIAL }), { fromMember: true })
     h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: INITIAL + 1 }), { fromMember: true })
@@ -108,6 +108,6 @@ it('the notification queue keeps its order and its size limit', () => {
   }
   const flows = queue.drain()!
   expect(flows.length).toBe(65_536 * ENDED_WORDS)
-  expect([...flows.subarray(1_000 * ENDED_WORDS, 1_001 * ENDED_WORDS)]).toEqual([1_000, PUBLISHED, PORTS, INITIAL])
+  expect([...flows.subarray(1_000 * ENDED_WORDS, 1_001 * ENDED_WORDS)]).toEqual([1_000, VIP, PORTS, INITIAL])
   expect(queue.drain()).toBeUndefined()
 })

@@ -18,7 +18,7 @@ export function floatingIpRules(Kind: typeof Harness): void {
 
   describe.each([
     ['the receiver', { isRouted: true }],
-    ['a node that has yet to learn that it is the receiver', { home: C }],
+    ['a node that has yet to learn that it is the receiver', { entryNode: C }],
   ] as const)('%s', (_name, fields) => {
     it.each([
       ['stateful', {}],
@@ -37,13 +37,13 @@ export function floatingIpRules(Kind: typeof Harness): void {
 
   describe('a backend node', () => {
     it('serves a tunneled flow, and tunnels its replies to the receiver', () => {
-      const h = cluster({ home: C })
+      const h = cluster({ entryNode: C })
       expect(h.send(ipipPacket(FROM_C, tcpPacket({ sourcePort: 1 })))).toBe('local')
       expect(h.send(reply())).toBe('ipip c')
     })
 
     it("tunnels the replies for a peer's own client to that peer, while it has its hook on lo", () => {
-      const h = cluster({ home: C })
+      const h = cluster({ entryNode: C })
       h.changeMember(B, { sourceAddresses: [vip(CLIENT).address] })
       expect(h.send(reply())).toBe('ipip c')
       h.changeMember(B, { hasLoopbackHook: true })
@@ -53,7 +53,7 @@ export function floatingIpRules(Kind: typeof Harness): void {
     })
 
     it('does not reset its server when the receiver is confirmed down', () => {
-      const h = cluster({ home: C })
+      const h = cluster({ entryNode: C })
       h.changeMember(C, { existing: 'reset' })
       expect(h.send(tcpPacket({ source: P1, destination: CLIENT, sourcePort: 80, flags: 'PA' }))).toBe('ipip c')
     })

@@ -66,7 +66,7 @@ function flow(i: number): FlowEntry {
     clientAddress: 0x0a63_0000 + (i >>> 15),
     clientPort: 1_024 + (i & 0x7fff),
     vip: parseIpv4(P),
-    publishedPort: 80,
+    servicePort: 80,
     destination: i % 4 === 0 ? 0 : 1,
     state: 'established',
   }

@@ -16,17 +16,17 @@ interface Place {
   protocol: 6 | 17
   client: string
   clientPort: number
-  published: string
+  vip: string
   port: number
 }
 
-function tuple({ protocol, client, clientPort, published, port }: Place): FlowTuple {
+function tuple({ protocol, client, clientPort, vip, port }: Place): FlowTuple {
   return {
     protocol,
     clientAddress: parseIpv4(client),
     clientPort,
-    vip: parseIpv4(published),
-    publishedPort: port,
+    vip: parseIpv4(vip),
+    servicePort: port,
   }
 }
 
@@ -50,7 +50,7 @@ const place: fc.Arbitrary<Place> = fc
     protocol: fc.constantFrom(6, 17),
     client: oftenest(CLIENT, 19, '127.0.0.1'),
     clientPort: fc.integer({ min: 40_000, max: 40_003 }),
-    published: oftenest(P1, 8, P2, '10.1.0.77'),
+    vip: oftenest(P1, 8, P2, '10.1.0.77'),
     port: oftenest(80, 10, 81),
   })
   .map((where) => (where.protocol === 17 && where.port === 80 ? { ...where, port: 53 } : where))
@@ -143,8 +143,8 @@ function foretold(h: Harness, step: Step & { do: 'packet' }): TracedVerdict | un
   // The sequence number decides whether a SYN repeats the one before, and only the core remembers that.
   const ports = ((where.clientPort << 16) | where.port) >>> 0
   const { flows } = h.core
-  const [client, published] = [parseIpv4(where.client), parseIpv4(where.published)]
-  const entry = flows.find(flows.hashOf(client, published, ports, 6), client, published, ports, 6)
+  const [client, vip] = [parseIpv4(where.client), parseIpv4(where.vip)]
+  const entry = flows.find(flows.hashOf(client, vip, ports, 6), client, vip, ports, 6)
   // A trace of an established flow says what becomes of a new connection, not of the old SYN that comes once more.
   return flows.initialSequence[entry] === sequence ? trace.repeated : opening
 }
@@ -177,7 +177,7 @@ function run(h: Harness, step: Step): void {
     case 'deny': {
       const { flows, flowMisses } = h.core
       const nobodys = Uint32Array.of(parseIpv4(CLIENT), parseIpv4(P1), ((step.clientPort << 16) | 80) >>> 0)
-      flowMisses.asked.deny(nobodys, (client, published, ports) => flows.hashOf(client, published, ports, 6), h.nowMs)
+      flowMisses.asked.deny(nobodys, (client, vip, ports) => flows.hashOf(client, vip, ports, 6), h.nowMs)
       break
     }
     case 'guess':
@@ -196,7 +196,7 @@ function run(h: Harness, step: Step): void {
     }
     case 'import': {
       const state = 'established' as const
-      const flow = { ...tuple({ protocol: 6, client: CLIENT, clientPort: step.clientPort, published: P1, port: 80 }) }
+      const flow = { ...tuple({ protocol: 6, client: CLIENT, clientPort: step.clientPort, vip: P1, port: 80 }) }
       importFlows(h.core.flows, h.core.routing, [{ ...flow, state, destination: step.destination }], h.nowMs)
       break
     }
@@ -243,7 +243,7 @@ describe('a trace predicts the verdict', () => {
         const h = new Harness({ localLimit: 2 }, capacity)
         if (capacity === 16) {
           const filler = Array.from({ length: 13 }, (_, i) => ({
-            ...tuple({ protocol: 6, client: '10.9.9.9', clientPort: i + 1, published: P1, port: 80 }),
+            ...tuple({ protocol: 6, client: '10.9.9.9', clientPort: i + 1, vip: P1, port: 80 }),
             state: 'established' as const,
             destination: C,
           }))
@@ -260,7 +260,7 @@ describe('a trace predicts the verdict', () => {
           const fields = {
             source: where.client,
             sourcePort: where.clientPort,
-            destination: where.published,
+            destination: where.vip,
             destinationPort: where.port,
             id: ++id,
           }
@@ -282,13 +282,13 @@ describe('a trace predicts the verdict', () => {
 })
 
 describe('reasons', () => {
-  const web: Place = { protocol: 6, client: CLIENT, clientPort: 40_000, published: P1, port: 80 }
+  const web: Place = { protocol: 6, client: CLIENT, clientPort: 40_000, vip: P1, port: 80 }
   const opened = (h: Harness): Harness => {
     h.send(tcpPacket({ source: CLIENT, sourcePort: 40_000, destination: P1, destinationPort: 80, flags: 'S' }))
     return h
   }
   test.each<[name: string, make: () => Harness, where: Partial<Place>, packet: string, opening?: string]>([
-    ['an address that is not a VIP', () => new Harness(), { published: '10.1.0.7' }, 'not-published'],
+    ['an address that is not a VIP', () => new Harness(), { vip: '10.1.0.7' }, 'not-published'],
     ['no service', () => new Harness(), { port: 81 }, 'no-service'],
     ['no client', () => new Harness(), { client: '224.0.0.1' }, 'no-client'],
     ['below the limit', () => new Harness({ localLimit: 5 }), {}, 'orphan-local', 'below-limit'],
@@ -302,11 +302,11 @@ describe('reasons', () => {
       'orphan-local',
       'ring-absent',
     ],
-    ['a failover', () => new Harness(), { published: P2 }, 'orphan-held', 'ring'],
+    ['a failover', () => new Harness(), { vip: P2 }, 'orphan-held', 'ring'],
     ['a known flow', () => opened(new Harness()), {}, 'entry', 'ring'],
     ['stateless', () => new Harness({ stateless: true }), {}, 'slot', 'slot'],
     ['UDP', () => new Harness(), { protocol: 17, port: 53 }, 'ring'],
-    ['UDP during a failover', () => new Harness(), { protocol: 17, port: 53, published: P2 }, 'takeover'],
+    ['UDP during a failover', () => new Harness(), { protocol: 17, port: 53, vip: P2 }, 'takeover'],
   ])('%s', (_name, make, where, packetReason, openingReason) => {
     const h = make()
     const trace = h.core.trace(tuple({ ...web, ...where }), h.nowMs)
@@ -319,7 +319,7 @@ describe('reasons', () => {
     expect(isService({})).toBe(true)
     expect(isService({ client: '127.0.0.1' })).toBe(true)
     expect(isService({ port: 81 })).toBe(false)
-    expect(isService({ published: '10.1.0.7' })).toBe(false)
+    expect(isService({ vip: '10.1.0.7' })).toBe(false)
   })
 
   test('with an expired lease, an unresponsive backend node and a dead backend node', () => {
@@ -339,7 +339,7 @@ describe('reasons', () => {
   test('the report on the table, the ring and the nodes', () => {
     const h = opened(new Harness({ ring: Uint16Array.of(B, C, B), localLimit: 0 }))
     expect(h.core.trace(tuple(web), h.nowMs)).toMatchObject({
-      isPublished: true,
+      isVip: true,
       isAnnounced: true,
       leaseFresh: true,
       entry: {
@@ -368,7 +368,7 @@ describe('reasons', () => {
 })
 
 describe('following a flow', () => {
-  const web: Place = { protocol: 6, client: CLIENT, clientPort: 40_000, published: P1, port: 80 }
+  const web: Place = { protocol: 6, client: CLIENT, clientPort: 40_000, vip: P1, port: 80 }
   const fields = { source: CLIENT, sourcePort: 40_000, destination: P1, destinationPort: 80 }
 
   test('records only the packets of the traced flow, until the trace ends', () => {

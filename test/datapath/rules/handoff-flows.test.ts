@@ -32,7 +32,7 @@ interface Handed {
   generation?: number
   state?: FlowState
   sinceMs?: number
-  published?: string
+  vip?: string
   port?: number
 }
 
@@ -41,7 +41,7 @@ function hand(h: Harness, handed: Handed = {}): number {
   const flows = createHandoffFlows(1, word, sinceMs)
   flows.protocol[0] = 6
   flows.client[0] = parseIpv4(CLIENT)
-  flows.published[0] = parseIpv4(handed.published ?? P1)
+  flows.vip[0] = parseIpv4(handed.vip ?? P1)
   flows.ports[0] = ((40_000 << 16) | (handed.port ?? 80)) >>> 0
   flows.state[0] = FLOW_STATES.indexOf(state)
   flows.destination[0] = destination
@@ -213,7 +213,7 @@ describe('a handed-off flow', () => {
   })
 
   it.each<[string, Handed]>([
-    ['an address that is not a VIP', { published: '10.1.0.7' }],
+    ['an address that is not a VIP', { vip: '10.1.0.7' }],
     ['no service', { port: 81 }],
     ['another protocol’s state', { state: 'confirmed' }],
   ])('is rejected: %s', (_name, handed) => {

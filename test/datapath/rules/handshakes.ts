@@ -109,7 +109,7 @@ export function handshakeRules(Kind: typeof Harness): void {
       protocol: 6,
       clientAddress: h.clientNumber(CLIENT),
       vip: vip(ALIAS).address,
-      publishedPort: 80,
+      servicePort: 80,
     }
     expect(h.core.handshakes.takeCounts()).toMatchObject([
       {

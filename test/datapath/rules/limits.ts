@@ -30,7 +30,7 @@ export function limitRules(Kind: typeof Harness): void {
 
   describe('a flow placed while the table was full', () => {
     it('gets its ICMP errors although it has no entry', () => {
-      const h = new Kind({ ring: Uint16Array.of(C), fallback: Uint16Array.of(B) }, 16)
+      const h = new Kind({ ring: Uint16Array.of(C), hashTable: Uint16Array.of(B) }, 16)
       const about = (port: number): string =>
         h.send(
           icmpError(
@@ -150,7 +150,7 @@ export function limitRules(Kind: typeof Harness): void {
     })
 
     it.each(['FA', 'R'])('of connections that close immediately by %s: closed flows are evicted', (end) => {
-      const h = new Kind({ fallback: new Uint16Array(0) }, 64)
+      const h = new Kind({ hashTable: new Uint16Array(0) }, 64)
       const verdict = establish(h, 1)
       for (let n = 0; n < 2_000; n++) {
         h.nowMs += 20
@@ -166,7 +166,7 @@ export function limitRules(Kind: typeof Harness): void {
     })
 
     it('of SYNs resets no handshake that the ring placed before the flood', () => {
-      const h = new Kind({ fallback: Uint16Array.of(0) }, 64)
+      const h = new Kind({ hashTable: Uint16Array.of(0) }, 64)
       const ways = [1, 2, 3].map((port) => h.send(tcpPacket({ sourcePort: port })))
       expect(ways).toEqual(['mac b', 'ipip c', 'mac b'])
       for (let n = 0; n < 200; n++) h.send(tcpPacket({ source: forged(n), sourcePort: 7 }))
@@ -246,7 +246,7 @@ export function limitRules(Kind: typeof Harness): void {
         clientAddress: h.clientNumber('10.9.0.9'),
         clientPort,
         vip: vip(P1).address,
-        publishedPort: 80,
+        servicePort: 80,
         destination: B,
         state: 'established' as const,
       }))
@@ -262,7 +262,7 @@ export function limitRules(Kind: typeof Harness): void {
         clientAddress: 1,
         clientPort: 2,
         vip: vip(P1).address,
-        publishedPort: 80,
+        servicePort: 80,
       }
       const flows = [{ ...entry, destination: B, state }] as unknown as Parameters<typeof importFlows>[2]
       expect([importFlows(h.core.flows, h.core.routing, flows, h.nowMs), h.core.flows.entries]).toEqual([0, 0])
@@ -275,7 +275,7 @@ export function limitRules(Kind: typeof Harness): void {
         clientAddress: h.clientNumber('10.9.0.9'),
         clientPort: 40_000,
         vip: vip(P1).address,
-        publishedPort: 80,
+        servicePort: 80,
         destination: B,
         state: 'half-open' as const,
       }

@@ -9,7 +9,7 @@ import { B, Harness, P1, P2, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
 import { CHECK_SOURCES, socketsOn, socketsWithCheck, type SocketSpec } from '../../system/sockets/socket-lists.ts'
 
-const PUBLISHED = parseIpv4(P1)
+const VIP = parseIpv4(P1)
 const CLIENT = parseIpv4('10.9.0.9')
 const OTHER = 3
 
@@ -26,21 +26,15 @@ class Bench {
     this.local = new LocalFlows(this.flows, (entry) => this.ended.push(this.flows.ports[entry]! >>> 16))
   }
 
-  find(port: number, published = PUBLISHED, protocol = 6): number {
+  find(port: number, vip = VIP, protocol = 6): number {
     const ports = ((port << 16) | 80) >>> 0
-    return this.flows.find(this.flows.hashOf(CLIENT, published, ports, protocol), CLIENT, published, ports, protocol)
+    return this.flows.find(this.flows.hashOf(CLIENT, vip, ports, protocol), CLIENT, vip, ports, protocol)
   }
 
-  insert(
-    port: number,
-    state = flow.ESTABLISHED,
-    destination = flow.LOCAL,
-    published = PUBLISHED,
-    protocol = 6,
-  ): number {
+  insert(port: number, state = flow.ESTABLISHED, destination = flow.LOCAL, vip = VIP, protocol = 6): number {
     const ports = ((port << 16) | 80) >>> 0
-    const hash = this.flows.hashOf(CLIENT, published, ports, protocol)
-    return this.flows.insert(hash, CLIENT, published, ports, protocol, state, destination, 0, this.nowMs)
+    const hash = this.flows.hashOf(CLIENT, vip, ports, protocol)
+    return this.flows.insert(hash, CLIENT, vip, ports, protocol, state, destination, 0, this.nowMs)
   }
 
   /** Reconciles with a list that is begun now, and does all work at once. */
@@ -49,8 +43,8 @@ class Bench {
     while (this.local.pending) this.local.step(this.nowMs)
   }
 
-  stateOf(port: number, published = PUBLISHED, protocol = 6): number {
-    const entry = this.find(port, published, protocol)
+  stateOf(port: number, vip = VIP, protocol = 6): number {
+    const entry = this.find(port, vip, protocol)
     return entry < 0 ? flow.FREE : this.flows.state[entry]!
   }
 }
@@ -149,8 +143,8 @@ describe('an established local entry without a socket', () => {
     },
     {
       name: 'of UDP',
-      make: (b) => b.insert(1, flow.ESTABLISHED, flow.LOCAL, PUBLISHED, 17),
-      left: (b) => b.stateOf(1, PUBLISHED, 17),
+      make: (b) => b.insert(1, flow.ESTABLISHED, flow.LOCAL, VIP, 17),
+      left: (b) => b.stateOf(1, VIP, 17),
     },
   ]
   it.each(spared)('is not affected: $name', ({ make, left }) => {

@@ -96,7 +96,7 @@ class Cluster {
       localLimit: dice.one([0, 0, 1, 3, Infinity]),
       ring: slots(dice.below(5)),
       stateless: dice.chance(0.4),
-      fallback: slots(dice.below(7)),
+      hashTable: slots(dice.below(7)),
     })
     const flowMisses = () => dice.one([{ do: 'local' }, { do: 'hold' }, { do: 'ask' }] as const)
     return {
@@ -251,7 +251,7 @@ describe('loop safety', () => {
         members,
         addresses: [{ address: parseIpv4(P1), role: 'announcer', flowMisses: { do: 'local' } }],
         services: [{ protocol: 6, port: 80, table: 0 }],
-        tables: [{ localLimit: 0, ring: Uint16Array.of(1), stateless: false, fallback: Uint16Array.of(1) }],
+        tables: [{ localLimit: 0, ring: Uint16Array.of(1), stateless: false, hashTable: Uint16Array.of(1) }],
         leaseUntilMs: Infinity,
       },
       0,

@@ -30,7 +30,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
       addresses: [
         ...h.snapshot.addresses,
         { ...vip(INNER), role: 'other', isRouted: true, flowMisses, own: vip(OWN) },
-        { ...vip(THEIRS), role: 'other', flowMisses, home: C },
+        { ...vip(THEIRS), role: 'other', flowMisses, entryNode: C },
       ],
     })
     return h
@@ -58,8 +58,8 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 4 })), 'of the others as ever').toBe('ipip c')
       expect(h.send(tcpPacket({ sourcePort: 5 }))).toBe('mac b')
       h.keepUp()
-      const { published } = h.core.flows
-      const ofInner = [...h.core.flows.used()].filter((i) => published[i] === vip(INNER).address)
+      const { flows } = h.core
+      const ofInner = [...flows.used()].filter((i) => flows.vip[i] === vip(INNER).address)
       expect(ofInner).toHaveLength(3)
     })
 

@@ -17,7 +17,7 @@ const verdicts = (h: Harness, options?: SendOptions): string[] => [
 
 export function otherNicRules(Kind: typeof Harness): void {
   function harness(clientsMac: Uint8Array, table: Partial<SnapshotTable> = {}): Harness {
-    const h = new Kind({ ring: Uint16Array.of(C), fallback: Uint16Array.of(C), ...table })
+    const h = new Kind({ ring: Uint16Array.of(C), hashTable: Uint16Array.of(C), ...table })
     h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, clientsMac })) })
     return h
   }

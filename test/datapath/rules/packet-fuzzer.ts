@@ -131,7 +131,7 @@ export class PacketFuzzer {
       localLimit: this.#one([0, 0, 0, 2, Infinity]),
       ring: slots(),
       stateless: this.#chance(0.3),
-      fallback: slots(),
+      hashTable: slots(),
       ...(this.#chance(0.15) && { isRemote: true }),
     })
     const byNat = this.#chance(0.25)
@@ -150,7 +150,7 @@ export class PacketFuzzer {
     const own = { address: parseIpv4(SELF_ADDRESS) }
     const inner: Snapshot['addresses'] = [
       { address: parseIpv4(INNER[0]), role: 'other', isRouted: true, flowMisses, own },
-      { address: parseIpv4(INNER[1]), role: 'other', flowMisses, home: 2 },
+      { address: parseIpv4(INNER[1]), role: 'other', flowMisses, entryNode: 2 },
     ]
     return {
       version,
@@ -494,7 +494,7 @@ export class PacketFuzzer {
       const state = flows.state[entry]!
       states[state]!++
       const destination = flows.destination[entry]!
-      const ends = [flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, flows.protocol[entry]!] as const
+      const ends = [flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!, flows.protocol[entry]!] as const
       must(flows.find(flows.hashOf(...ends), ...ends) === entry, `entry ${entry} cannot be found`)
       if (ACTIVE.has(state)) {
         const where = destination === flow.LOCAL ? `local ${flows.protocol[entry]}` : 'elsewhere'

@@ -7,14 +7,14 @@ import { familyInUse, ipipPacket, tcpPacket, udpPacket } from '../../../lab/harn
 const [OWN, ALIAS, HOST_B, ALIAS_OF_B] = ['10.1.0.1', '250.1.0.1', '10.1.0.2', '250.1.0.2']
 const BEHIND = { isBehindPeer: true }
 const ACK = { flags: 'A', sequence: 1_001 }
-const only = (member: number) => ({ ring: Uint16Array.of(member), fallback: Uint16Array.of(member) })
+const only = (member: number) => ({ ring: Uint16Array.of(member), hashTable: Uint16Array.of(member) })
 
 export function peerClientRules(Kind: typeof Harness): void {
   function withNodeIps(table: Partial<SnapshotTable>): Harness {
     const h = new Kind(table)
     const common = { role: 'other', flowMisses: { do: 'local' } } as const
     const own = { ...vip(ALIAS), ...common, isRouted: true, own: vip(OWN) } as const
-    h.change({ addresses: [...h.snapshot.addresses, own, { ...vip(ALIAS_OF_B), ...common, home: B }] })
+    h.change({ addresses: [...h.snapshot.addresses, own, { ...vip(ALIAS_OF_B), ...common, entryNode: B }] })
     return h
   }
 
@@ -98,7 +98,7 @@ export function peerClientRules(Kind: typeof Harness): void {
   }
 
   it('a starting node lets a client retransmit until it knows the healthy nodes', () => {
-    const h = new Kind({ ring: Uint16Array.of(), fallback: Uint16Array.of(), isRemote: true })
+    const h = new Kind({ ring: Uint16Array.of(), hashTable: Uint16Array.of(), isRemote: true })
     expect(h.send(tcpPacket({}))).toBe('refused')
     h.change({ isLearning: true })
     expect(h.send(tcpPacket({}))).toBe('drop no-backend')

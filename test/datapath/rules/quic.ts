@@ -274,9 +274,9 @@ export function quicRules(Kind: typeof Harness): void {
     /** Tells another host the flows that this one knows. @returns how many of them were news */
     function tell(from: Harness, to: Harness): number {
       const page = from.core.exportFlows({ filter: {}, from: 0, limit: 100 }, from.nowMs)
-      const { protocol, client, published, ports, destination, generation, ids } = page
+      const { protocol, client, vip, ports, destination, generation, ids } = page
       const state = new Uint8Array(client.length).fill(FLOW_STATES.indexOf('confirmed'))
-      const columns = { protocol, client, published, ports, state, destination, generation, ...(ids && { ids }) }
+      const columns = { protocol, client, vip, ports, state, destination, generation, ...(ids && { ids }) }
       const flows = handoffFlowsAt({ word: 'rewriter', sinceMs: to.nowMs, ...columns }, [...client.keys()])
       return mergeHandoffFlows(to.core.flows, to.core.routing, flows, to.nowMs).taken
     }

@@ -16,9 +16,9 @@ function pass(h: Harness, ms: number): void {
 /** Answers the pending flow lookup. */
 export function answer(h: Harness, backend: number, state: FlowState): void {
   const asked = h.core.flowMisses.asked.drain()!
-  const [client, published, ports] = asked
+  const [client, vip, ports] = asked
   const flows = createHandoffFlows(1, 'all', h.nowMs)
-  const fields = { protocol: 6, client, published, ports, state: FLOW_STATES.indexOf(state), destination: backend }
+  const fields = { protocol: 6, client, vip, ports, state: FLOW_STATES.indexOf(state), destination: backend }
   for (const [name, value] of Object.entries({ ...fields, generation: 1 })) flows[name as 'client'][0] = value!
   const transfer = new WorkerFlowTransfer(h.core, h.shared.values, () => h.nowMs)
   transfer.nextSequences(asked, 'elsewhere')
@@ -66,10 +66,10 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
 
     /** Lets one attempt of the lookup time out, and replays the held packet. */
     const timeOut = (h: Harness): string => {
-      const [client, published, ports] = h.core.flowMisses.asked.drain()!
+      const [client, vip, ports] = h.core.flowMisses.asked.drain()!
       pass(h, 3_100)
-      const hash = h.core.flows.hashOf(client!, published!, ports!, 6)
-      expect(h.core.flowMisses.mayReplay(hash, client!, published!, ports!, h.nowMs)).toBe(true)
+      const hash = h.core.flows.hashOf(client!, vip!, ports!, 6)
+      expect(h.core.flowMisses.mayReplay(hash, client!, vip!, ports!, h.nowMs)).toBe(true)
       return h.send(data())
     }
 

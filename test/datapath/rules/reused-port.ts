@@ -76,7 +76,7 @@ export function reusedPortRules(Kind: typeof Harness): void {
 
   it('a SYN does not move the synced flow of a sticky client that has sent since', () => {
     const h = after(['A'])
-    h.change({ tables: h.snapshot.tables.map(() => tableOf({ affinity: true, fallback: Uint16Array.of(B) })) })
+    h.change({ tables: h.snapshot.tables.map(() => tableOf({ affinity: true, hashTable: Uint16Array.of(B) })) })
     answer(h, C, 'established')
     expect([h.send(segment('A', EARLIER)), h.send(segment('S', LATER))]).toEqual(['ipip c', 'ipip c'])
   })
@@ -86,7 +86,7 @@ export function reusedPortRules(Kind: typeof Harness): void {
     ['of a sticky client goes to its node', { affinity: true }, 'mac b'],
   ] as const)('a SYN on the port of a synced flow %s', (_title, options, then) => {
     const h = after(['A'])
-    h.change({ tables: h.snapshot.tables.map(() => tableOf({ ...options, fallback: Uint16Array.of(B) })) })
+    h.change({ tables: h.snapshot.tables.map(() => tableOf({ ...options, hashTable: Uint16Array.of(B) })) })
     answer(h, C, 'half-open')
     expect(h.send(segment('S', LATER))).toBe(then)
   })

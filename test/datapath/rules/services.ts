@@ -24,7 +24,7 @@ function withNodeIps(h: Harness): Harness {
     addresses: [
       ...h.snapshot.addresses,
       { ...vip(ALIAS), role: 'other', isRouted: true, flowMisses, own: vip(OWN) },
-      { ...vip(ALIAS_OF_B), role: 'other', flowMisses, home: B },
+      { ...vip(ALIAS_OF_B), role: 'other', flowMisses, entryNode: B },
     ],
   })
   return h
@@ -47,7 +47,7 @@ export function serviceRules(Kind: typeof Harness): void {
     function withRanges(): Harness {
       const h = new Kind()
       h.change({
-        tables: [tableOf({ ring: slots(B) }), tableOf({ ring: slots(C), fallback: slots(C) })],
+        tables: [tableOf({ ring: slots(B) }), tableOf({ ring: slots(C), hashTable: slots(C) })],
         services: [
           { protocol: 6, port: 100, lastPort: 200, table: 0 },
           { protocol: 6, port: 150, lastPort: 250, address: vip(P1).address, table: 1 },
@@ -75,7 +75,7 @@ export function serviceRules(Kind: typeof Harness): void {
       h.send(ack({ destinationPort: 170 }))
       const [shared, scoped, ...rest] = h.core.handshakes.takeCounts().toSorted((a, b) => a.port - b.port)
       expect(scoped).toMatchObject({ member: C, port: 150, address: vip(P1).address, started: 3, completed: 1 })
-      expect(scoped!.lastStarted).toMatchObject({ clientPort: 40_000, publishedPort: 180 })
+      expect(scoped!.lastStarted).toMatchObject({ clientPort: 40_000, servicePort: 180 })
       expect([shared!.port, shared!.address, shared!.started, rest]).toEqual([100, undefined, 3, []])
     })
 
@@ -118,10 +118,10 @@ export function serviceRules(Kind: typeof Harness): void {
       const nodes = [SELF, C, undefined]
       const pins = CLIENTS.flatMap((client, i) => (i % 3 === 2 ? [] : [[hashOf(client), nodes[i % 3]!]]))
       const pinned = Uint32Array.from(pins.toSorted((a, b) => a[0]! - b[0]!).flat())
-      const h = new Kind({ ...table, fallback: slots(B), pinned })
+      const h = new Kind({ ...table, hashTable: slots(B), pinned })
       const expected = CLIENTS.map((_, i) => ['local', 'c', 'b'][i % 3])
       expect([nodesOf(h, { sourcePort: 1 }), nodesOf(h, {}, datagram)]).toEqual([expected, expected])
-      h.change({ tables: [tableOf({ ...table, fallback: slots(B), pinned, refusing: slots(C) })] })
+      h.change({ tables: [tableOf({ ...table, hashTable: slots(B), pinned, refusing: slots(C) })] })
       expect(nodesOf(h, { sourcePort: 2 })).toEqual(expected.map((node) => (node === 'c' ? 'b' : node)))
     })
 
@@ -159,13 +159,13 @@ export function serviceRules(Kind: typeof Harness): void {
 
     it('hashes anycast UDP flows into the settled table', () => {
       const nodes = nodesOf(new Kind(table), {})
-      const h = new Kind({ ...table, fallback: slots(C), settled: slots(SELF, B, C) })
+      const h = new Kind({ ...table, hashTable: slots(C), settled: slots(SELF, B, C) })
       h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
       expect(nodesOf(h, {}, datagram)).toEqual(nodes)
     })
 
     it('outlasts the lease by a minute', () => {
-      const h = new Kind({ ...table, fallback: slots(B) })
+      const h = new Kind({ ...table, hashTable: slots(B) })
       h.expireLease()
       h.nowMs += 58_000
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
@@ -176,7 +176,7 @@ export function serviceRules(Kind: typeof Harness): void {
     it('appears in a trace', () => {
       const h = new Kind(table)
       const sent = h.send(tcpPacket({ sourcePort: 1 }))
-      const flow = { clientAddress: h.clientNumber('10.9.0.9'), clientPort: 2, vip: vip(P1).address, publishedPort: 80 }
+      const flow = { clientAddress: h.clientNumber('10.9.0.9'), clientPort: 2, vip: vip(P1).address, servicePort: 80 }
       const { verdict, reason } = h.core.trace({ ...flow, protocol: 6 }, h.nowMs).opening!
       expect([verdict, reason]).toEqual([sent.split(' ')[0], 'affinity'])
     })
@@ -187,13 +187,13 @@ export function serviceRules(Kind: typeof Harness): void {
     const cases: Record<string, [Partial<SnapshotTable>, ((h: Harness) => void)?]> = {
       'below the local limit': [{ localLimit: Infinity }],
       'after the lease has expired': [{}, (h) => h.expireLease()],
-      'with an empty ring': [{ ring: slots(), fallback: slots(SELF, B) }],
+      'with an empty ring': [{ ring: slots(), hashTable: slots(SELF, B) }],
       'if the ring has this node': [{ ring: slots(SELF, B), refusing: slots() }],
       'if the ring has an unused index': [{ ring: slots(9, B) }],
       'if the only backend is ineligible': [{}, (h) => h.changeMember(B, { eligible: false })],
-      'during a flood': [{ fallback: slots(SELF) }, flood],
+      'during a flood': [{ hashTable: slots(SELF) }, flood],
       'with policy hash': [{ stateless: true, ring: slots(SELF, B) }],
-      'with affinity': [{ affinity: true, fallback: slots(SELF, B) }],
+      'with affinity': [{ affinity: true, hashTable: slots(SELF, B) }],
       'with a fixed share for this node': [{ fixed: slots(SELF) }],
     }
 
@@ -207,14 +207,14 @@ export function serviceRules(Kind: typeof Harness): void {
     })
 
     it('is redirected with a full flow table', () => {
-      const h = new Kind({ ...remote, fallback: slots(SELF) }, 16)
+      const h = new Kind({ ...remote, hashTable: slots(SELF) }, 16)
       const verdicts = CLIENTS.flatMap((sourcePort) => [tcpPacket, ack].map((build) => h.send(build({ sourcePort }))))
       expect(h.core.flows.isFull(h.nowMs)).toBe(true)
       expect(new Set([...verdicts, h.send(datagram())])).toEqual(new Set(['mac b']))
     })
 
     it('is refused without a backend, and without a RST once the lease has expired', () => {
-      const h = new Kind({ ...remote, ring: slots(), fallback: slots() })
+      const h = new Kind({ ...remote, ring: slots(), hashTable: slots() })
       expect([h.send(tcpPacket()), h.send(datagram())]).toEqual(['refused', 'drop no-backend'])
       h.expireLease()
       expect([h.send(tcpPacket()), h.core.flows.entries]).toEqual(['drop no-backend', 0])
@@ -249,7 +249,7 @@ export function serviceRules(Kind: typeof Harness): void {
       h.change({ tables: [tableOf({ ...remote, refusing: slots(SELF, B) })] })
       h.nowMs += 1_000
       expect(h.send(syn), 'a backend that is still in the ring answers by itself').toMatch(/ b$/u)
-      h.change({ tables: [tableOf({ ...remote, ring: slots(), fallback: slots(), refusing: slots(SELF, B, C) })] })
+      h.change({ tables: [tableOf({ ...remote, ring: slots(), hashTable: slots(), refusing: slots(SELF, B, C) })] })
       h.nowMs += 1_000
       expect(h.send(syn)).toBe('refused')
     })

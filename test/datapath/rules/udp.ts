@@ -364,7 +364,7 @@ export function udpRules(Kind: typeof Harness): void {
     function report(h: Harness, [backend, first, last]: Report, port = 1): number {
       const source = new Harness()
       source.send(query(port))
-      const { protocol, client, published, ports, state, destination, generation } = source.core.exportFlows(
+      const { protocol, client, vip, ports, state, destination, generation } = source.core.exportFlows(
         { filter: {}, from: 0, limit: 1 },
         source.nowMs,
       )
@@ -373,7 +373,7 @@ export function udpRules(Kind: typeof Harness): void {
         sinceMs: h.nowMs,
         protocol,
         client,
-        published,
+        vip,
         ports,
         state: state.fill(FLOW_STATES.indexOf('confirmed')),
         destination: destination.fill(backend),

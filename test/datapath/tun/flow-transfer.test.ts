@@ -16,10 +16,10 @@ class Bench {
   clockMs = 1_000
   readonly transfer = new WorkerFlowTransfer(this.h.core, this.h.shared.values, () => (this.clockMs += SLICE_MS / 4))
 
-  entry(port: number, destination: number, generation = 1, published = P1): void {
+  entry(port: number, destination: number, generation = 1, vip = P1): void {
     const { flows } = this.h.core
     const ports = ((port << 16) | 80) >>> 0
-    const address = parseIpv4(published)
+    const address = parseIpv4(vip)
     const hash = flows.hashOf(CLIENT, address, ports, 6)
     flows.insert(hash, CLIENT, address, ports, 6, ESTABLISHED, destination, generation, this.clockMs)
   }
@@ -41,7 +41,7 @@ function handed(count: number): HandoffFlows {
   const flows = createHandoffFlows(count, 'destination', 0)
   flows.protocol.fill(6)
   flows.client.fill(CLIENT)
-  flows.published.fill(parseIpv4(P1))
+  flows.vip.fill(parseIpv4(P1))
   flows.state.fill(FLOW_STATES.indexOf('established'))
   flows.destination.fill(B)
   flows.generation.fill(1)
@@ -139,9 +139,7 @@ describe('flow transfer', () => {
     bench.entry(4, B, 1, P2)
     bench.clockMs += 1_000
     const answers: number[] = []
-    bench.transfer.forget({ published: parseIpv4(P1), destinations: [{ index: B, generation: 1 }] }, (n) =>
-      answers.push(n),
-    )
+    bench.transfer.forget({ vip: parseIpv4(P1), destinations: [{ index: B, generation: 1 }] }, (n) => answers.push(n))
     bench.work()
     expect(answers).toEqual([1])
     expect(bench.ports()).toEqual([2, 3, 4])
@@ -156,7 +154,7 @@ describe('flow transfer', () => {
     flows.touch(confirmed!, sinceMs)
     flows.nextSequence[used!] = 1
     const destinations = [{ index: B, generation: 1 }]
-    bench.transfer.forget({ published: parseIpv4(P1), destinations, sinceMs, isUnconfirmed: true }, () => undefined)
+    bench.transfer.forget({ vip: parseIpv4(P1), destinations, sinceMs, isUnconfirmed: true }, () => undefined)
     bench.work()
     expect(bench.ports()).toEqual([2, 3])
   })
@@ -168,7 +166,7 @@ describe('flow transfer', () => {
     bench.clockMs += 1_000
     const forget = (ms: number): number[] => {
       const destinations = [{ index: B, generation: 1 }]
-      bench.transfer.forget({ published: parseIpv4(P1), destinations, sinceMs: ms }, () => undefined)
+      bench.transfer.forget({ vip: parseIpv4(P1), destinations, sinceMs: ms }, () => undefined)
       bench.work()
       return bench.ports()
     }
@@ -180,7 +178,7 @@ describe('flow transfer', () => {
     bench.h.changeMember(B, { generation: 3, firstGeneration: 2 })
     for (const generation of [1, 2, 3]) bench.entry(generation, B, generation)
     bench.clockMs += 1_000
-    bench.transfer.forget({ published: parseIpv4(P1), destinations: [] }, () => undefined)
+    bench.transfer.forget({ vip: parseIpv4(P1), destinations: [] }, () => undefined)
     bench.work()
     expect(bench.ports()).toEqual([1, 3])
   })
@@ -189,7 +187,7 @@ describe('flow transfer', () => {
     const bench = new Bench()
     bench.entry(1, B)
     bench.clockMs += 1_000
-    bench.transfer.forget({ published: parseIpv4(P1), destinations: [{ index: B, generation: 1 }] }, () => undefined)
+    bench.transfer.forget({ vip: parseIpv4(P1), destinations: [{ index: B, generation: 1 }] }, () => undefined)
     bench.clockMs += 1_000
     bench.entry(2, B)
     bench.work()
@@ -205,7 +203,7 @@ describe('flow transfer', () => {
       bench.clockMs += 1_000
       const counts: number[] = []
       for (const vip of vips) {
-        const stale = { published: parseIpv4(vip), destinations: [{ index: B, generation: 1 }] }
+        const stale = { vip: parseIpv4(vip), destinations: [{ index: B, generation: 1 }] }
         bench.transfer.forget(stale, (count) => counts.push(count))
       }
       return { slices: bench.work(), counts, ports: bench.ports() }
@@ -219,7 +217,7 @@ describe('flow transfer', () => {
     const bench = new Bench()
     bench.entry(9, B)
     bench.clockMs += 1_000
-    bench.transfer.forget({ published: parseIpv4(P1), destinations: [{ index: B, generation: 1 }] }, () => undefined)
+    bench.transfer.forget({ vip: parseIpv4(P1), destinations: [{ index: B, generation: 1 }] }, () => undefined)
     bench.transfer.take(handed(3), () => undefined)
     bench.work()
     expect(bench.ports()).toEqual([1, 2, 3])

@@ -45,7 +45,7 @@ class Host {
           flowMisses: { do: 'local' },
           own: vip(OWN),
         },
-        { ...vip(THEIRS), role: 'other', flowMisses: { do: 'local' }, home: C },
+        { ...vip(THEIRS), role: 'other', flowMisses: { do: 'local' }, entryNode: C },
       ],
     })
     this.#loop = new PacketLoop({
@@ -238,7 +238,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     const there = new Harness({}, 1_024, { own: '10.2.0.1' })
     there.change({
       self: C,
-      addresses: [{ ...vip(INNER), role: 'other', flowMisses: { do: 'local' }, home: 0 }],
+      addresses: [{ ...vip(INNER), role: 'other', flowMisses: { do: 'local' }, entryNode: 0 }],
     })
     expect(there.send(ipipPacket({ source: OWN, destination: '10.2.0.1' }, told!))).toBe('local')
   })

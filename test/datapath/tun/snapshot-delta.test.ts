@@ -15,10 +15,10 @@ it('unchanged parts are not sent, and keep their identity in the worker', () => 
     addresses: [],
     services: Array.from({ length: 500 }, (_, port) => ({ protocol: 6, port, table: 0 })),
     bans: ['10.0.0.1/32'],
-    tables: [tableOf({ fallback: large }), tableOf({ fallback: other }), tableOf({ fallback: large })],
+    tables: [tableOf({ hashTable: large }), tableOf({ hashTable: other }), tableOf({ hashTable: large })],
     leaseUntilMs: 0,
   }
-  const tables = [tableOf({ fallback: other, settled: large, localLimit: 3 })]
+  const tables = [tableOf({ hashTable: other, settled: large, localLimit: 3 })]
   const second: Snapshot = { ...first, version: 2, access: [{ allow: [] }], tables }
   const deltas = [first, second].map((snapshot) => structuredClone(encoder.encode(snapshot)))
   expect(serialize(deltas[1]).length).toBeLessThan(500)
@@ -26,5 +26,5 @@ it('unchanged parts are not sent, and keep their identity in the worker', () => 
   expect([one, two]).toEqual([first, second])
   expect(two.services).toBe(one.services)
   expect(two.bans).toBe(one.bans)
-  expect(two.tables[0]!.settled).toBe(one.tables[0]!.fallback)
+  expect(two.tables[0]!.settled).toBe(one.tables[0]!.hashTable)
 })

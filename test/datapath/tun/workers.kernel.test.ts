@@ -70,12 +70,12 @@ function flowOfClient(i: number): FlowTuple {
     clientAddress: parseIpv4(clientOf(i)),
     clientPort: 40_000,
     vip: parseIpv4(P1),
-    publishedPort: 53,
+    servicePort: 53,
   }
 }
 
 function snapshot(): Snapshot {
-  const table = tableOf({ localLimit: LIMIT, ring: Uint16Array.of(B), fallback: new Uint16Array(0) })
+  const table = tableOf({ localLimit: LIMIT, ring: Uint16Array.of(B), hashTable: new Uint16Array(0) })
   return {
     version: 1,
     self: SELF,
@@ -88,7 +88,7 @@ function snapshot(): Snapshot {
       { protocol: 6, port: 80, table: 0 },
       { protocol: 17, port: 53, table: 1 },
     ],
-    tables: [table, tableOf({ localLimit: 0, ring: Uint16Array.of(B), fallback: new Uint16Array(0) })],
+    tables: [table, tableOf({ localLimit: 0, ring: Uint16Array.of(B), hashTable: new Uint16Array(0) })],
     leaseUntilMs: libc.boottimeMs() + 600_000,
   }
 }
@@ -285,7 +285,7 @@ describe.each([1, 3])('%i workers', (workers) => {
         clientAddress: parseIpv4(clientOf(i % CLIENTS)),
         clientPort: 1_024 + i,
         vip: parseIpv4(P1),
-        publishedPort: 80,
+        servicePort: 80,
         destination,
         state: 'established',
       }))

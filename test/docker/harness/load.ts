@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { expect } from 'vitest'
 import type { Lab } from '../../../lab/lab.ts'
-import { publishedBy } from '../../../lab/spec.ts'
+import { serviceAddressesOf } from '../../../lab/spec.ts'
 import { eventually, FailedConnection } from '../../patience.ts'
 
 /** The number of consecutive responses that show which servers are in service. */
@@ -15,7 +15,7 @@ export type UntilServedBy = (...names: string[]) => Promise<void>
 
 /** Runs an action under load on all service addresses. Every request must succeed, with the client's own address. */
 export async function withoutLoss<T>(lab: Lab, action: (untilServedBy: UntilServedBy) => Promise<T>): Promise<T> {
-  const argv = [process.execPath, join(import.meta.dirname, 'load-main.ts'), ...lab.hosts.flatMap(publishedBy)]
+  const argv = [process.execPath, join(import.meta.dirname, 'load-main.ts'), ...lab.hosts.flatMap(serviceAddressesOf)]
   const client = lab.spawn('client', argv, ['pipe', 'pipe', 'inherit'])
   const closed = once(client, 'close')
   const lines: string[] = []

@@ -16,7 +16,7 @@ interface Script {
   /** The host that is down from 1 s to 5 s. */
   down?: string
   lagMs?: number
-  announcers?: string[]
+  owners?: string[]
 }
 
 it.each<[string, Script, string[], Partial<ChaosTotals>]>([
@@ -32,8 +32,8 @@ it.each<[string, Script, string[], Partial<ChaosTotals>]>([
   ],
   ['a slow handshake', { flow: LATE }, ['new connections succeed'], {}],
   ['a slow handshake of a starved client', { flow: LATE, lagMs: 9_000 }, [], { lateWhileStarved: 1 }],
-  ['a flapping VIP', { announcers: ['h2', 'h1', 'h2', 'h1'] }, ['moves are bounded'], {}],
-])('%s', (_, { flow, how = 'closed', down, lagMs = 0, announcers = [] }, verdicts, totals) => {
+  ['a flapping VIP', { owners: ['h2', 'h1', 'h2', 'h1'] }, ['moves are bounded'], {}],
+])('%s', (_, { flow, how = 'closed', down, lagMs = 0, owners = [] }, verdicts, totals) => {
   const client = {
     opened: new Map([
       [1, { ...FLOW, ...flow }],
@@ -54,9 +54,7 @@ it.each<[string, Script, string[], Partial<ChaosTotals>]>([
   ledger.history.moves.push({ atMs: 0, subject: address, to: 'h1' })
   ledger.history.changes.push({ atMs: 5_000, active: [] })
   if (down !== undefined) ledger.history.outages.push({ host: down, what: 'host', fromMs: 1_000, toMs: 5_000 })
-  cluster.observer.announcements.push(
-    ...announcers.map((port, i) => ({ atMs: 6_000 + i * 1_000, address, port, mac: '' })),
-  )
+  cluster.observer.announcements.push(...owners.map((port, i) => ({ atMs: 6_000 + i * 1_000, address, port, mac: '' })))
   expect(history.judge()).toEqual(verdicts.map((text) => expect.stringContaining(text)))
   expect([history.judge(), ledger.totals]).toMatchObject([[], totals])
 })

@@ -42,13 +42,13 @@ export class Observer {
   readonly #children: ChildProcess[] = []
   readonly #ports = new Map<number, string>()
   readonly #sideByMac = new Map<string, string>()
-  readonly #published: ReadonlySet<string>
+  readonly #vips: ReadonlySet<string>
   readonly #askedMs = new Map<string, AskedRound>()
   #words = ''
   #missed = 0
 
-  private constructor(published: ReadonlySet<string>) {
-    this.#published = published
+  private constructor(vips: ReadonlySet<string>) {
+    this.#vips = vips
   }
 
   /**
@@ -126,10 +126,10 @@ export class Observer {
     }
     const { atMs } = seen
     if (seen.type === 'reset') {
-      if (this.#published.has(seen.from)) this.resets.push({ atMs, from: seen.from, toPort: seen.toPort, port })
+      if (this.#vips.has(seen.from)) this.resets.push({ atMs, from: seen.from, toPort: seen.toPort, port })
       return
     }
-    if (!this.#published.has(seen.sender)) return
+    if (!this.#vips.has(seen.sender)) return
     const mac = seen.senderMac
     const side = this.#sideByMac.get(seen.targetMac)
     if (seen.isReply && side !== undefined) {

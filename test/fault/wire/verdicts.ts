@@ -94,7 +94,7 @@ export interface ClientFlow {
 
 export interface Reset {
   atMs: number
-  /** Published address; `toPort`: the client's port. */
+  /** VIP; `toPort`: the client's port. */
   from: string
   toPort: number
   /** Switch port by which the reset came. */

@@ -213,11 +213,11 @@ class End implements PeerConnection {
     this.address = address
   }
 
-  send(lane: Channel, frame: Uint8Array): boolean {
+  send(channel: Channel, frame: Uint8Array): boolean {
     if (!this.#open) return false
     this.#own.loop.charge(FRAME_MS)
     const copy = frame.slice()
-    this.#toFar(() => this.far.#own.handlers.frame(this.far, lane, copy))
+    this.#toFar(() => this.far.#own.handlers.frame(this.far, channel, copy))
     return true
   }
 

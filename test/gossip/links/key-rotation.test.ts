@@ -61,7 +61,7 @@ async function listenFor(handshakeMs: number, keys: Uint8Array[]): Promise<Liste
   }
   await network.start({
     opened: (connection) => listener.opened.push(connection),
-    frame: (_connection, _lane, frame) => listener.frames.push(Buffer.from(frame).toString()),
+    frame: (_connection, _channel, frame) => listener.frames.push(Buffer.from(frame).toString()),
     closed: (connection) => listener.closed.push(connection),
     unsupported: () => undefined,
     unknownPeer: (_address, reason) => listener.unknownPeers.push(reason),

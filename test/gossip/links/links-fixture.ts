@@ -23,7 +23,7 @@ export class FakeConnection implements PeerConnection {
   readonly peer: string
   readonly address: string
   readonly direction: 'inbound' | 'outbound'
-  readonly sent: { lane: Channel; frame: Uint8Array }[] = []
+  readonly sent: { channel: Channel; frame: Uint8Array }[] = []
   /** Reason for which we ended the connection. */
   ended: string | undefined
 
@@ -33,8 +33,8 @@ export class FakeConnection implements PeerConnection {
     this.direction = direction
   }
 
-  send(lane: Channel, frame: Uint8Array): boolean {
-    this.sent.push({ lane, frame })
+  send(channel: Channel, frame: Uint8Array): boolean {
+    this.sent.push({ channel, frame })
     return true
   }
 

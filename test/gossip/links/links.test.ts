@@ -164,7 +164,7 @@ describe('a message to an unconnected peer', () => {
     links.send(HIGHER, 'bulk', FRAME, false)
     pass(0)
     const connection = succeed(dials[0]!, HIGHER)
-    expect(connection.sent.map(({ lane }) => lane)).toEqual(['probe', 'bulk'])
+    expect(connection.sent.map(({ channel }) => channel)).toEqual(['probe', 'bulk'])
   })
 
   test('is dropped if the connection closes while the previous message is sent', () => {

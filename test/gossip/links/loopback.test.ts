@@ -86,8 +86,8 @@ describe('a cluster', () => {
     await until('settled', () => nodes.every((node) => node.membership.counters().connections === 2))
     await until('some exchanges', () => nodes.every((node) => node.membership.counters().framesReceived > 30))
     for (const [i, node] of nodes.entries()) {
-      const news = node.events.slice(before[i]).filter(({ type }) => type !== 'status')
-      expect(news).toEqual([])
+      const updates = node.events.slice(before[i]).filter(({ type }) => type !== 'status')
+      expect(updates).toEqual([])
       expect(node.membership.counters()).toMatchObject({ framesRefused: 0, factsRefused: 0 })
     }
   })

@@ -222,7 +222,7 @@ describe('in virtual time', () => {
       closed: ignore,
       unsupported: ignore,
       unknownPeer: ignore,
-      frame: (_connection, lane, frame) => lane === 'ask' && heard(frame),
+      frame: (_connection, channel, frame) => channel === 'ask' && heard(frame),
     })
     const connections: PeerConnection[] = []
     network.dial(to.address, 1_000, (outcome) => outcome.ok && connections.push(outcome.connection))
@@ -486,8 +486,8 @@ describe('over libp2p', () => {
     const [a, b] = await cleanups.startCluster(2)
     const topic: Topic<number> = {
       name: 'page',
-      questionBytes: 8,
-      answerBytes: RPC_BYTES_MAX,
+      requestBytes: 8,
+      responseBytes: RPC_BYTES_MAX,
       read: ([number]) => number,
     }
     const ask = (question: Uint8Array): Promise<Uint8Array> =>

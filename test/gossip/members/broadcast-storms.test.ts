@@ -54,9 +54,9 @@ describe('a compromised member cannot cause a broadcast storm', () => {
       for (let version = 2; version < 1_002; version++)
         push(core, { records: [signRecord(parsedRecord(b, { version }), b)] })
     })
-    expect(core.counters.newsForwarded).toBeLessThanOrEqual(lanConfig().newsPerMemberMax)
+    expect(core.counters.newsForwarded).toBeLessThanOrEqual(lanConfig().updatesPerMemberMax)
     expect(core.counters.newsSuppressed).toBeGreaterThan(900)
-    expect(count).toBeLessThanOrEqual(3 * lanConfig().newsPerMemberMax)
+    expect(count).toBeLessThanOrEqual(3 * lanConfig().updatesPerMemberMax)
   })
 
   test.each<[string, (d: Signer) => Partial<Extract<Message, { type: 'push' }>>]>([

@@ -172,10 +172,10 @@ describe('report selection', () => {
   test('accepts only newer reports of the same incarnation, and none about this node', () => {
     const table = tableOf(cluster(4))
     const reports = reportsOf(table)
-    const news = cluster(4).map((report) => ({ ...report, version: 9, load: 0.75 }))
-    news[1]!.version = 5
-    news[2]!.incarnation++
-    expect(reports.merge(reportsOf(tableOf(news)).select(NOW_MS, false), NOW_MS)).toBe(9)
+    const updates = cluster(4).map((report) => ({ ...report, version: 9, load: 0.75 }))
+    updates[1]!.version = 5
+    updates[2]!.incarnation++
+    expect(reports.merge(reportsOf(tableOf(updates)).select(NOW_MS, false), NOW_MS)).toBe(9)
     expect([0, 1, 2, 3].map((row) => table.version(row))).toEqual([5, 5, 5, 9])
     expect(table.loadUnits(3)).toBe(7_500)
   })
@@ -185,8 +185,8 @@ describe('report selection', () => {
     fc.assert(
       fc.property(counts, (count) => {
         const table = tableOf(cluster(count + 1))
-        const news = tableOf([BASE, ...cluster(count + 1).slice(1)].map((report) => ({ ...report, version: 6 })))
-        reportsOf(table).merge(reportsOf(news, 65_536).select(NOW_MS, false), NOW_MS)
+        const updates = tableOf([BASE, ...cluster(count + 1).slice(1)].map((report) => ({ ...report, version: 6 })))
+        reportsOf(table).merge(reportsOf(updates, 65_536).select(NOW_MS, false), NOW_MS)
         const versions = Array.from({ length: count + 1 }, (_, row) => table.version(row))
         expect(versions).toEqual([5, ...Array.from({ length: count }, () => 6)])
       }),

@@ -1,6 +1,6 @@
 /** Gives a lab's hosts their kind of interface. Clients always arrive on eth0, so that all set-ups fit every kind. */
 import type { Lab } from '../../../lab/lab.ts'
-import { blockOfOne, publishedBy, ROUTER_LINK_ADDRESS, type LabHostPlan } from '../../../lab/spec.ts'
+import { blockOfOne, serviceAddressesOf, ROUTER_LINK_ADDRESS, type LabHostPlan } from '../../../lab/spec.ts'
 import { untilPasses } from '../../patience.ts'
 import { sh } from '../hosts.ts'
 import { isFloatingIp, isNodeIp, type Cluster } from './clusters.ts'
@@ -68,7 +68,7 @@ async function replaceByVpn(lab: Lab, host: LabHostPlan): Promise<void> {
   const underlay = `192.168.${name.slice(1)}`
   const hub = `vpn-${name}`
   const hubPort = VPN_PORT + Number(name.slice(1))
-  const own = publishedBy(host).map(blockOfOne)
+  const own = serviceAddressesOf(host).map(blockOfOne)
   await sh(
     lab,
     'router',

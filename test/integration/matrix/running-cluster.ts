@@ -3,7 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { parse, stringify } from 'yaml'
 import { startCloud, type Cloud } from '../../../lab/cloud/cloud.ts'
 import type { Lab } from '../../../lab/lab.ts'
-import { publishedBy } from '../../../lab/spec.ts'
+import { serviceAddressesOf } from '../../../lab/spec.ts'
 import { labDown, labUp } from '../../../lab/up.ts'
 import { uniqueName } from '../../lab/labs.ts'
 import { FLOATING_IP, untilSettled } from '../cloud-cluster.ts'
@@ -61,7 +61,7 @@ export class RunningCluster {
 
   /** The addresses whose clients arrive at a host. */
   arrivingAt(host: string): string[] {
-    return this.#cloud === undefined ? publishedBy(this.lab.host(host)) : host === ENTRY ? [FLOATING_IP] : []
+    return this.#cloud === undefined ? serviceAddressesOf(this.lab.host(host)) : host === ENTRY ? [FLOATING_IP] : []
   }
 
   /** The addresses on which a host's server listens. */

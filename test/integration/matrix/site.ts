@@ -3,7 +3,7 @@ import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { onTestFinished } from 'vitest'
 import type { Lab } from '../../../lab/lab.ts'
-import { publishedBy } from '../../../lab/spec.ts'
+import { serviceAddressesOf } from '../../../lab/spec.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { sh } from '../hosts.ts'
 
@@ -12,7 +12,7 @@ export const BACKEND = 'h2'
 
 /** Addresses that a host's administrator would write into its configuration: its own, or all VIPs. */
 export function siteAddresses(lab: Lab, host: string): string[] {
-  return lab.spec.network === 'provider' ? publishedBy(lab.host(host)) : lab.hosts.flatMap(publishedBy)
+  return lab.spec.network === 'provider' ? serviceAddressesOf(lab.host(host)) : lab.hosts.flatMap(serviceAddressesOf)
 }
 
 export function endpoint(address: string, port: number): string {

@@ -9,7 +9,7 @@
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../../lab/lab.ts'
-import { publishedBy } from '../../../lab/spec.ts'
+import { serviceAddressesOf } from '../../../lab/spec.ts'
 import { eventually } from '../../patience.ts'
 import { sh, untilConverged } from '../hosts.ts'
 import { repeatAfterStall, unlessStalled } from '../repeat-after-stall.ts'
@@ -98,7 +98,7 @@ async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
   // A path MTU that an earlier row has learned would hide the loss of a first large datagram.
   await Promise.all(['client', BACKEND].map((node) => sh(lab, node, 'ip route flush cache; ip -6 route flush cache')))
   const [direct, redirected] = await Promise.all([answersAt(lab, BACKEND, setUp), answersAt(lab, ENTRY, setUp)])
-  const expected = publishedBy(lab.host(BACKEND)).map((address) => `${BACKEND} ${clientAddress(address)}`)
+  const expected = serviceAddressesOf(lab.host(BACKEND)).map((address) => `${BACKEND} ${clientAddress(address)}`)
   // After a stall, the entry node may serve a client itself.
   const served = redirected.map((answer) => answer.replace(new RegExp(`^${ENTRY} `, 'u'), `${BACKEND} `))
   expect({ direct, served }).toEqual({ direct: expected, served: expected })
@@ -152,5 +152,5 @@ async function untilEligible(
 
 /** What clients of a host's IPv4 and IPv6 addresses get. */
 function answersAt(lab: Lab, host: string, { client, port }: SetUp): Promise<string[]> {
-  return Promise.all(publishedBy(lab.host(host)).map((address) => client(lab, address, port)))
+  return Promise.all(serviceAddressesOf(lab.host(host)).map((address) => client(lab, address, port)))
 }

@@ -369,8 +369,8 @@ describe('a round without changes', () => {
     }
     const [before] = datapath.latest.tables
     become('suspect')
-    const [{ ring, fallback }] = datapath.latest.tables as [SnapshotTable]
-    expect([ring, fallback]).toEqual([before!.ring, before!.fallback])
+    const [{ ring, hashTable }] = datapath.latest.tables as [SnapshotTable]
+    expect([ring, hashTable]).toEqual([before!.ring, before!.hashTable])
     become('dead')
     expect(datapath.latest.tables[0]!.ring.includes(1)).toBe(false)
   })
@@ -447,9 +447,9 @@ describe('speculatively forwarded flow misses', () => {
     expect(until - boottimeMs()).toBeGreaterThan(10_000)
     ticks(control, 3)
     expect(datapath.latest.guessesUntilMs).toBe(until)
-    membership.unsure = true
+    membership.isStalled = true
     control.runRound()
-    membership.unsure = false
+    membership.isStalled = false
     control.runRound()
     expect(datapath.latest.guessesUntilMs).toBeGreaterThanOrEqual(until)
     expect(datapath.latest.guessesUntilMs).not.toBe(Infinity)
@@ -481,21 +481,21 @@ describe('a stalled node', () => {
     expect(datapath.latest.addresses).toMatchObject([{ role: 'announcer' }])
     expect(datapath.latest.tables[0]).toMatchObject({ localLimit: 0 })
     const sure = datapath.latest
-    membership.unsure = true
+    membership.isStalled = true
     control.runRound()
     expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
-    expect(datapath.latest.tables[0]).toMatchObject({ localLimit: Infinity, fallback: sure.tables[0]!.fallback })
+    expect(datapath.latest.tables[0]).toMatchObject({ localLimit: Infinity, hashTable: sure.tables[0]!.hashTable })
     expect([...datapath.latest.tables[0]!.ring]).toEqual([])
     expect(datapath.latest.members).toEqual(sure.members)
     expect(statusOf(control)).toMatchObject({ unsure: true, announces: [], localLimit: null })
     expect(figuresOf(control)).toMatchObject({
-      unsure: true,
+      isStale: true,
       announced: 0,
-      published: 1,
+      vipCount: 1,
     })
     ticks(control, 3)
     expect(datapath.snapshots).toHaveLength(2)
-    membership.unsure = false
+    membership.isStalled = false
     control.runRound()
     expect(datapath.latest).toMatchObject({ version: 3, addresses: sure.addresses })
     expect(statusOf(control)).toMatchObject({
@@ -508,7 +508,7 @@ describe('a stalled node', () => {
   it('keeps a stateless table unchanged, because existing flows would move', () => {
     const { control, datapath, membership } = node('hash')
     const before = datapath.latest.tables
-    membership.unsure = true
+    membership.isStalled = true
     control.runRound()
     expect(datapath.latest.tables).toEqual(before)
     expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])

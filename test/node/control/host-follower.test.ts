@@ -25,7 +25,7 @@ let plan: HostPlan
 let attachments: HostAttachment[]
 let version: number
 let knownAs: string
-let news = 0
+let updates = 0
 let isPlaceholderGone = false
 let isTouched = false
 let lacksZone = false
@@ -75,7 +75,7 @@ beforeEach(() => {
         ),
       isMissing: () => isPlaceholderGone,
       setMembers: (addresses) => tell('members', addresses),
-      setPublished: (addresses) => tell('published', addresses),
+      setVips: (addresses) => tell('published', addresses),
     },
     udp: {
       attach: (_links, address) => tell('tunnels in UDP', [address]),
@@ -94,7 +94,7 @@ afterEach(() => void vi.useRealTimers())
 /** Follows the news, waits for the host, and returns what it was told. */
 async function follow(): Promise<string[]> {
   told = []
-  follower.follow(news, Date.now())
+  follower.follow(updates, Date.now())
   await vi.advanceTimersByTimeAsync(0)
   return told
 }
@@ -155,11 +155,11 @@ test('a missing conntrack zone does not wait for the periodic check', async () =
 test('removed configuration is restored after a rate-limited netlink notification or a periodic check', async () => {
   await follow()
   const everything = ['host: 10.1.0.101', ...PLACEHOLDER, ...ATTACHED]
-  news++
+  updates++
   expect(await follow(), 'our own changes').toEqual([])
   await vi.advanceTimersByTimeAsync(5_000)
   expect(await follow()).toEqual(['host: 10.1.0.101'])
-  news++
+  updates++
   await vi.advanceTimersByTimeAsync(4_999)
   expect(await follow()).toEqual([])
   await vi.advanceTimersByTimeAsync(1)
@@ -229,11 +229,11 @@ test('of the plans that wait for the host, only the latest is applied', async ()
   told = []
   for (const last of [102, 103, 104]) {
     plan = planOf('10.1.0.101', `10.1.0.${last}`)
-    follower.follow(news, Date.now())
+    follower.follow(updates, Date.now())
   }
   // This change alone needs no host update, but the plans that it replaces do.
   attachments = [attachmentOf('eth0'), attachmentOf('eth1', { up: false })]
-  follower.follow(news, Date.now())
+  follower.follow(updates, Date.now())
   await vi.advanceTimersByTimeAsync(0)
   expect(told.filter((line) => /^(host|accepts):/u.test(line))).toEqual([
     'host: 10.1.0.101 10.1.0.104',

@@ -1,6 +1,7 @@
 /** The file that preserves the TUN datapath's state across a daemon restart. */
 import { readFileSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { deserialize } from 'node:v8'
 import { describe, expect, it } from 'vitest'
 import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
@@ -26,6 +27,22 @@ describe('the saved datapath state', () => {
     expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
     expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
+  })
+
+  it('has the field names that earlier releases read and write', () => {
+    const saved = { ...left, snapshot: { ...snapshot, addresses: [{ ...snapshot.addresses[0]!, entryNode: B }] } }
+    saveDatapath(linuxFiles, directory, 'boot', 1_000, saved)
+    const stored: unknown = deserialize(readFileSync(join(directory, 'datapath.bin')))
+    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(saved)
+    expect(JSON.stringify(stored)).not.toMatch(/"(?:entryNode|hashTable|vip)"/u)
+    expect(stored).toMatchObject({
+      format: 1,
+      snapshot: {
+        addresses: [{ role: 'announcer', home: B }],
+        tables: snapshot.tables.map(({ hashTable }) => ({ fallback: hashTable })),
+      },
+      flows: [{ word: 'rewriter', published: new Uint32Array(3) }],
+    })
   })
 
   it.each([

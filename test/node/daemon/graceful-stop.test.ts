@@ -51,9 +51,9 @@ describe("a local client's connection", () => {
   const [vip, nodeIp] = [parseIpv4(P2), parseIpv4('10.1.0.1')]
   it.each<[string, Partial<LocalClient>, boolean]>([
     ['that a peer serves', { server: { index: 1, generation: 1 } }, true],
-    ['from the VIP to its owner', { source: vip, published: vip, server: 'other' }, true],
-    ["from the node IP to the VIP's owner", { published: vip, server: 'other' }, false],
-    ['to the local server at a VIP', { published: vip }, true],
+    ['from the VIP to its owner', { source: vip, vip, server: 'other' }, true],
+    ["from the node IP to the VIP's owner", { vip, server: 'other' }, false],
+    ['to the local server at a VIP', { vip }, true],
     ['to the local server at the node IP', {}, false],
     ['to a target port at the node IP', { hasTargetPort: true }, true],
   ])('%s', async (_name, fields, breaks) => {
@@ -62,7 +62,7 @@ describe("a local client's connection", () => {
     const usual = {
       ...ends,
       source: nodeIp,
-      published: nodeIp,
+      vip: nodeIp,
       atServer: ends,
       isEstablished: true,
       hasTargetPort: false,

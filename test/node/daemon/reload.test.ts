@@ -321,7 +321,7 @@ const P1 = '10.1.0.101'
 const P2 = '10.1.0.102'
 const TIMEOUT_MS = 30_000
 
-/** Makes a configuration with these published addresses and ports of services. */
+/** Makes a configuration with these VIPs and ports of services. */
 function serving(published: string[], ports: number[], anycast: string[] = []): ConfigFile {
   const services = ports.map((port) => ({ protocol: 'tcp', port }))
   const tree = { name: 'h1', nodeAddress: '10.1.0.1', publishedRanges: ['10.1.0.96/28'], published, services }

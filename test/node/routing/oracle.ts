@@ -18,7 +18,7 @@ export interface Table extends Pick<SnapshotTable, 'localLimit' | 'stateless'> {
   isRemote?: boolean | undefined
   ring: ArrayLike<number>
   fixed?: ArrayLike<number> | undefined
-  fallback: ArrayLike<number>
+  hashTable: ArrayLike<number>
   refusing: ArrayLike<number>
 }
 
@@ -78,12 +78,12 @@ export function fullRouting(
         const settings = {
           ...policySettings(policy, config.load),
           name: service.policy ?? policy.name,
-          hasSmallFallback: backends !== undefined || service.nodes !== undefined,
+          hasSmallHashTable: backends !== undefined || service.nodes !== undefined,
         }
         const view = { members, isRemote, hasAffinity: service.affinity && true } as PolicyView
-        const { ring, fallback, fixed, ...options } = servicePolicy(view, settings, 0)
+        const { ring, hashTable, fixed, ...options } = servicePolicy(view, settings, 0)
         const refusing = members.filter(({ id, health: one }) => one === 'refused' || restrictions?.get(id)?.isRefusing)
-        return { ...options, isRemote, ring, fallback, fixed, refusing: refusing.map(({ index }) => index) }
+        return { ...options, isRemote, ring, hashTable, fixed, refusing: refusing.map(({ index }) => index) }
       }
       return { protocol: service.protocol, port: service.port, address, table }
     })

@@ -262,7 +262,7 @@ function writtenTable({ shared, cells }: MemoryDatapath, index: number) {
     localLimit: limit === at.NO_LIMIT ? Infinity : limit,
     ring: list(at.TABLE.ring),
     fixed: list(at.TABLE.fixed),
-    fallback: list(at.TABLE.maglev),
+    hashTable: list(at.TABLE.maglev),
     refusing: Array.from({ length: 128 }, (_, member) => member).filter(isRefusing),
   } as unknown as Table
 }
@@ -282,10 +282,10 @@ function comparable({
   isRemote = false,
   ring,
   fixed,
-  fallback,
+  hashTable,
   refusing,
 }: Table) {
-  const lists = { ring: slotsOf(ring), fixed: slotsOf(fixed), fallback: slotsOf(fallback) }
+  const lists = { ring: slotsOf(ring), fixed: slotsOf(fixed), hashTable: slotsOf(hashTable) }
   return { localLimit, stateless, affinity, isRemote, ...lists, refusing: slotsOf(refusing).toSorted() }
 }
 

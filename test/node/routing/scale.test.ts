@@ -32,7 +32,7 @@ describe.each(['Local', 'Cluster', 'file'] as const)('with services of kind %s',
     expect(control.published.snapshot!.services).toHaveLength(SIZE.services)
     expect(tables()).toHaveLength(source === 'Cluster' ? 1 : SIZE.services)
     expect(datapath.puntedServices).toBe(0)
-    expect(tables().filter(({ fallback }) => fallback.length === MAGLEV_SLOTS)).toEqual([])
+    expect(tables().filter(({ hashTable }) => hashTable.length === MAGLEV_SLOTS)).toEqual([])
   })
 
   it.each([
@@ -46,7 +46,7 @@ describe.each(['Local', 'Cluster', 'file'] as const)('with services of kind %s',
     // With the policy `above-average`, 16 more tables have their turn to follow the loads.
     expect(runs).toBeGreaterThanOrEqual(affected)
     expect(runs).toBeLessThanOrEqual(affected + (source === 'file' ? 16 : 0))
-    expect(tables().filter(({ ring, fallback }) => ring.includes(index) || fallback.includes(index))).toEqual([])
+    expect(tables().filter(({ ring, hashTable }) => ring.includes(index) || hashTable.includes(index))).toEqual([])
     expect(datapath.puntedServices).toBe(0)
   })
 

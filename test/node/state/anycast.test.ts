@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { AnycastRoutes } from '../../../node/state/anycast.ts'
-import { floatingVips, publishedView, sharedAddresses } from '../../../node/state/claims.ts'
+import { floatingVips, vipView, sharedAddresses } from '../../../node/state/claims.ts'
 import { parseIpBlock } from '../../../node/base/config/ip.ts'
 import { memberOf } from '../members.ts'
 import { clusterStateOf, factsOf, found } from '../cluster-states.ts'
@@ -11,7 +11,7 @@ const A = '203.0.113.10'
 const RANGES = [parseIpBlock('203.0.113.0/24')!]
 const routes = (announced: boolean): Partial<MemberRecord> => ({ homes: [A], anycast: [{ address: A, announced }] })
 const self = memberOf('h1', routes(true), { self: true })
-const view = (...members: Member[]) => publishedView(members, RANGES, new Set())
+const view = (...members: Member[]) => vipView(members, RANGES, new Set())
 
 describe('an anycast address', () => {
   it('is never claimed, and stays with the peers when this node stops', () => {

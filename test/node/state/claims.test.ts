@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import { ClaimIndex, commonSegment, memberEndpoint, publishedView, successors } from '../../../node/state/claims.ts'
+import { ClaimIndex, commonSegment, memberEndpoint, vipView, successors } from '../../../node/state/claims.ts'
 import { segmentOf } from '../../../node/state/vip-segments.ts'
 import { parseIpBlock } from '../../../node/base/config/ip.ts'
 import { parseBlock } from '../../../node/base/config/ipv4.ts'
@@ -16,7 +16,7 @@ function claims(name: string, epoch: number, status: 'alive' | 'suspect' | 'dead
 
 describe('service addresses', () => {
   it('include the configured addresses of all nodes, even dead or departed ones, and the VIPs that live nodes announce', () => {
-    const view = publishedView(
+    const view = vipView(
       [
         memberOf('h1', { homes: ['10.1.0.102', P] }),
         memberOf('h2', { homes: ['10.1.0.103'] }, { status: 'dead' }),
@@ -35,7 +35,7 @@ describe('service addresses', () => {
   it('cover both families, IPv4 first', () => {
     const ranges = [...RANGES, parseIpBlock('2001:db8::/64')!]
     const homes = ['2001:db8::10', '2001:db8::9', P, '2001:db8:1::1']
-    const view = publishedView([memberOf('h1', { homes })], ranges, new Set())
+    const view = vipView([memberOf('h1', { homes })], ranges, new Set())
     expect(view.addresses.map(({ address }) => address)).toEqual([P, '2001:db8::9', '2001:db8::10'])
     expect(view.refused).toEqual([
       'h1 publishes 2001:db8:1::1, which is outside publishedRanges: the address is rejected',
@@ -44,7 +44,7 @@ describe('service addresses', () => {
 
   it('exclude an address with a hash collision', () => {
     const homes = ['2001:db8::266:0:0:d', '2001:db8::3:0:0:15']
-    const view = publishedView([memberOf('h1', { homes })], [parseIpBlock('2001:db8::/64')!], new Set())
+    const view = vipView([memberOf('h1', { homes })], [parseIpBlock('2001:db8::/64')!], new Set())
     expect(view.addresses.map(({ address }) => address)).toEqual(['2001:db8::3:0:0:15'])
     expect(view.refused).toEqual([
       'h1 publishes 2001:db8::266:0:0:d, whose hash collides with that of 2001:db8::3:0:0:15: the address is rejected; use a different one',
@@ -57,13 +57,13 @@ describe('service addresses', () => {
       memberOf('h1', { homes: [inForce], accepts: [inForce] }, { self: true }),
       memberOf('h2', { homes: [other] }),
     ]
-    const view = publishedView(members, [parseIpBlock('2001:db8::/64')!], new Set())
+    const view = vipView(members, [parseIpBlock('2001:db8::/64')!], new Set())
     expect(view.addresses.map(({ address }) => address)).toEqual([inForce])
   })
 
   it('list both preferred owners of a VIP', () => {
-    const view = publishedView([memberOf('h1', { homes: [P] }), memberOf('h2', { homes: [P] })], RANGES, new Set())
-    expect(view.addresses[0]!.homes.map(({ record }) => record.name)).toEqual(['h1', 'h2'])
+    const view = vipView([memberOf('h1', { homes: [P] }), memberOf('h2', { homes: [P] })], RANGES, new Set())
+    expect(view.addresses[0]!.preferredOwners.map(({ record }) => record.name)).toEqual(['h1', 'h2'])
   })
 
   describe('are limited to 1,024', () => {
@@ -74,11 +74,12 @@ describe('service addresses', () => {
 
     it('shared fairly, regardless of address values and node order', () => {
       const modest = memberOf('h6', { homes: homes(200, 30) })
-      const view = publishedView([...members, modest], ranges, new Set())
-      const of = (name: string) => view.addresses.filter(({ homes: [home] }) => home!.record.name === name).length
+      const view = vipView([...members, modest], ranges, new Set())
+      const of = (name: string) =>
+        view.addresses.filter(({ preferredOwners: [preferredOwner] }) => preferredOwner!.record.name === name).length
       expect(view.addresses).toHaveLength(1_024)
       expect(['h1', 'h2', 'h3', 'h4', 'h5', 'h6'].map(of)).toEqual([199, 199, 199, 199, 198, 30])
-      const reversed = publishedView([modest, ...members.toReversed()], ranges, new Set())
+      const reversed = vipView([modest, ...members.toReversed()], ranges, new Set())
       expect(reversed.addresses).toEqual(view.addresses)
       expect(view.refused).toHaveLength(5)
       expect(view.refused).toContain(
@@ -90,9 +91,9 @@ describe('service addresses', () => {
     it('with the configured addresses of a node ahead of those that it only announces', () => {
       const announces = homes(0, 256).map((address) => ({ address, epoch: 1 }))
       const maliciousNode = memberOf('h7', { homes: homes(100, 200), announces })
-      const view = publishedView([...members.slice(0, 4), maliciousNode], ranges, new Set())
+      const view = vipView([...members.slice(0, 4), maliciousNode], ranges, new Set())
       // The 1,024 places are 200 rounds of 5 members, and 24 for the next addresses.
-      expect(view.addresses.filter(({ homes: { length } }) => length === 0)).toHaveLength(5)
+      expect(view.addresses.filter(({ preferredOwners: { length } }) => length === 0)).toHaveLength(5)
     })
   })
 
@@ -103,7 +104,7 @@ describe('service addresses', () => {
     ['an invalid address', 'x', /which is not a valid IP address/],
   ]
   it.each(refusals)('reject %s', (_name, address, why) => {
-    const view = publishedView(
+    const view = vipView(
       [memberOf('h1', { homes: [address] }), memberOf('h2', { gossipAddress: '10.1.0.98' })],
       RANGES,
       new Set(['10.1.0.99']),
@@ -115,7 +116,7 @@ describe('service addresses', () => {
 })
 
 describe('a node that advertises a VIP as its own address', () => {
-  const home = memberOf('h1', { homes: [P], announces: [{ address: P, epoch: 1 }] })
+  const preferredOwner = memberOf('h1', { homes: [P], announces: [{ address: P, epoch: 1 }] })
   const attachments = [{ segment: 'lan-a', address: P, mac: '02:00:00:00:00:09', mtu: 1_500 }]
   const rows: [name: string, claimant: Member, isRefused: boolean][] = [
     ['as an interface address', memberOf('h2', { attachments }), false],
@@ -131,16 +132,16 @@ describe('a node that advertises a VIP as its own address', () => {
     ['and is this node, which knows its interfaces', memberOf('h2', { attachments }, { self: true }), true],
   ]
   it.each(rows)('%s', (_name, claimant, isRefused) => {
-    const view = publishedView([home, claimant], RANGES, new Set())
+    const view = vipView([preferredOwner, claimant], RANGES, new Set())
     expect([view.addresses.length, view.refused.length]).toEqual(isRefused ? [0, 1] : [1, 0])
   })
 })
 
 describe('an unverified peer that advertises a VIP as its node IP', () => {
-  const home = memberOf('h1', { homes: [P] })
+  const preferredOwner = memberOf('h1', { homes: [P] })
   const outsider = memberOf('h2', { gossipAddress: P })
   const view = (accepts: string[], absent: string[] = []) =>
-    publishedView([home, outsider, memberOf('h3', { accepts }, { self: true })], RANGES, new Set(), new Set(absent))
+    vipView([preferredOwner, outsider, memberOf('h3', { accepts }, { self: true })], RANGES, new Set(), new Set(absent))
 
   it('is trusted if the VIP is new, and is scheduled for verification', () => {
     expect(view([])).toMatchObject({ addresses: [], unmet: [outsider] })
@@ -178,17 +179,17 @@ describe('the segment of a VIP', () => {
 })
 
 describe('the failover candidates', () => {
-  const home = memberOf('h1', { homes: [P], accepts: [P] })
-  const published = { address: P, homes: [home] }
+  const preferredOwner = memberOf('h1', { homes: [P], accepts: [P] })
+  const vip = { address: P, preferredOwners: [preferredOwner] }
   const line = (...members: Member[]): string =>
-    successors(published, new Set(['lan-a']), members, byId)
+    successors(vip, new Set(['lan-a']), members, byId)
       .map(({ record }) => record.name)
       .join(' ')
   const other = (name: string, record: Partial<MemberRecord> = {}, status: Member['status'] = 'alive') =>
     memberOf(name, { accepts: [P], ...record }, { status })
 
   it('are the preferred owners, then the other nodes by rendezvous hash', () => {
-    expect(line(other('h2'), home, other('h4'), other('h3'))).toBe('h1 h4 h3 h2')
+    expect(line(other('h2'), preferredOwner, other('h4'), other('h3'))).toBe('h1 h4 h3 h2')
   })
   it.each<[string, Partial<MemberRecord>, Member['status']]>([
     ['a draining node', { draining: true }, 'alive'],
@@ -198,12 +199,12 @@ describe('the failover candidates', () => {
     ['a dead node', {}, 'dead'],
     ['a node that has left', {}, 'left'],
   ])('exclude %s', (_name, record, status) => {
-    expect(line(home, other('h3', record, status), other('h2'))).toBe('h1 h2')
+    expect(line(preferredOwner, other('h3', record, status), other('h2'))).toBe('h1 h2')
   })
   it('include draining nodes last if the VIP has no owner', () => {
     const draining = memberOf('h1', { homes: [P], accepts: [P], draining: true })
     const members = [draining, other('h2'), other('h4', { draining: true }), other('h3')]
-    const names = successors({ address: P, homes: [draining] }, new Set(['lan-a']), members, byId, true)
+    const names = successors({ address: P, preferredOwners: [draining] }, new Set(['lan-a']), members, byId, true)
     expect(names.map(({ record }) => record.name)).toEqual(['h3', 'h2', 'h1', 'h4'])
   })
   it('include unhealthy nodes, which announce the VIP and redirect all flows', () => {

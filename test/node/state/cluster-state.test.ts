@@ -57,12 +57,12 @@ describe('the cluster state', () => {
   it('shares the Maglev table with the packet thread instead of copying it', () => {
     const { tables } = new Cluster().snapshot()
     const received = structuredClone(tables)
-    const { fallback } = tables[0]!
-    const [first] = fallback
+    const { hashTable } = tables[0]!
+    const [first] = hashTable
     // Other tests get the same table from the cache.
-    onTestFinished(() => void (fallback[0] = first!))
-    fallback[0] = 999
-    expect(received[0]!.fallback[0]).toBe(999)
+    onTestFinished(() => void (hashTable[0] = first!))
+    hashTable[0] = 999
+    expect(received[0]!.hashTable[0]).toBe(999)
   })
 
   it('chooses mac on a shared segment and ipip between segments', () => {

@@ -81,7 +81,7 @@ describe('paths between two hosts', () => {
   it('`dpr status` explains why there is no path', () => {
     const known = {
       member: memberOf('h2', alone),
-      ways: allowedPathsTo(undefined, termsOf(ipv4), alone),
+      allowedPaths: allowedPathsTo(undefined, termsOf(ipv4), alone),
     } as KnownMember
     const [path] = pathsJson({ known: [known], nowMs: 0 })
     expect(path!.why).toBe('an IPv6-only host needs WireGuard over IPv6 on both nodes')

@@ -384,11 +384,11 @@ describe('a tunnel with an MTU below 1,280 bytes', () => {
   const IPV6 = '2001:db8::101'
   function look(paths: DatapathPaths): ReturnType<Cluster['look']> {
     const cluster = new Cluster()
-    const published = [P, IPV6]
+    const vips = [P, IPV6]
     const [self, peer] = cluster.members as [Member, Member]
-    const record = { ...self.record, homes: published, accepts: published, routesIpv6: true }
+    const record = { ...self.record, homes: vips, accepts: vips, routesIpv6: true }
     cluster.members = [{ ...self, record }, peer]
-    cluster.become({}, { accepts: published, routesIpv6: true })
+    cluster.become({}, { accepts: vips, routesIpv6: true })
     cluster.paths = paths
     return cluster.look()
   }

@@ -31,8 +31,8 @@ function offered(
   { isAnycast, mtus = [JUMBO], ...changes }: Partial<Config> & { isAnycast?: true; mtus?: number[] } = {},
 ): (number | undefined)[] {
   const members = [memberOf('h1', { attachments: on(LAN, Math.min(...mtus)) }, { self: true }), ...others]
-  const homes = members.filter(({ record }) => record.name === 'h2')
-  const addresses = [P, P6].map((address) => ({ address, homes, ...(isAnycast && { isAnycast }), ...NOBODY }))
+  const preferredOwners = members.filter(({ record }) => record.name === 'h2')
+  const addresses = [P, P6].map((address) => ({ address, preferredOwners, ...(isAnycast && { isAnycast }), ...NOBODY }))
   const view = { addresses, mtus: segmentMtus(members) }
   const { clamps } = hostPlan(view, mtus.map(own), { ...PLAIN, ...changes }, NO_SERVICES)
   return [P, P6].map((address) => clamps.find((clamp) => clamp.address === address)?.mss)
@@ -75,14 +75,14 @@ describe('the MSS of a host with an MTU of 9,000 bytes', () => {
     ['all', [1_360, 1_340]],
     ['none', [1_440, 1_420]],
   ] as const)('in node-IP mode fits the internet MTU regardless of the NICs: encryption %s', (encryption, mss) => {
-    const homes = [memberOf('h2', { attachments: on(LAN, 9_001) })]
+    const preferredOwners = [memberOf('h2', { attachments: on(LAN, 9_001) })]
     const [inner, inner6] = ['240.0.0.2', aliasAddressOf('2001:db8::2')]
     const view = {
       addresses: [
-        { address: inner, own: '192.0.2.2', homes, ...NOBODY },
-        { address: inner6, own: '2001:db8::2', homes, ...NOBODY },
+        { address: inner, own: '192.0.2.2', preferredOwners, ...NOBODY },
+        { address: inner6, own: '2001:db8::2', preferredOwners, ...NOBODY },
       ],
-      mtus: segmentMtus(homes),
+      mtus: segmentMtus(preferredOwners),
     }
     const clampsOf = (addresses: typeof view.addresses, kept: string[]) =>
       hostPlan({ ...view, addresses }, [own(9_001)], { ...PLAIN, encryption }, NO_SERVICES, undefined, kept).clamps

@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { VipOwners, type VipOwnerSources } from '../../../node/state/vip-owners.ts'
-import { publishedView } from '../../../node/state/claims.ts'
+import { vipView } from '../../../node/state/claims.ts'
 import { memberOf } from '../members.ts'
 import { RANGES } from '../cluster-states.ts'
 
@@ -17,9 +17,9 @@ function claims(name: string, epoch: number, status: 'alive' | 'suspect' | 'dead
 function watch() {
   const vipOwners = new VipOwners(byId)
   return (members: Member[], nowMs = 0, rest: Partial<VipOwnerSources> = {}) => {
-    const { addresses: published } = publishedView(members, RANGES, new Set())
+    const { addresses: vips } = vipView(members, RANGES, new Set())
     const sources = {
-      published,
+      vips,
       members,
       reasons: new Map<string, string>(),
       ignoredClaims: new Map<string, Set<string>>(),
@@ -33,10 +33,10 @@ function watch() {
 }
 
 describe('the owner of a VIP is', () => {
-  const home = memberOf('h9', { homes: [P] })
+  const preferredOwner = memberOf('h9', { homes: [P] })
   const rows: [name: string, members: Member[], announcer: string | undefined][] = [
-    ['no node, if there is no claim', [home], undefined],
-    ['the only claimant', [claims('h1', 1), home], 'h1'],
+    ['no node, if there is no claim', [preferredOwner], undefined],
+    ['the only claimant', [claims('h1', 1), preferredOwner], 'h1'],
     ['the claimant with the highest epoch', [claims('h1', 1), claims('h2', 2)], 'h2'],
     ['this node, by the same rules', [claims('h1', 2, 'alive', true), claims('h2', 1)], 'h1'],
     ['a peer whose claim outranks the local claim', [claims('h1', 2, 'alive', true), claims('h2', 3)], 'h2'],
@@ -47,7 +47,7 @@ describe('the owner of a VIP is', () => {
     ],
     ['a suspect claimant', [claims('h1', 2, 'suspect'), claims('h2', 1)], 'h1'],
     ['never a dead node', [claims('h1', 9, 'dead'), claims('h2', 1)], 'h2'],
-    ['never a node that has left', [claims('h1', 9, 'left'), home], undefined],
+    ['never a node that has left', [claims('h1', 9, 'left'), preferredOwner], undefined],
   ]
   it.each(rows)('%s', (_name, members, vipOwner) => {
     expect(watch()(members).names).toEqual(vipOwner === undefined ? [] : [vipOwner])

@@ -1,7 +1,7 @@
 /** The failover candidates of a VIP whose subnet the preferred owner lacks. */
 import { expect, it } from 'vitest'
 import { parseIpBlock } from '../../../node/base/config/ip.ts'
-import { publishedView, segmentsFor, successors } from '../../../node/state/claims.ts'
+import { vipView, segmentsFor, successors } from '../../../node/state/claims.ts'
 import { memberOf } from '../members.ts'
 
 const nic = (net: number, host: number) => ({
@@ -23,7 +23,7 @@ it.each([
     memberOf('h1', { attachments: ours, homes: ['10.2.0.101'], accepts: ['10.2.0.101'] }, { self: true }),
     memberOf('h2', { attachments: theirs, accepts: ['10.2.0.101'] }, { metAt }),
   ]
-  const vip = publishedView(members, [parseIpBlock('10.2.0.96/28')!], new Set()).addresses[0]!
+  const vip = vipView(members, [parseIpBlock('10.2.0.96/28')!], new Set()).addresses[0]!
   const segments = segmentsFor(vip, undefined)
   const names = successors(vip, segments, members, () => 0).map(({ record }) => record.name)
   expect(`${[...segments].join()}: ${names.join(' ')}`).toBe(expected)

@@ -23,7 +23,7 @@ export interface Expected {
   localLimit: number
   /** Part of the redirected flows by member index; sums to one, or nobody is in it. */
   shares: Map<number, number>
-  /** The exact Maglev table of stateless policies and of every fallback. */
+  /** The exact Maglev table of every policy. */
   table: number[]
 }
 

@@ -19,7 +19,7 @@ for (const { name, run } of checksOn(process.argv[2] as Kernel, list)) {
     failure = inspect(error, { depth: 6 })
     console.error(failure)
   }
-  const log = machine.news()
+  const log = machine.newLogs()
   const finding: Finding = { name, failure, log: failure === null ? '' : log, ms: performance.now() - start }
   process.stdout.write(`${JSON.stringify(finding)}\n`)
 }

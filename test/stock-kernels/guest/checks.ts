@@ -46,8 +46,8 @@ export class Machine {
   }
 
   /** Lines that were logged since the last call. */
-  news(): string {
-    return this.#stage?.news() ?? ''
+  newLogs(): string {
+    return this.#stage?.newLogs() ?? ''
   }
 }
 
@@ -154,23 +154,23 @@ async function started(machine: Machine): Promise<Stage> {
 /** Makes a transfer each way through the engine of `home`, which must have sent it by `mode`. */
 export async function exchange(
   stage: Stage,
-  home: string,
+  entryNode: string,
   host: string,
   mode: 'mac' | 'ipip' | 'nat',
   kind?: AddressKind,
   bytes = EXCHANGED_BYTES,
 ): Promise<void> {
-  const before = await stage.lab.status(home)
+  const before = await stage.lab.status(entryNode)
   // NAT mode has no request meter.
   const isMetered = mode !== 'nat'
   const responses = async () => (isMetered ? (await stage.lab.status(host)).requests!.services[0]!.responses : 0)
-  const connection = await stage.connection(home, host, kind)
+  const connection = await stage.connection(entryNode, host, kind)
   const responsesBefore = await responses()
   await connection.exchange(bytes)
   connection.close()
   // Packets that the kernel counts show in the status a little later.
   const after = await untilPasses(async () => {
-    const { packets, drops } = await stage.lab.status(home)
+    const { packets, drops } = await stage.lab.status(entryNode)
     assert.ok(packets[mode] > before.packets[mode], `none of ${JSON.stringify(packets)} went by ${mode}`)
     if (isMetered) assert.ok((await responses()) > responsesBefore, `the request meter of ${host} has seen no response`)
     return drops
@@ -187,7 +187,7 @@ async function keptThrough(stage: Stage, change: () => Promise<void>): Promise<v
     ['h2', 'h1'],
     ['h3', 'h1'],
   ] as const
-  const connections = await Promise.all(ways.map(([home, host]) => stage.connection(home, host)))
+  const connections = await Promise.all(ways.map(([entryNode, host]) => stage.connection(entryNode, host)))
   const kept = new Kept(connections)
   await change()
   await kept.end()

@@ -49,8 +49,8 @@ export function cablesOf(wiring: Wiring): Cable[] {
 
 /** Returns the first NIC with a MAC address that is not in use yet. */
 function deviceWith(mac: string): string {
-  const cards = readdirSync('/sys/class/net').filter((name) => name.startsWith('card'))
-  return cards
+  const nics = readdirSync('/sys/class/net').filter((name) => name.startsWith('card'))
+  return nics
     .toSorted((a, b) => Number(a.slice('card'.length)) - Number(b.slice('card'.length)))
     .find((name) => readFileSync(`/sys/class/net/${name}/address`, 'utf8').trim() === mac)!
 }

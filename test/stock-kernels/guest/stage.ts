@@ -150,10 +150,10 @@ export class Stage {
   }
 
   /** Opens a connection to an address of `home` that `host` serves; a daemon that has just started may need a moment for it. */
-  connection(home: string, host: string, kind: AddressKind = 'published'): Promise<Connection> {
-    const { address: own, published6 } = this.lab.host(home)
-    const published = this.#vips.get(home)!
-    const address = { own, own6: nodeIpv6Of(home), published: published[0]!, published6: published6[0]! }[kind]
+  connection(entryNode: string, host: string, kind: AddressKind = 'published'): Promise<Connection> {
+    const { address: own, published6 } = this.lab.host(entryNode)
+    const published = this.#vips.get(entryNode)!
+    const address = { own, own6: nodeIpv6Of(entryNode), published: published[0]!, published6: published6[0]! }[kind]
     return untilPasses(async () => {
       const connection = await Connection.open(address)
       if (connection.host === host) return connection
@@ -163,12 +163,12 @@ export class Stage {
   }
 
   /** Lines that the daemons have logged since the last call. */
-  news(): string {
+  newLogs(): string {
     const parts = this.lab.hosts.map(({ name }) => {
       const text = readOr(this.lab.paths(name).daemonLog)
-      const news = text.slice(this.#shown.get(name) ?? 0)
+      const newLogs = text.slice(this.#shown.get(name) ?? 0)
       this.#shown.set(name, text.length)
-      return news === '' ? '' : `── log of ${name}\n${news}`
+      return newLogs === '' ? '' : `── log of ${name}\n${newLogs}`
     })
     return parts.join('')
   }

@@ -55,7 +55,7 @@ export class Connection {
   readonly #chunks: Buffer[] = []
   #bytes = 0
   #failure: Error | undefined
-  #onNews: () => void = () => undefined
+  #onUpdate: () => void = () => undefined
   /** Name of the host that serves the connection. */
   host = ''
 
@@ -64,7 +64,7 @@ export class Connection {
     this.#socket.on('data', (chunk: Buffer) => {
       this.#chunks.push(chunk)
       this.#bytes += chunk.length
-      this.#onNews()
+      this.#onUpdate()
     })
     this.#socket.on('error', (error) => this.#end(error))
     this.#socket.on('close', () => this.#end(new Error('closed by the server')))
@@ -78,7 +78,7 @@ export class Connection {
 
   #end(error: Error): void {
     this.#failure ??= error
-    this.#onNews()
+    this.#onUpdate()
   }
 
   async #read(bytes: number): Promise<Buffer> {
@@ -87,10 +87,10 @@ export class Connection {
       if (this.#failure !== undefined) throw this.#failure
       const left = deadline - performance.now()
       if (left <= 0) throw new Error(`${this.#bytes} of ${bytes} bytes came back within ${PATIENCE_MS} ms`)
-      const news = Promise.withResolvers<void>()
-      this.#onNews = news.resolve
-      const timer = setTimeout(news.resolve, left)
-      await news.promise
+      const update = Promise.withResolvers<void>()
+      this.#onUpdate = update.resolve
+      const timer = setTimeout(update.resolve, left)
+      await update.promise
       clearTimeout(timer)
     }
     const all = Buffer.concat(this.#chunks.splice(0))

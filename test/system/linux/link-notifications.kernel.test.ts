@@ -30,9 +30,9 @@ it.each([
     false,
   ],
   ['nothing happens', 'true', false],
-])('%s', (_name, command, isNews) => {
+])('%s', (_name, command, isChange) => {
   run(command)
-  expect(table.changed()).toBe(isNews)
+  expect(table.changed()).toBe(isChange)
   expect(table.changed()).toBe(false)
 })
 

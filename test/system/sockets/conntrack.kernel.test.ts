@@ -162,10 +162,10 @@ it('a port probe finds open ports without the server noticing', async () => {
     `table ip names { chain pre { type nat hook prerouting priority -100; udp dport 53 dnat to ${CONTAINER}; }; }\n`,
   )
   const known = [...accepted.keys()]
-  const doors = ['tcp/80', 'tcp/81', 'tcp/8081', 'tcp/82', 'udp/53', 'udp/54']
+  const services = ['tcp/80', 'tcp/81', 'tcp/8081', 'tcp/82', 'udp/53', 'udp/54']
   const found = await Promise.all(
-    doors.map((door) => {
-      const [protocol, port] = door.split('/')
+    services.map((service) => {
+      const [protocol, port] = service.split('/')
       return outside.portProbe({ protocol: protocol as 'tcp' | 'udp', address: P, port: Number(port) })
     }),
   )

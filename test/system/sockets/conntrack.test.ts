@@ -38,8 +38,8 @@ function tuple(
 
 interface Entry {
   client?: string
-  published?: string
-  publishedPort?: number
+  vip?: string
+  servicePort?: number
   server?: string
   serverPort?: number
   protocol?: number
@@ -52,8 +52,8 @@ interface Entry {
 
 function entry({
   client = '10.9.0.9',
-  published = P,
-  publishedPort = 80,
+  vip = P,
+  servicePort = 80,
   server = CONTAINER,
   serverPort = 8_080,
   protocol = 6,
@@ -75,7 +75,7 @@ function entry({
     0,
     0,
     0,
-    ...tuple(1, client, 40_000, published, publishedPort, protocol),
+    ...tuple(1, client, 40_000, vip, servicePort, protocol),
     ...tuple(2, server, serverPort, client, 40_000, protocol),
     ...attribute(
       3,
@@ -124,8 +124,8 @@ describe('a connection', () => {
     { name: 'that was reset', entry: { state: 8 }, texts: [] },
     { name: 'created by a mid-stream packet', entry: { status: CONFIRMED }, texts: [] },
     { name: 'that is being deleted', entry: { status: ASSURED | DYING }, texts: [] },
-    { name: 'to a port that is not a service', entry: { publishedPort: 81 }, texts: [] },
-    { name: 'to an address that is not a VIP', entry: { published: '10.1.0.1' }, texts: [] },
+    { name: 'to a port that is not a service', entry: { servicePort: 81 }, texts: [] },
+    { name: 'to an address that is not a VIP', entry: { vip: '10.1.0.1' }, texts: [] },
     { name: 'of UDP', entry: { protocol: 17 }, texts: [] },
     { name: 'of a non-IP address family', entry: { family: 7 }, texts: [] },
   ]
@@ -138,13 +138,13 @@ describe('a connection', () => {
   })
 
   it('over IPv6 is listed by address number, and its server is assumed to exist', () => {
-    const ipv6 = { family: 10, client: '2001:db8::9', published: P6, server: 'fd00::2' }
+    const ipv6 = { family: 10, client: '2001:db8::9', vip: P6, server: 'fd00::2' }
     const scope = new SocketScope([ipNumber(P6)], [80])
     const list = new SocketList(scope, 1)
     const message = Uint8Array.from(entry(ipv6))
     expect(takeConnections(list, () => true)(CT_NEW, message, 0, message.length)).toBe(true)
-    const { client, published } = list.finish()
-    expect([client[0], published[0]]).toEqual([ipNumber('2001:db8::9'), ipNumber(P6)])
+    const { client, vip } = list.finish()
+    expect([client[0], vip[0]]).toEqual([ipNumber('2001:db8::9'), ipNumber(P6)])
   })
 
   it('does not affect the next entry', () => {

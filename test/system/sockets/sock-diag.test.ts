@@ -284,9 +284,9 @@ describe('the filter', () => {
     const program = scopeFilter(scope)
     expect([own, P + 2, P + 3].map((address) => runsThrough(program, address, 80))).toEqual([true, true, false])
     const list = new SocketList(scope, 1)
-    for (const published of [P, own, P + 3]) list.add(parseIpv4('10.9.0.9'), 40_000, published, 80, 1)
+    for (const vip of [P, own, P + 3]) list.add(parseIpv4('10.9.0.9'), 40_000, vip, 80, 1)
     const found = list.finish()
-    expect([...found.published]).toEqual([P, P + 2])
+    expect([...found.vip]).toEqual([P, P + 2])
     expect([...found.addresses], 'of whose flows it speaks').toEqual([P, P + 2])
   })
 

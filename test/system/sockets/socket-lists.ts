@@ -30,11 +30,11 @@ function numberOf(address: string): number {
   return familyInUse() === 4 ? parseIpv4(address) : ipv6Number(ipv6Of(address), 0)
 }
 
-/** Sockets on one published address, port 80. */
-export function socketsOn(published: string, specs: readonly SocketSpec[], takenMs: number): LocalSockets {
-  const list = new SocketList(new SocketScope([numberOf(published)], [80]), takenMs)
+/** Sockets on one VIP, port 80. */
+export function socketsOn(vip: string, specs: readonly SocketSpec[], takenMs: number): LocalSockets {
+  const list = new SocketList(new SocketScope([numberOf(vip)], [80]), takenMs)
   for (const { client = '10.9.0.9', port, state = 'established' } of specs) {
-    list.add(numberOf(client), port, numberOf(published), 80, SOCKET_STATES[state])
+    list.add(numberOf(client), port, numberOf(vip), 80, SOCKET_STATES[state])
   }
   return list.finish()
 }
@@ -56,9 +56,9 @@ export function socketsWithCheck(source: string): LocalSockets {
 }
 
 /** Sockets as text, "10.9.0.9:40000 10.1.0.101:80 1": the last number is the kernel's state. */
-export function socketTexts({ client, published, ports, state }: LocalSockets): string[] {
+export function socketTexts({ client, vip, ports, state }: LocalSockets): string[] {
   return Array.from(client, (address, i) => {
-    const ends = [`${formatIpv4(address)}:${ports[i]! >>> 16}`, `${formatIpv4(published[i]!)}:${ports[i]! & 0xffff}`]
+    const ends = [`${formatIpv4(address)}:${ports[i]! >>> 16}`, `${formatIpv4(vip[i]!)}:${ports[i]! & 0xffff}`]
     return [...ends, state[i]].join(' ')
   })
 }

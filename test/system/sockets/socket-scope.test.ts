@@ -7,8 +7,8 @@ it('a socket list leaves out a port at the addresses where it is not a service p
   const scope = new SocketScope([VIP, ALIAS], [22, 80], new Map([[NODE_IP, ALIAS]]), undefined, isService)
   const list = new SocketList(scope.with({ addresses: [], onWire: () => undefined }), 0)
   for (const address of [VIP, NODE_IP]) for (const port of [22, 80, 81]) list.add(9, 0, address, port, TCP_ESTABLISHED)
-  const { published, ports } = list.finish()
-  expect([...published].map((address, i) => `${address}:${ports[i]}`)).toEqual(['1:22', '1:80', '3:80'])
+  const { vip, ports } = list.finish()
+  expect([...vip].map((address, i) => `${address}:${ports[i]}`)).toEqual(['1:22', '1:80', '3:80'])
 })
 
 it("a socket list leaves out a health check's kept connection, but no other local client", () => {

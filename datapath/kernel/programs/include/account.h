@@ -72,8 +72,8 @@ inline_always __s32 active_local_flows(const struct table *table, __u32 at)
 	}
 	if (half_open < 0)
 		half_open = 0;
-	if (half_open > (__s32)table->opening_max)
-		half_open = table->opening_max;
+	if (half_open > (__s32)table->half_open_max)
+		half_open = table->half_open_max;
 	return shared.active + shared.correction + half_open + asked;
 }
 

@@ -184,8 +184,8 @@ inline_always __u32 client_slot(const struct table *table, const struct flow_key
 
 inline_always __u32 maglev_hash(const struct flow_key *key)
 {
-	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->published) << 32;
-	__u32 ports = (__u32)bpf_ntohs(key->client_port) << 16 | bpf_ntohs(key->published_port);
+	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->vip) << 32;
+	__u32 ports = (__u32)bpf_ntohs(key->client_port) << 16 | bpf_ntohs(key->service_port);
 
 	return sip_hash(addresses, ports | (__u64)key->protocol << 32);
 }

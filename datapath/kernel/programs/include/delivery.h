@@ -250,7 +250,7 @@ inline_always int translate_service(struct __sk_buff *skb, enum access access, s
 		next_stage(packet);
 	}
 	is_needed = needs_translation(d, packet, came);
-	if (!is_needed && !(gate && (target || may_translate(gate) || is_target_port(d, packet->key.published_port))))
+	if (!is_needed && !(gate && (target || may_translate(gate) || is_target_port(d, packet->key.service_port))))
 		return 0;
 	return translate(skb, access, d, packet,
 			 !is_needed || route_at(d, packet->service.slot, packet->is_ipv6, came & CAME_TUNNELLED)->keeps_alias, target);

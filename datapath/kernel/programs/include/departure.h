@@ -32,7 +32,7 @@ inline_always int depart_error(struct __sk_buff *skb, struct delivery *d, struct
 		return 0;
 	error->alias = entry->flags & NAT_ALIAS ? entry->destination : 0;
 	return set_client_port(skb, error, quoted, entry->other_port) != 0 ||
-	       set_server_port(skb, error, quoted, quoted->target, quoted->key.published_port) != 0 ||
+	       set_server_port(skb, error, quoted, quoted->target, quoted->key.service_port) != 0 ||
 	       (error->alias != 0 && (rewrite_server(skb, 1, error->alias) != 0 || rewrite_server(skb, 0, error->alias) != 0));
 }
 
@@ -97,7 +97,7 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 /* Records that a UDP server answers this client. A drain waits only for such sessions (udp-answers.ts). */
 inline_always void note_answer(struct delivery *d, const struct packet *packet)
 {
-	__u32 now = read_clock(d), hash = mix(packet->key.published_port);
+	__u32 now = read_clock(d), hash = mix(packet->key.service_port);
 	__u32 *port = &d->answered_ports[hash % ANSWERED_PORTS];
 	__u32 *client = &d->answered_clients[mix(hash ^ packet->key.client) % ANSWERED_CLIENTS];
 
@@ -140,7 +140,7 @@ inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packe
 	if (packet->fragment == FIRST_FRAGMENT)
 		note_datagram(d, packet, &(struct datagram){ .alias = packet->alias });
 	if (entry && (set_client_port(skb, packet, packet, entry->other_port) != 0 ||
-		      set_server_port(skb, packet, packet, packet->target, packet->key.published_port) != 0))
+		      set_server_port(skb, packet, packet, packet->target, packet->key.service_port) != 0))
 		return 1;
 	return packet->alias != 0 && translate_server(skb, BY_HELPER, d, packet, packet->alias) != 0;
 }

@@ -38,7 +38,7 @@ inline_always int is_other_port(const struct early_exit *state, __u32 protocol, 
 }
 
 /* The bitmap saves two TLB misses in a row. */
-inline_always int is_published(const struct early_exit *state, __be32 number)
+inline_always int is_service_address(const struct early_exit *state, __be32 number)
 {
 	__u32 bit = number * 0x9e3779b1 >> (32 - ADDRESS_BITS);
 	const struct address *address;
@@ -46,7 +46,7 @@ inline_always int is_published(const struct early_exit *state, __be32 number)
 	if (__builtin_expect(!(state->addresses[bit / 8] >> (bit & 7) & 1), 1))
 		return 0;
 	address = find_address(&shared.images[shared.current & 1], number);
-	return address && (address->flags & ADDRESS_PUBLISHED);
+	return address && (address->flags & ADDRESS_VIP);
 }
 
 /* Returns the tc action that leaves a packet alone. It skips the later filters if all of them are DPR's. */
@@ -97,7 +97,7 @@ inline_always int exit_early(struct __sk_buff *skb, enum direction direction)
 		source = ipv6_number(&ip->saddr);
 		destination = ipv6_number(&ip->daddr);
 	}
-	if (is_published(state, source) || (direction == REQUEST && is_published(state, destination)) || !(d = delivery_state()) ||
+	if (is_service_address(state, source) || (direction == REQUEST && is_service_address(state, destination)) || !(d = delivery_state()) ||
 	    is_target_port(d, port))
 		return TO_PIPELINE;
 	if (direction == REPLY && (port == d->probe.service_port || (skb->ingress_ifindex > LOOPBACK_IFINDEX && is_routed_client(skb, destination))))

@@ -65,7 +65,7 @@ inline_always int forward(struct __sk_buff *skb, const struct config *config, st
 	inner = inherited_from(packet, ip);
 	take_hop(packet, ip, 255);
 	if (is_to_node_ip(packet) &&
-	    swap_alias(skb, packet, packet->is_ipv6 ? reserved_word(packet->addresses[SERVER].in6_u.u6_addr32[0]) : packet->key.published) != 0)
+	    swap_alias(skb, packet, packet->is_ipv6 ? reserved_word(packet->addresses[SERVER].in6_u.u6_addr32[0]) : packet->key.vip) != 0)
 		return drop(per_cpu);
 	return encapsulate(skb, IN_PLACE, config, per_cpu, packet, member, inner);
 }

@@ -27,7 +27,7 @@ inline_always int is_shut(struct delivery *d, const struct gate *gate, const str
 /* True for a packet of a target port at the node IP. Its flow may be direct or translated. */
 inline_always int is_at_target(const struct delivery *d, const struct packet *packet)
 {
-	return is_target_port(d, packet->key.published_port) && has_ports(packet) && is_own(d, packet);
+	return is_target_port(d, packet->key.service_port) && has_ports(packet) && is_own(d, packet);
 }
 
 /*
@@ -38,7 +38,7 @@ inline_always void find_target_service(const struct delivery *d, struct packet *
 {
 	const struct translation *entry;
 
-	if (!is_target_port(d, packet->key.published_port) || !has_ports(packet))
+	if (!is_target_port(d, packet->key.service_port) || !has_ports(packet))
 		return;
 	entry = find_main(d, stack_key(packet, packet->key.client_port), protocol_bit(packet));
 	if (!entry || !is_entry_at(d, packet, entry))
@@ -47,7 +47,7 @@ inline_always void find_target_service(const struct delivery *d, struct packet *
 		packet->service.slot = entry->slot;
 	packet->has_service = 1;
 	if (entry->other_service)
-		packet->key.published_port = entry->other_service;
+		packet->key.service_port = entry->other_service;
 }
 
 /*
@@ -69,7 +69,7 @@ verified_once int turn_into_reset(struct __sk_buff *skb)
 		return -1;
 	before = *flags;
 	*flags = (before & 0xff) | (RST | ACK) << 8;
-	tcp->source = packet->key.published_port;
+	tcp->source = packet->key.service_port;
 	tcp->dest = packet->key.client_port;
 	tcp->seq = is_syn(packet) ? 0 : bpf_htonl(packet->acknowledged);
 	if (update_checksum(skb, packet, tcp->ack_seq, bpf_htonl(packet->sequence + is_syn(packet)), 4) != 0)

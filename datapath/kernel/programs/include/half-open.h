@@ -8,9 +8,9 @@
 /* Dietzfelbinger's multiply-shift hash. Without the secret multipliers, an attacker cannot craft collisions. */
 inline_always __u64 flow_hash(const struct flow_key *key)
 {
-	__u32 ports = (__u32)key->client_port << 16 | key->published_port;
+	__u32 ports = (__u32)key->client_port << 16 | key->service_port;
 
-	__u64 hash = key->client * shared.factors[0] + key->published * shared.factors[1] + ports * shared.factors[2];
+	__u64 hash = key->client * shared.factors[0] + key->vip * shared.factors[1] + ports * shared.factors[2];
 
 	return key->protocol == IPPROTO_UDP ? ~hash : hash;
 }

@@ -63,7 +63,7 @@ enum handshake_clients {
 /* A sample flow, in host byte order. */
 struct handshake_sample {
 	__u32 client;
-	__u32 published;
+	__u32 vip;
 	__u32 ports; /* the client's port in the upper half */
 };
 

@@ -115,8 +115,8 @@ inline_always void count_handshake(const struct packet *packet, __u32 member, en
 		struct handshake_sample *sample = &row->samples[event & 1];
 
 		sample->client = bpf_ntohl(packet->key.client);
-		sample->published = bpf_ntohl(packet->key.published);
-		sample->ports = (__u32)bpf_ntohs(packet->key.client_port) << 16 | bpf_ntohs(packet->key.published_port);
+		sample->vip = bpf_ntohl(packet->key.vip);
+		sample->ports = (__u32)bpf_ntohs(packet->key.client_port) << 16 | bpf_ntohs(packet->key.service_port);
 	}
 	if (event != HANDSHAKES_REPLIED && !(row->clients[clients_of(event)] & client_bit(packet)))
 		__sync_fetch_and_or(&row->clients[clients_of(event)], client_bit(packet));

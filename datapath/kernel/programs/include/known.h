@@ -37,7 +37,7 @@ inline_always struct known *find_known(struct flow_bucket *flow_bucket, const st
 #pragma unroll
 	for (int i = 0; i < PLACES; i++) {
 		struct known *known = &flow_bucket->flows[i];
-		if (known->who == who && known->published == key->published && (known->what & KNOWN_UDP) == protocol)
+		if (known->who == who && known->vip == key->vip && (known->what & KNOWN_UDP) == protocol)
 			return &flow_bucket->flows[opaque(i, hash) & (PLACES - 1)];
 	}
 	return NULL;
@@ -103,8 +103,8 @@ inline_always int add_known(struct packet *packet, struct flow *flow)
 	if (!known)
 		known = (struct known *)packet->scratch;
 	known->client_port = key->client_port;
-	known->published_port = key->published_port;
-	known->published = key->published;
+	known->service_port = key->service_port;
+	known->vip = key->vip;
 	write_known(known, flow, protocol_flag(key));
 	if (flow->is_apart) {
 		known->client = key->client;

@@ -30,9 +30,9 @@
 
 struct flow_key {
 	__be32 client;
-	__be32 published;
+	__be32 vip;
 	__be16 client_port;
-	__be16 published_port;
+	__be16 service_port;
 	__u32 protocol;
 };
 
@@ -62,11 +62,11 @@ struct known {
 		struct {
 			__be32 client; /* 0 if the slot is free */
 			__be16 client_port;
-			__be16 published_port;
+			__be16 service_port;
 		};
 		__u64 who;
 	};
-	__be32 published;
+	__be32 vip;
 	__u32 what; /* packed state (see KNOWN_STATE); 0 until initialized */
 	__u32 initial; /* sequence number of the SYN; 0 if unknown */
 	__u32 next; /* the client's next sequence number; 0 if unknown */
@@ -147,7 +147,7 @@ struct member {
 	__be16 port; /* UDP encapsulation port; 0 for plain IPIP */
 };
 
-#define ADDRESS_PUBLISHED 1 /* a VIP or an alias address */
+#define ADDRESS_VIP 1 /* a VIP or an alias address */
 #define ADDRESS_OWN 2 /* this node's IP, a tunnel endpoint */
 #define ADDRESS_MEMBER 4 /* a peer's node IP, a valid tunnel source */
 #define ADDRESS_CLEAR 8 /* the peer may send tunnel packets without WireGuard */
@@ -250,7 +250,7 @@ enum table_option {
 
 struct table {
 	__u32 limit; /* local limit, in active flows */
-	__u32 opening_max; /* maximum half-open flows that count toward the limit */
+	__u32 half_open_max; /* maximum half-open flows that count toward the limit */
 	__u32 options;
 	__u32 is_loaded; /* 0 if the slots did not fit in `cells` */
 	struct list ring;
@@ -360,7 +360,7 @@ struct shared {
 struct early_exit {
 	__u32 renewed; /* when the worker last confirmed the other fields, in ticks; 0 if never */
 	__u32 last[EXIT_LINKS][2]; /* by index, for ingress and egress: the index if only DPR's filters follow the program */
-	__u8 addresses[ADDRESSES / 8]; /* a bit for the hash of each address that is or was ADDRESS_PUBLISHED */
+	__u8 addresses[ADDRESSES / 8]; /* a bit for the hash of each address that is or was ADDRESS_VIP */
 	__u8 ports[2 * 65536 / 8]; /* a TCP and a UDP bit for each port that has or had a service at any address */
 };
 

@@ -70,7 +70,7 @@ verified_once int forward_local_client(struct __sk_buff *skb, __u32 destination)
 	}
 	if (is_to_node_ip(packet)) {
 		alias = packet->addresses[SERVER];
-		alias.in6_u.u6_addr32[0] = packet->is_ipv6 ? reserved_word(alias.in6_u.u6_addr32[0]) : packet->key.published;
+		alias.in6_u.u6_addr32[0] = packet->is_ipv6 ? reserved_word(alias.in6_u.u6_addr32[0]) : packet->key.vip;
 		if (set_address(skb, 0, SERVER, &alias) != 0)
 			return TC_ACT_SHOT;
 	}
@@ -144,7 +144,7 @@ verified_once int deliver_local_client(struct __sk_buff *skb, int keeps_source)
 
 inline_always int is_vip(const struct address *address)
 {
-	return address && (address->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) == ADDRESS_PUBLISHED;
+	return address && (address->flags & (ADDRESS_VIP | ADDRESS_ALIAS)) == ADDRESS_VIP;
 }
 
 enum loopback_traffic {
@@ -174,7 +174,7 @@ verified_once enum loopback_traffic classify_loopback(struct __sk_buff *skb)
 		if (is_vip(address)) {
 			/* A UDP server's reply to a client that has the VIP as its source opens no flow. */
 			reverse->key = packet->key;
-			reverse->key.published_port = packet->key.client_port;
+			reverse->key.service_port = packet->key.client_port;
 			return is_udp(packet) && is_from_vip(packet) && find_service_at(config, address, reverse) ? OTHER_TRAFFIC : TO_OTHER_PORT;
 		}
 	}
@@ -218,7 +218,7 @@ inline_always int serve_local_client(struct __sk_buff *skb, const struct deliver
 			return action;
 	}
 	if (traffic != TO_SERVICE && !is_routed(skb) &&
-	    (packet->content == ICMP_ERROR || is_target_port(d, packet->key.client_port) || is_target_port(d, packet->key.published_port))) {
+	    (packet->content == ICMP_ERROR || is_target_port(d, packet->key.client_port) || is_target_port(d, packet->key.service_port))) {
 		__be16 port = packet->key.client_port;
 		__be32 source = packet->key.client;
 

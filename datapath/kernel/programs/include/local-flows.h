@@ -136,8 +136,8 @@ verified_once int has_socket(struct __sk_buff *skb, enum side side, const struct
 	if (side == CLIENT)
 		swap_sides(probe);
 	probe->key.client = probe->addresses[CLIENT].in6_u.u6_addr32[0];
-	probe->target = side == CLIENT ? packet->key.client_port : packet->key.published_port;
-	return find_socket(skb, probe, &probe->addresses[SERVER], side == CLIENT ? packet->key.published_port : packet->key.client_port) >=
+	probe->target = side == CLIENT ? packet->key.client_port : packet->key.service_port;
+	return find_socket(skb, probe, &probe->addresses[SERVER], side == CLIENT ? packet->key.service_port : packet->key.client_port) >=
 	       SOCKET_TIME_WAIT;
 }
 
@@ -158,11 +158,11 @@ verified_once int learn_ports(void)
 	found = &first;
 	if (packet->fragment == FIRST_FRAGMENT) {
 		first.ports[CLIENT] = packet->key.client_port;
-		first.ports[SERVER] = packet->key.published_port;
+		first.ports[SERVER] = packet->key.service_port;
 		note_datagram(d, packet, &first);
 	} else if ((found = find_datagram(d, packet))) {
 		packet->key.client_port = found->ports[CLIENT];
-		packet->key.published_port = found->ports[SERVER];
+		packet->key.service_port = found->ports[SERVER];
 	}
 	packet->fragment_id = ~packet->fragment_id;
 	return found != NULL;

@@ -169,7 +169,7 @@ inline_always int is_confined(const struct packet *packet, const struct in6_addr
 	const struct address *address = packet->key.client == packet->server ? NULL : find_address(config_of(packet), packet->key.client);
 
 	return (packet->is_ipv6 ? is_no_client_ipv6(source) : is_no_client(source->in6_u.u6_addr32[0])) ||
-	       (address && (address->flags & ADDRESS_PUBLISHED));
+	       (address && (address->flags & ADDRESS_VIP));
 }
 
 /* Selects the destination of a packet that has no entry to follow. */

@@ -62,7 +62,7 @@ verified_once int follow_local_reply(struct __sk_buff *skb)
 	if (!d || !packet || (packet->content == ICMP_ERROR && (!(flow = parse_quoted(skb, packet, REQUEST)) || flow->key.client != packet->key.client)))
 		return TC_ACT_UNSPEC;
 	address = find_address(config_of(packet), flow->server);
-	if (!address || !(address->flags & ADDRESS_PUBLISHED))
+	if (!address || !(address->flags & ADDRESS_VIP))
 		return TC_ACT_UNSPEC;
 	next_stage(packet);
 	widen_addresses(flow);
@@ -102,8 +102,8 @@ inline_always void turn_around(struct packet *packet)
 {
 	__be16 port = packet->key.client_port;
 
-	packet->key.client_port = packet->key.published_port;
-	packet->key.published_port = port;
+	packet->key.client_port = packet->key.service_port;
+	packet->key.service_port = port;
 	swap_sides(packet);
 }
 

@@ -51,16 +51,16 @@ verified_once int is_unrelated(__be32 number, __u32 ports, __u32 protocol, int i
 		return 0;
 	config = select_config(packet);
 	address = find_address(config, number);
-	if ((address && (address->flags & ADDRESS_PUBLISHED)) ||
+	if ((address && (address->flags & ADDRESS_VIP)) ||
 	    (protocol == IPPROTO_UDP && (latest_vip(request_key(number, ports)) || latest_vip(request_key(number, reversed(ports))))))
 		return 0;
 	if (!address || !(address->flags & ADDRESS_HAS_ALIAS))
 		return !is_served;
 	packet->key.protocol = protocol;
-	packet->key.published_port = ports >> 16;
+	packet->key.service_port = ports >> 16;
 	if (!config->services || find_service_at(config, address, packet))
 		return 0;
-	packet->key.published_port = ports;
+	packet->key.service_port = ports;
 	return !find_service_at(config, address, packet);
 }
 

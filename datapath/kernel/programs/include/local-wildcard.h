@@ -57,7 +57,7 @@ verified_once int restore_wildcard_source(struct __sk_buff *skb)
 
 	if (!packet || !is_udp(packet) || packet->content != WHOLE_HEADER || packet->fragment != WHOLE || packet->key.client != packet->server)
 		return 0;
-	vip.in6_u.u6_addr32[0] = latest_vip(request_key(packet->server, (__u32)packet->key.client_port << 16 | packet->key.published_port));
+	vip.in6_u.u6_addr32[0] = latest_vip(request_key(packet->server, (__u32)packet->key.client_port << 16 | packet->key.service_port));
 	if (vip.in6_u.u6_addr32[0] == 0) {
 		note_latest_request();
 		return 0;

@@ -84,9 +84,9 @@ inline_always int follow_client(struct delivery *d, struct packet *packet, struc
 {
 	__u64 key = client_key(packet, packet->key.client_port);
 	struct translation *main = entry;
-	__be16 port = packet->key.client_port, service = entry->other_service ? packet->key.published_port : 0;
+	__be16 port = packet->key.client_port, service = entry->other_service ? packet->key.service_port : 0;
 
-	packet->target = entry->other_service ? entry->other_service : packet->key.published_port;
+	packet->target = entry->other_service ? entry->other_service : packet->key.service_port;
 	if ((entry->flags & (NAT_POINTER | NAT_KEPT)) == NAT_POINTER) {
 		port = entry->other_port;
 		main = find_main(d, stack_key(packet, port), protocol_bit(packet));
@@ -244,7 +244,7 @@ verified_once int open_translation(struct __sk_buff *skb, __u32 target)
 	if (!(flags & NAT_ALIAS) && !has_target(packet))
 		d->displaced_at = d->now;
 	if (add_translation(stack_key(packet, port), packet->server, packet->key.client_port, flags,
-			    has_target(packet) ? slot | packet->key.published_port : slot) != 0 ||
+			    has_target(packet) ? slot | packet->key.service_port : slot) != 0 ||
 	    add_translation(key, packet->server, port, flags | NAT_POINTER, has_target(packet) ? packet->target : 0) != 0)
 		return NO_TUPLE;
 	return port;
@@ -255,7 +255,7 @@ inline_always int leads_elsewhere(const struct translation *entry, const struct 
 {
 	__be16 port = target;
 
-	return entry->other_service != (port == packet->key.published_port ? 0 : port) ||
+	return entry->other_service != (port == packet->key.service_port ? 0 : port) ||
 	       !(entry->flags & NAT_ANCHOR) != !(target & TARGET_ANCHOR);
 }
 
@@ -288,14 +288,14 @@ inline_always int translate(struct __sk_buff *skb, enum access access, struct de
 	}
 	port = entry ? follow_client(d, packet, entry, packet->tcp_flags) : NO_TUPLE;
 	if (port == NO_TUPLE) {
-		packet->target = (__be16)target ? target : packet->key.published_port;
+		packet->target = (__be16)target ? target : packet->key.service_port;
 		port = may_open_flow(packet) || (target & TARGET_ANCHOR) ? open_translation(skb, target) : UNTRANSLATED;
 	}
 	if (port < 0)
 		return port == NO_TUPLE;
 	packet->stack_port = port;
 	if (set_client_port(skb, packet, packet, port) != 0 ||
-	    set_server_port(skb, packet, packet, packet->key.published_port, packet->target) != 0)
+	    set_server_port(skb, packet, packet, packet->key.service_port, packet->target) != 0)
 		return -1;
 	if (is_own(d, packet))
 		return 0;

@@ -65,7 +65,7 @@ enum transport {
 
 struct packet {
 	/* Set by the parser. The fields describe the packet as it arrived, even after an address or port was rewritten. */
-	struct flow_key key; /* for a node IP, the service stage puts the alias address into `published` */
+	struct flow_key key; /* for a node IP, the service stage puts the alias address into `vip` */
 	__be32 server; /* the server's address; a "number" as in the key */
 	__u32 bytes; /* length of the IP packet; 0 for BIG TCP */
 	__u32 payload;
@@ -186,7 +186,7 @@ inline_always int is_address_probe(const struct packet *packet)
 inline_always int is_address_probe_reply(const struct packet *packet)
 {
 	return __builtin_expect(packet->acknowledged == ADDRESS_PROBE_SEQUENCE + 1, 0) &&
-	       (packet->tcp_flags == (SYN | ACK) || packet->tcp_flags == (RST | ACK)) && is_probe_port(packet->key.published_port);
+	       (packet->tcp_flags == (SYN | ACK) || packet->tcp_flags == (RST | ACK)) && is_probe_port(packet->key.service_port);
 }
 
 /* True for an outgoing packet of a local server's flow, unlike a neighbor advertisement or what the worker sends. */
@@ -206,7 +206,7 @@ inline_always int is_alias(const struct packet *packet, enum side side)
 /* Packs client number, client port and service port, in this order in memory. */
 inline_always __u64 client_key(const struct packet *packet, __be16 client_port)
 {
-	return packet->key.client | (__u64)((__u32)packet->key.published_port << 16 | client_port) << 32;
+	return packet->key.client | (__u64)((__u32)packet->key.service_port << 16 | client_port) << 32;
 }
 
 /* Like `client_key`, with the service port that the local stack sees. */
@@ -217,7 +217,7 @@ inline_always __u64 stack_key(const struct packet *packet, __be16 client_port)
 
 inline_always int has_target(const struct packet *packet)
 {
-	return packet->target != packet->key.published_port;
+	return packet->target != packet->key.service_port;
 }
 
 /*
@@ -243,7 +243,7 @@ inline_always void set_ends(struct packet *packet, enum direction direction, __b
 {
 	packet->direction = direction;
 	packet->key.client = direction == REQUEST ? source : destination;
-	packet->key.published = packet->server = direction == REQUEST ? destination : source;
+	packet->key.vip = packet->server = direction == REQUEST ? destination : source;
 }
 
 inline_always void parse_ipv4(const struct iphdr *ip, struct packet *packet, enum direction direction, __u32 at)
@@ -339,7 +339,7 @@ inline_always void set_ports(struct packet *packet, enum direction direction, co
 {
 	packet->key.client_port = packet->stack_port = ports[direction == REQUEST ? 0 : 1];
 	packet->target = ports[direction == REQUEST ? 1 : 0];
-	packet->key.published_port = ports[direction == REQUEST ? 1 : 0];
+	packet->key.service_port = ports[direction == REQUEST ? 1 : 0];
 }
 
 /* `bytes` is the length of header plus payload. */
@@ -452,7 +452,7 @@ inline_always struct packet *parse_quoted(struct __sk_buff *skb, const struct pa
 /* Turns the context of a packet that was parsed as a request into that of a reply. */
 inline_always void turn_to_reply(struct packet *packet)
 {
-	__be16 ports[2] = { packet->key.client_port, packet->key.published_port };
+	__be16 ports[2] = { packet->key.client_port, packet->key.service_port };
 
 	set_ends(packet, REPLY, packet->key.client, packet->server);
 	set_ports(packet, REPLY, ports);

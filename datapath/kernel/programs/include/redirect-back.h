@@ -21,7 +21,7 @@ inline_always __u32 entry_node_of(const struct packet *packet, __be32 number)
 /* Returns the address that the client of a reply has used, or 0 if it is unknown. The reply was parsed as a request. */
 inline_always __be32 address_on_wire(struct __sk_buff *skb, struct delivery *d, struct packet *packet)
 {
-	__u64 key = packet->server | (__u64)((__u32)packet->key.client_port << 16 | packet->key.published_port) << 32;
+	__u64 key = packet->server | (__u64)((__u32)packet->key.client_port << 16 | packet->key.service_port) << 32;
 	const struct translation *entry;
 	const struct datagram *first;
 

@@ -16,7 +16,7 @@ inline_always __u32 floating_entry_node(const struct config *config, const struc
 {
 	const struct address *client = find_address(config, packet->key.client);
 
-	if (__builtin_expect(!client, 1) || (client->flags & ADDRESS_PUBLISHED) || client->successor == HERE)
+	if (__builtin_expect(!client, 1) || (client->flags & ADDRESS_VIP) || client->successor == HERE)
 		return receiver;
 	return (member_at(config, client->successor)->flags & (MEMBER_LOCAL_CLIENTS | MEMBER_DOWN)) == MEMBER_LOCAL_CLIENTS ?
 		       client->successor : receiver;

@@ -31,7 +31,7 @@ inline_always int client_node(const struct config *config, const struct packet *
 	found = find_address(config, packet->key.client);
 	if (!found)
 		return NO_NODE;
-	return packet->is_ipv6 ? UNPLACED : found->flags & ADDRESS_PUBLISHED ? HERE : found->successor;
+	return packet->is_ipv6 ? UNPLACED : found->flags & ADDRESS_VIP ? HERE : found->successor;
 }
 
 /*

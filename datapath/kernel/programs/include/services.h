@@ -9,10 +9,10 @@
 inline_always int find_service_at(const struct config *config, const struct address *address, struct packet *packet)
 {
 	if (address && (address->flags & ADDRESS_HAS_ALIAS))
-		packet->key.published = address->counterpart;
+		packet->key.vip = address->counterpart;
 	if (!config->services)
 		return 0;
-	if (address && address->services && find_service_in(packet, config->services + address->services, packet->key.published))
+	if (address && address->services && find_service_in(packet, config->services + address->services, packet->key.vip))
 		return 1;
 	return find_service_in(packet, config->services, 0);
 }
@@ -47,7 +47,7 @@ inline_always void note_address(const struct address *address, struct packet *pa
 inline_always enum verdict classify(const struct config *config, struct per_cpu *per_cpu, const struct address *address,
 				    struct packet *packet)
 {
-	if (!address || !(address->flags & (ADDRESS_PUBLISHED | ADDRESS_HAS_ALIAS)))
+	if (!address || !(address->flags & (ADDRESS_VIP | ADDRESS_HAS_ALIAS)))
 		return TO_NEXT_FILTER;
 	if ((address->flags & ADDRESS_ALIAS) || (is_alias(packet, CLIENT) && find_alias(config, packet->key.client)))
 		return discard(per_cpu, COUNT_INNER_OUTSIDE);

@@ -79,7 +79,7 @@ inline_always __u32 search(__u32 header, __u64 high, __u64 low, __u32 *elements)
  */
 inline_always int find_service_in(struct packet *packet, __u32 lists, __be32 address)
 {
-	__u32 port = bpf_ntohs(packet->key.published_port), host = bpf_ntohl(address), elements = 0;
+	__u32 port = bpf_ntohs(packet->key.service_port), host = bpf_ntohl(address), elements = 0;
 	__u32 found = search(lists + is_udp(packet), (__u64)host << 32 | port << 16 | 0xffff, ~0ULL, &elements);
 	const union cell *cell = found ? cell_at(elements + found - 1) : NULL;
 

@@ -21,7 +21,7 @@ inline_always int is_tunnel(const struct config *config, const struct iphdr *out
 	if (outer->protocol != IPPROTO_IPIP && outer->protocol != IPPROTO_IPV6)
 		return 0;
 	address = find_address(config, outer->daddr);
-	return address && (address->flags & (ADDRESS_OWN | ADDRESS_PUBLISHED)) == ADDRESS_OWN;
+	return address && (address->flags & (ADDRESS_OWN | ADDRESS_VIP)) == ADDRESS_OWN;
 }
 
 /*
@@ -61,7 +61,7 @@ inline_always int has_simple_ecn(struct __sk_buff *skb, struct packet *packet)
  * if a peer redirects a connection to its node IP back here (redirect-back.h).
  * @param source the inner source's entry, or NULL
  */
-inline_always int is_tunnel_source(const struct config *config, const struct address *source, const struct address *published,
+inline_always int is_tunnel_source(const struct config *config, const struct address *source, const struct address *vip,
 				   struct packet *packet)
 {
 	if (packet->is_ipv6 ? is_no_client_ipv6(&packet->addresses[CLIENT]) : is_no_client(packet->key.client))
@@ -69,11 +69,11 @@ inline_always int is_tunnel_source(const struct config *config, const struct add
 	if (!source)
 		return 1;
 	/* The number of an IPv6 client can also equal that of a VIP by chance. The worker compares the full addresses. */
-	if (source->flags & ADDRESS_PUBLISHED)
+	if (source->flags & ADDRESS_VIP)
 		return 0;
 	if (!(source->flags & (ADDRESS_OWN | ADDRESS_HAS_ALIAS)) && (source->flags || source->successor != HERE))
 		return 1;
-	if (!(published->flags & ADDRESS_ALIAS) || published->successor == HERE ||
+	if (!(vip->flags & ADDRESS_ALIAS) || vip->successor == HERE ||
 	    !(member_at(config, config->self)->flags & MEMBER_LOCAL_CLIENTS))
 		return 0;
 	packet->is_tunnelled |= CAME_BACK;
@@ -92,7 +92,7 @@ verified_once int fails_tunnel_screening(struct __sk_buff *skb)
 	if (!packet || !per_cpu || !(config = config_of(packet))->screens)
 		return 0;
 	address = find_address(config, packet->server);
-	if (!address || !(address->flags & ADDRESS_PUBLISHED))
+	if (!address || !(address->flags & ADDRESS_VIP))
 		return 0;
 	/* Neither the worker nor `dpr_decap` delivers these packets. */
 	if (!is_tunnel_source(config, find_address(config, packet->key.client), address, packet) ||
@@ -128,7 +128,7 @@ inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struc
 		if (!is_tunnel_source(config, source, address, packet))
 			return punt(per_cpu, PASS_TUNNEL);
 	}
-	if (!(address->flags & ADDRESS_PUBLISHED))
+	if (!(address->flags & ADDRESS_VIP))
 		return punt(per_cpu, PASS_TUNNEL);
 	packet->from_member = 1;
 	note_address(address, packet);

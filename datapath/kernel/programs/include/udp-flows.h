@@ -57,7 +57,7 @@ inline_always __u8 quic_time(const struct packet *packet)
 /* True if the packet's service port has had QUIC connections recently. */
 inline_always int has_quic_connections(const struct packet *packet)
 {
-	__u8 latest = shared.quic[port_index(packet->key.published_port)];
+	__u8 latest = shared.quic[port_index(packet->key.service_port)];
 
 	return latest != 0 && (__u8)(quic_time(packet) - latest) <= QUIC_PORT_LIFETIME;
 }
@@ -117,14 +117,14 @@ inline_always int update_udp(struct packet *packet, const struct flow *flow, str
  * True if a QUIC packet must be punted (quic-ids.ts). The worker learns connection IDs from handshakes, and matches
  * them against packets of unknown flows on QUIC ports.
  */
-inline_always int has_quic_news(const struct packet *packet, const struct flow *flow)
+inline_always int has_quic_update(const struct packet *packet, const struct flow *flow)
 {
 	/*
 	 * Punt handshake packets on the backend node too. It must learn the connection ID, because a new entry node
 	 * fetches the ID from the backend node after a failover.
 	 */
 	if (packet->quic == QUIC_LONG) {
-		shared.quic[port_index(packet->key.published_port)] = quic_time(packet);
+		shared.quic[port_index(packet->key.service_port)] = quic_time(packet);
 		return 1;
 	}
 	if (packet->quic != QUIC_SHORT || packet->from_member)
@@ -141,7 +141,7 @@ inline_always int has_quic_news(const struct packet *packet, const struct flow *
 inline_always int needs_quic_inspection(const struct table *table, const struct packet *packet, const struct flow *flow)
 {
 	/* Without a worker, a punted packet is served locally, which is wrong for the last two kinds of table. */
-	return !(table->options & OPTION_STATELESS) && has_quic_news(packet, flow) &&
+	return !(table->options & OPTION_STATELESS) && has_quic_update(packet, flow) &&
 	       !((table->options & (OPTION_AFFINITY | OPTION_IS_REMOTE)) && is_worker_gone(packet->now));
 }
 

@@ -49,7 +49,7 @@ inline_always int needs_egress_filters(struct __sk_buff *skb)
 	if (!has_ports(packet))
 		return packet->key.protocol == IPPROTO_IPIP || packet->key.protocol == IPPROTO_IPV6;
 	/* Behind NAT, `dpr_wrap` rewrites the source of UDP tunnel packets. */
-	if (is_udp(packet) && !is_own(d, packet) && (bpf_ntohs(packet->key.published_port) & -SOURCE_PORTS) == SOURCE_PORT)
+	if (is_udp(packet) && !is_own(d, packet) && (bpf_ntohs(packet->key.service_port) & -SOURCE_PORTS) == SOURCE_PORT)
 		return 1;
 	return !(skb->mark & JUDGED_MARK) && (is_at_target(d, packet) || find_service(packet));
 }

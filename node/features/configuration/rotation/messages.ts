@@ -58,8 +58,8 @@ export interface RotationMember {
 
 export const TOPIC_ROTATION: Topic<RotationRequest> = {
   name: 'key-rotation',
-  questionBytes: LIMITS.bytes,
-  answerBytes: LIMITS.bytes,
+  requestBytes: LIMITS.bytes,
+  responseBytes: LIMITS.bytes,
   read: (bytes) => requestSchema.safeParse(parseJson(bytes, LIMITS)).data,
 }
 

@@ -22,8 +22,8 @@ export type HeldRequest = z.infer<typeof requestSchema>
 
 export const TOPIC_HELD: Topic<HeldRequest> = {
   name: 'affinity.held',
-  questionBytes: LIMITS.bytes,
-  answerBytes: HELD_CLIENTS_MAX * HASH_BYTES,
+  requestBytes: LIMITS.bytes,
+  responseBytes: HELD_CLIENTS_MAX * HASH_BYTES,
   read: (bytes) => requestSchema.safeParse(parseJson(bytes, LIMITS)).data,
 }
 

@@ -49,7 +49,7 @@ export class PinnedTable {
   #inherited: ReadonlyMap<string, readonly number[]>
   #services: readonly number[] = []
   #target: Uint16Array | undefined
-  #inForce: Pick<SnapshotTable, 'fallback' | 'settled'> | undefined
+  #inForce: Pick<SnapshotTable, 'hashTable' | 'settled'> | undefined
   #isChanging = false
   #version = 0
 
@@ -71,7 +71,7 @@ export class PinnedTable {
    */
   apply(table: SnapshotTable, services: readonly number[], nodes: ReadonlyMap<string, number>): SnapshotTable {
     this.#services = services
-    this.#follow(table.fallback, nodes)
+    this.#follow(table.hashTable, nodes)
     const holders = [...this.#holders.values()]
     const isAwaiting = holders.some(({ isAwaited }) => isAwaited)
     if (this.#isChanging && !isAwaiting) {
@@ -79,10 +79,12 @@ export class PinnedTable {
     }
     this.#isChanging = isAwaiting
     if (!isAwaiting || this.#inForce === undefined) this.#inForce = table
-    const { fallback } = this.#inForce
+    const { hashTable } = this.#inForce
     const pinned = this.#pins.get([this.#version], () => pinsOf(holders))
-    return this.#result.get([table, fallback, pinned], () =>
-      pinned === undefined && fallback === table.fallback ? table : { ...table, fallback, ...(pinned && { pinned }) },
+    return this.#result.get([table, hashTable, pinned], () =>
+      pinned === undefined && hashTable === table.hashTable
+        ? table
+        : { ...table, hashTable, ...(pinned && { pinned }) },
     )
   }
 

@@ -17,8 +17,8 @@ export interface ConnectionState {
   self: { index: number }
 }
 
-export function keyOf({ client, published, ports }: ProbedConnection): string {
-  return String.fromCharCode(client >>> 16, client, published >>> 16, published, ports >>> 16, ports)
+export function keyOf({ client, vip, ports }: ProbedConnection): string {
+  return String.fromCharCode(client >>> 16, client, vip >>> 16, vip, ports >>> 16, ports)
 }
 
 export class Connections {
@@ -37,11 +37,11 @@ export class Connections {
   }
 
   /** Returns the service address that has this number. */
-  addressOf(published: number) {
+  addressOf(vip: number) {
     const { addresses } = this.#state()
     const index = () =>
       new Map(addresses.map((one) => [ipNumber(one.address), { ...one, ipv6: parseIpv6(one.address) }]))
-    return this.#addresses.get([addresses], index).get(published)
+    return this.#addresses.get([addresses], index).get(vip)
   }
 
   /** Yields the selected connections, page by page. Rejects on a datapath error. */
@@ -49,9 +49,9 @@ export class Connections {
     for await (const page of pagesOf(this.#datapath, { ...filter, protocol: PROTOCOL_TCP }, () => pageSize)) {
       const self = this.#state().self.index
       const found: ProbedConnection[] = []
-      for (const [i, published] of page.published.entries()) {
+      for (const [i, vip] of page.vip.entries()) {
         if (matches?.(page, i) === false) continue
-        const connection = connectionAt(page, i, this.addressOf(published)?.ipv6)
+        const connection = connectionAt(page, i, this.addressOf(vip)?.ipv6)
         if (page.destination[i] !== self) connection.isRedirected = true
         found.push(connection)
       }

@@ -68,11 +68,11 @@ export class DeadHosts {
    * @returns whether the result of `existing` has changed for any node
    */
   evaluate(
-    clusterState: Pick<ClusterState, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config' | 'addresses' | 'services'>,
+    clusterState: Pick<ClusterState, 'known' | 'engine' | 'isStale' | 'nowMs' | 'config' | 'addresses' | 'services'>,
     waiting: Pick<HostWatchInput, 'flowMissesWait' | 'hasLocalClients' | 'hasStickyClients' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
-    const { known, engine: datapath, unsure: stale, nowMs, config, addresses, services } = clusterState
+    const { known, engine: datapath, isStale, nowMs, config, addresses, services } = clusterState
     const members = known.map(({ member }) => member)
     const knownOf = (id: string) => known.find((one) => one.id === id)
     const flowsAt = (id: string): number => datapath.flowsByMember[knownOf(id)?.index ?? MEMBERS_MAX] ?? 0
@@ -81,7 +81,7 @@ export class DeadHosts {
     const interestIn = (id: string) => entryNodeInterest(id, addresses) ?? (this.#isListed(id) ? 'verdict' : undefined)
     for (const id of this.#timeouts.keys()) if ((knownOf(id)?.status ?? 'alive') === 'alive') this.#timeouts.delete(id)
     const failoverMs = (id: string): number => floatingIpFailoverMs(id, addresses)
-    const seen = { ...waiting, interestIn, failoverMs, unsure: stale, nowMs, members, flowsAt, pathReplyMs }
+    const seen = { ...waiting, interestIn, failoverMs, isStale, nowMs, members, flowsAt, pathReplyMs }
     for (const id of this.#watch.update(seen)) {
       const member = members.find(({ record }) => record.id === id)!
       void this.#ask(member, seen, withUnderlay(attachments), config, services.table.ports('tcp')[0]?.first)
@@ -122,7 +122,8 @@ export class DeadHosts {
 /** An entry node resets the unknown flows of another entry node only when that host is confirmed down. */
 function entryNodeInterest(id: string, addresses: ClusterState['addresses']): 'verdict' | 'return' | undefined {
   const own = addresses.filter(({ vipOwners }) => vipOwners.some(({ self }) => self))
-  if (own.some(({ isAnycast, homes }) => isAnycast && homes.some(({ record }) => record.id === id))) return 'return'
+  if (own.some(({ isAnycast, preferredOwners }) => isAnycast && preferredOwners.some(({ record }) => record.id === id)))
+    return 'return'
   return own.some(({ gone }) => gone?.record.id === id) ? 'verdict' : undefined
 }
 

@@ -129,8 +129,8 @@ export class ConnectionEnder {
     const selection: FlowSelection = flows ?? {
       ...this.#options.connections.local,
       active: true,
-      matches: ({ client, published, ports }, i) =>
-        addresses.has(published[i]!) &&
+      matches: ({ client, vip, ports }, i) =>
+        addresses.has(vip[i]!) &&
         sockets!.hasServicePort(ports[i]! & 0xffff) &&
         isSelected?.(client[i]!, ports[i]!) !== false,
     }
@@ -140,7 +140,7 @@ export class ConnectionEnder {
   /** Each address has its own attempts, because the clients' answers need an entry node. */
   #probeAll(job: Job, found: readonly ProbedConnection[]): Progress & { selected: number } {
     const admitted = found.slice(0, CLIENTS_MAX - this.#clients)
-    const all = [...Map.groupBy(admitted, ({ published }) => published)].map(([published, clients]) => {
+    const all = [...Map.groupBy(admitted, ({ vip }) => vip)].map(([vip, clients]) => {
       let waiting = clients
       this.#clients += clients.length
       const attempt = async (number: number): Promise<boolean> => {
@@ -149,7 +149,7 @@ export class ConnectionEnder {
         return waiting.length > 0
       }
       // A node that gives an address up still receives its packets for a moment.
-      const isReady = (number: number) => (job.reason === 'unwanted' && number < 2) || this.#hasEntryNode(published)
+      const isReady = (number: number) => (job.reason === 'unwanted' && number < 2) || this.#hasEntryNode(vip)
       const progress = this.#repeat(job, attempt, isReady)
       void progress.finished.then(() => (this.#clients -= clients.length))
       return progress
@@ -161,8 +161,8 @@ export class ConnectionEnder {
     return { selected: found.length, repeated, finished }
   }
 
-  #hasEntryNode(published: number): boolean {
-    const address = this.#options.connections.addressOf(published)
+  #hasEntryNode(vip: number): boolean {
+    const address = this.#options.connections.addressOf(vip)
     return address?.receiver === undefined ? (address?.vipOwners.length ?? 0) > 0 : present(address.receiver)
   }
 
@@ -175,8 +175,8 @@ export class ConnectionEnder {
     const { connections, nowMs } = this.#options
     // A live backend node sends no RST, but the answer to the first probe has shown the client's ACK number.
     if (reason === 'unwanted' && flows !== undefined && attempt === 1) {
-      const { published } = clients[0]!
-      const latest = await connections.list({ ...flows, published, withSequences: true }, CLIENTS_MAX)
+      const { vip } = clients[0]!
+      const latest = await connections.list({ ...flows, vip, withSequences: true }, CLIENTS_MAX)
       return clients.map((client) => latest.get(keyOf(client)) ?? client)
     }
     if (this.#closedFlows === undefined || nowMs() - this.#closedFlows.atMs >= POLL_MS)
@@ -206,11 +206,11 @@ export class ConnectionEnder {
     const open = new Set<string>()
     for await (const page of connections.pages(job.flows!, BURST)) {
       if (job.verdict() === 'keep') return false
-      for (const connection of page) open.add(keyOf({ ...connection, published: 0 }))
+      for (const connection of page) open.add(keyOf({ ...connection, vip: 0 }))
       await this.#paced(job, page, (one) => send(one, one.isRedirected && blindProbe(attempt)))
     }
     if (job.sockets !== undefined && open.size > 0 && attempt >= CHALLENGES_BEFORE_DESTROY && job.verdict() === 'end')
-      await destroy(job.sockets, (client, ports) => open.has(keyOf({ client, published: 0, ports })))
+      await destroy(job.sockets, (client, ports) => open.has(keyOf({ client, vip: 0, ports })))
     return open.size > 0
   }
 

@@ -142,7 +142,7 @@ export interface HostWatchInput {
   /** Time at which this node claimed a peer's floating IP that it now receives; −Infinity if there is none. */
   failoverMs?: (id: string) => number
   isRestarting: (id: string) => boolean
-  unsure: boolean
+  isStale: boolean
   nowMs: number
 }
 
@@ -258,7 +258,7 @@ export class HostWatch {
     watched.hostReplyMs = nowMs
   }
 
-  #note(member: Member, { nowMs, unsure: stale, pathReplyMs }: HostWatchInput): void {
+  #note(member: Member, { nowMs, isStale, pathReplyMs }: HostWatchInput): void {
     const { record, status, deadReason, reportVersion } = member
     const known = this.#byId.get(record.id)
     const watched = known ?? newcomer(member, nowMs)
@@ -281,7 +281,7 @@ export class HostWatch {
       // A report from a dead peer was already in flight when the peer died, so it does not show that the host is up.
       if (status !== 'dead') this.#sign(watched, nowMs)
     }
-    if (stale) this.#sign(watched, nowMs)
+    if (isStale) this.#sign(watched, nowMs)
     if (status === 'alive') {
       watched.isGone = false
       watched.finding = undefined
@@ -308,7 +308,7 @@ export class HostWatch {
   }
 
   #conclude(id: string, watched: Watched, input: HostWatchInput, isReplaced: boolean): void {
-    const mayReset = !input.unsure && (isReplaced || !input.isRestarting(id))
+    const mayReset = !input.isStale && (isReplaced || !input.isRestarting(id))
     // After a partition, peers return one by one. The last one must not look as if it had failed alone.
     const isUndecided =
       watched.finding === 'silent' && !watched.isGone && input.nowMs - watched.lastSignMs < HOLD_AFTER_MASS_MS

@@ -31,19 +31,19 @@ export interface ListBatch {
   packed: Uint8Array
 }
 
-function bytesOf(published: number): number {
-  return isIpv6Number(published) ? CONNECTION_BYTES_MAX : 12
+function bytesOf(vip: number): number {
+  return isIpv6Number(vip) ? CONNECTION_BYTES_MAX : 12
 }
 
 export function packConnections(connections: readonly ProbedConnection[]): Uint8Array {
-  const bytes = new Uint8Array(connections.reduce((sum, { published }) => sum + bytesOf(published), 0))
+  const bytes = new Uint8Array(connections.reduce((sum, { vip }) => sum + bytesOf(vip), 0))
   let at = 0
-  for (const { client, published, ports, ipv6 } of connections) {
-    put32(bytes, at, published)
+  for (const { client, vip, ports, ipv6 } of connections) {
+    put32(bytes, at, vip)
     put32(bytes, at + 4, ports)
     if (ipv6 === undefined) put32(bytes, at + 8, client)
     else bytes.set(ipv6.client, at + 8)
-    at += bytesOf(published)
+    at += bytesOf(vip)
   }
   return bytes
 }
@@ -58,15 +58,15 @@ export function countOf(packed: Uint8Array): number | undefined {
 /** @param ipv6Of returns an IPv6 service address. The connections of an unknown one are skipped. */
 export function* unpackConnections(
   packed: Uint8Array,
-  ipv6Of: (published: number) => Uint8Array | undefined,
+  ipv6Of: (vip: number) => Uint8Array | undefined,
 ): Generator<ProbedConnection> {
   for (let at = 0; at < packed.length; at += bytesOf(u32(packed, at))) {
-    const [published, ports] = [u32(packed, at), u32(packed, at + 4)]
-    const address = ipv6Of(published)
-    if (!isIpv6Number(published)) yield { client: u32(packed, at + 8), published, ports }
+    const [vip, ports] = [u32(packed, at), u32(packed, at + 4)]
+    const address = ipv6Of(vip)
+    if (!isIpv6Number(vip)) yield { client: u32(packed, at + 8), vip, ports }
     else if (address !== undefined) {
-      const ipv6 = { client: packed.subarray(at + 8, at + 8 + IPV6_BYTES), published: address }
-      yield { client: ipv6Number(packed, at + 8), published, ports, ipv6 }
+      const ipv6 = { client: packed.subarray(at + 8, at + 8 + IPV6_BYTES), vip: address }
+      yield { client: ipv6Number(packed, at + 8), vip, ports, ipv6 }
     }
   }
 }
@@ -91,7 +91,7 @@ function decodeBatch(bytes: Uint8Array): ListBatch | undefined {
 
 export const TOPIC_LONG_LIVED: Topic<ListBatch> = {
   name: 'long-lived',
-  questionBytes: HEADER_BYTES + BOOT_ID_BYTES_MAX + BATCH_MAX * CONNECTION_BYTES_MAX,
-  answerBytes: 1_024,
+  requestBytes: HEADER_BYTES + BOOT_ID_BYTES_MAX + BATCH_MAX * CONNECTION_BYTES_MAX,
+  responseBytes: 1_024,
   read: decodeBatch,
 }

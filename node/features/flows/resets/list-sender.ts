@@ -78,8 +78,8 @@ export class ListSender {
   #assign(members: readonly Member[]): Map<string, Listed[]> {
     const { longLived, connections } = this.#options
     const wanted = new Map<string, Listed[]>()
-    for (const [published, listed] of Map.groupBy(longLived.all, ([, connection]) => connection.published)) {
-      const address = connections.addressOf(published)
+    for (const [vip, listed] of Map.groupBy(longLived.all, ([, connection]) => connection.vip)) {
+      const address = connections.addressOf(vip)
       if (address === undefined || address.own !== undefined) continue
       const ids = keepersOf(address, members).flatMap((peer) => (this.#isSupported(peer) ? peer.record.id : []))
       const id = ids.find((one) => this.#copies.get(one)?.isAvoided !== true) ?? ids[0]

@@ -19,8 +19,8 @@ export function localTargetsOf({ plan, config }: Pick<ClusterState, 'plan' | 'co
 }
 
 /** Whether a connection depends on one of these addresses being local. */
-export function needsAddress({ source, published, server }: LocalClient, addresses: ReadonlySet<number>): boolean {
-  return addresses.has(source) || (server !== 'other' && addresses.has(published))
+export function needsAddress({ source, vip, server }: LocalClient, addresses: ReadonlySet<number>): boolean {
+  return addresses.has(source) || (server !== 'other' && addresses.has(vip))
 }
 
 /** @param removed the addresses that the stop removes from the host */
@@ -47,7 +47,7 @@ export class LocalClientResets {
 
   /** Call it with every new cluster state. */
   follow(state: ClusterState): void {
-    if (state.unsure || state.own.accepts.length === 0) return
+    if (state.isStale || state.own.accepts.length === 0) return
     const last = this.#last
     this.#last = state
     const hasChanged = last === undefined || this.#noteLosses(last, state)
@@ -87,13 +87,13 @@ export class LocalClientResets {
     const targets = localTargetsOf(state)
     const removed = this.#removed.difference(new Set(targets))
     const isBroken = (client: LocalClient): boolean => {
-      const [{ server, published, ports }, latest] = [client, clusterState()]
+      const [{ server, vip, ports }, latest] = [client, clusterState()]
       const { table } = latest.services
       if (needsAddress(client, removed)) return true
-      if (server === 'other') return listed?.has(keyOf({ ...client.atServer, published })) === true
+      if (server === 'other') return listed?.has(keyOf({ ...client.atServer, vip })) === true
       if (typeof server === 'object' && isGone(latest, server)) return true
       const needsService = typeof server === 'object' || client.hasTargetPort
-      return needsService && table.find('tcp', ports & 0xffff, table.vipOf(published)) === undefined
+      return needsService && table.find('tcp', ports & 0xffff, table.vipOf(vip)) === undefined
     }
     try {
       const ended = await clients.end([...targets, ...removed], isBroken)

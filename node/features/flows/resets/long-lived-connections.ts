@@ -78,7 +78,7 @@ export class LongLivedConnections {
   }
 
   #restore(): void {
-    const saved = unpackConnections(this.#saved!, (published) => this.#options.connections.addressOf(published)?.ipv6)
+    const saved = unpackConnections(this.#saved!, (vip) => this.#options.connections.addressOf(vip)?.ipv6)
     this.#add(saved.map((connection) => [keyOf(connection), connection]))
     this.#saved = undefined
   }
@@ -101,8 +101,8 @@ export class LongLivedConnections {
     return {
       active: true,
       withHalfClosed: true,
-      matches: ({ destination, published }, i) =>
-        destination[i] === local.destination!.index || connections.addressOf(published[i]!)?.own !== undefined,
+      matches: ({ destination, vip }, i) =>
+        destination[i] === local.destination!.index || connections.addressOf(vip[i]!)?.own !== undefined,
     }
   }
 
@@ -146,7 +146,7 @@ export class LongLivedConnections {
     const vanished: ProbedConnection[] = []
     for (let from = 0; from < missing.length; from += BATCH_MAX) {
       const batch = missing.slice(from, from + BATCH_MAX)
-      const tuples = Uint32Array.from(batch.flatMap(({ client, published, ports }) => [client, published, ports]))
+      const tuples = Uint32Array.from(batch.flatMap(({ client, vip, ports }) => [client, vip, ports]))
       const known = await datapath.transfer.endHere(tuples)
       vanished.push(...batch.filter((_, i) => known[i] === 0 && this.#probed.take(nowMs)))
     }
@@ -155,6 +155,6 @@ export class LongLivedConnections {
 }
 
 /** A recovered IPv6 flow has only a hash of its client's address until its next packet. */
-function hasAddresses({ published, ipv6 }: ProbedConnection): boolean {
-  return ipv6 === undefined ? !isIpv6Number(published) : !isInvalidIpv6Client(ipv6.client, 0)
+function hasAddresses({ vip, ipv6 }: ProbedConnection): boolean {
+  return ipv6 === undefined ? !isIpv6Number(vip) : !isInvalidIpv6Client(ipv6.client, 0)
 }

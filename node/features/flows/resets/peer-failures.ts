@@ -28,7 +28,7 @@ import type { ConnectionSelector, EndConnections, EndedConnections } from './end
  */
 const SUSPECTED_MS = SUSPICION_MIN_MS / 2
 
-export type PeerState = Pick<ClusterState, 'members' | 'existing' | 'unsure' | 'isAwaiting' | 'nowMs'> & {
+export type PeerState = Pick<ClusterState, 'members' | 'existing' | 'isStale' | 'isAwaiting' | 'nowMs'> & {
   addresses: readonly Vip[]
   known: readonly Pick<KnownMember, 'id' | 'index' | 'generation' | 'member'>[]
   engine: Pick<ClusterState['engine'], 'flowsByMember'>
@@ -46,7 +46,7 @@ export function fateOf(state: PeerState, { id, bootId }: Boot): 'serving' | 'unk
   if (member === undefined) return state.isAwaiting ? 'unknown' : 'lost'
   if (member.record.bootId !== bootId || hasStopped(member)) return 'lost'
   const existing = state.existing(id)
-  if (state.unsure || existing === 'hold') return 'unknown'
+  if (state.isStale || existing === 'hold') return 'unknown'
   return existing === 'reset' ? 'down' : 'serving'
 }
 
@@ -88,7 +88,7 @@ export class PeerFailures {
   /** Call it with every new cluster state. */
   follow(state: PeerState): void {
     this.#followOutages(state)
-    if (state.unsure) return
+    if (state.isStale) return
     this.#followBackends(state)
     this.#followEntryNodes(state)
     this.#followClientHosts(state)
@@ -129,10 +129,10 @@ export class PeerFailures {
       const { bootId, name } = node.record
       const last = before.get(vip.address)
       const aliveMs = node.status === 'alive' ? nowMs : (last?.aliveMs ?? -Infinity)
-      const isGone = vip.homes.every((member) => hasStopped(member) || existing(member.record.id) === 'reset')
+      const isGone = vip.preferredOwners.every((member) => hasStopped(member) || existing(member.record.id) === 'reset')
       this.#entryNodes.set(vip.address, { bootId, aliveMs, isGone })
       if (isGone && last?.isGone !== true)
-        void this.#closeSockets(vip.address, name, nowMs, vip.homes.every(hasStopped))
+        void this.#closeSockets(vip.address, name, nowMs, vip.preferredOwners.every(hasStopped))
       else if (last !== undefined && last.bootId !== bootId)
         void this.#closeSockets(vip.address, name, last.aliveMs, true)
     }
@@ -143,7 +143,7 @@ export class PeerFailures {
     const { connections, socketsAt, log } = this.#options
     const result = await this.#end({
       reason: 'entry-node-gone',
-      flows: { ...connections.local, published: ipNumber(alias), active: true, created: { fromMs: -Infinity, toMs } },
+      flows: { ...connections.local, vip: ipNumber(alias), active: true, created: { fromMs: -Infinity, toMs } },
       sockets: socketsAt(alias),
       verdict: () => (isFinal || this.#entryNodes.get(alias)?.isGone === true ? 'end' : 'keep'),
     })
@@ -178,7 +178,7 @@ export class PeerFailures {
     const redirected = addresses
       .filter((vip) => entryNodeOf(vip)?.self)
       .map(({ address }): FlowSelection => ({
-        published: ipNumber(address),
+        vip: ipNumber(address),
         states: ['established', 'fin'],
         // A backend node's report that a flow has ended can arrive before the first probe.
         matches: ({ destination, isActive, createdMs, seenMs }, i) =>

@@ -110,12 +110,12 @@ export class PeerLists {
     if (verdict() === 'end' && this.all.delete(list)) this.version++
   }
 
-  #isPlausible({ client, published, ports, ipv6 }: ProbedConnection, { services: { table } }: ClusterState): boolean {
+  #isPlausible({ client, vip, ports, ipv6 }: ProbedConnection, { services: { table } }: ClusterState): boolean {
     const { connections } = this.#options
-    const address = connections.addressOf(published)
+    const address = connections.addressOf(vip)
     if (address === undefined || address.own !== undefined || connections.addressOf(client) !== undefined) return false
     if (ipv6 === undefined ? isInvalidClient(client) : isInvalidIpv6Client(ipv6.client, 0)) return false
-    return table.find('tcp', ports & 0xffff, table.vipOf(published)) !== undefined
+    return table.find('tcp', ports & 0xffff, table.vipOf(vip)) !== undefined
   }
 }
 

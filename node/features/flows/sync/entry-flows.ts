@@ -282,7 +282,7 @@ export class EntryFlows {
     try {
       await pullFrom(this.#context, progress, {
         belief: { ...validationOf(this.#context, ipNumber(address), peer.id), sinceMs, mayHaveRewritten: rewritten },
-        question: { epoch: sync.epoch >>> 0, rewritten, udpSessions: speaksUdp() ? 'too' : 'none' },
+        request: { epoch: sync.epoch >>> 0, rewritten, udpSessions: speaksUdp() ? 'too' : 'none' },
         admit: async (flows) => {
           const admission = claims.admit(begunMs - sinceMs < HOLD_MS ? flows : claims.withoutOutdated(flows))
           responded()
@@ -316,7 +316,7 @@ export class EntryFlows {
     const belief = validationOf(this.#context, ipNumber(pair.address), pair.peer.id)
     await pullFrom(this.#context, pair.progress, {
       belief,
-      question: { epoch: 0, rewritten: false, udpSessions: 'only' },
+      request: { epoch: 0, rewritten: false, udpSessions: 'only' },
       // Version 0.1 responds with its TCP connections.
       admit: async (flows) => (flows.protocol.includes(PROTOCOL_TCP) ? sliceHandoffFlows(flows, 0, 0) : flows),
       isWanted: () => this.#isCurrent(pair),
@@ -341,7 +341,7 @@ export class EntryFlows {
   async #forget(address: string, ids: readonly string[], limit: Partial<StaleFlows> = {}): Promise<void> {
     const { datapath, view, reportError } = this.#context
     const stale = {
-      published: ipNumber(address),
+      vip: ipNumber(address),
       destinations: ids.flatMap((id) => view().indexOf(id) ?? []),
       ...limit,
     }

@@ -15,7 +15,7 @@
  * event that names both nodes, at most once a minute per pair of nodes.
  */
 import { STRAY_WINDOW } from '../../../../datapath/flows/limits.ts'
-import { publishedOf, type FlowSequences, type FlowTuples } from '../../../../datapath/flows/transfer.ts'
+import { vipOf, type FlowSequences, type FlowTuples } from '../../../../datapath/flows/transfer.ts'
 import { formatIpv4 } from '../../../../system/ip/bytes.ts'
 import { formatIpv6 } from '../../../../system/ip/ip-text.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
@@ -55,16 +55,16 @@ export interface Dispute {
   /** Number of connections disputed between the two nodes since the last event. */
   flows: number
   /** Service address of one of the connections. */
-  published: number
+  vip: number
   /** Whether the loser has lost disputes repeatedly. */
   isRepeated: boolean
 }
 
 export function disputeEvent(inputs: SyncInputs, dispute: Dispute): RecordedEvent {
-  const { winner, loser, flows, published, isProven, isRepeated } = dispute
+  const { winner, loser, flows, vip, isProven, isRepeated } = dispute
   const [right, wrong] = [nameOf(inputs, winner), nameOf(inputs, loser)]
-  const ipv6 = inputs.view().publishedIpv6(published)
-  const address = ipv6 === undefined ? formatIpv4(published) : formatIpv6(ipv6)
+  const ipv6 = inputs.view().vipIpv6(vip)
+  const address = ipv6 === undefined ? formatIpv4(vip) : formatIpv6(ipv6)
   const what = `${right} and ${wrong} both claim ${flows === 1 ? 'a connection' : `${flows} connections`}`
   const how = isProven
     ? `${right} wins because it knows the client's TCP sequence number`
@@ -84,7 +84,7 @@ interface Outcome {
   winner: string
   isProven: boolean
   losers: string[]
-  published: number
+  vip: number
 }
 
 /** Tracks disputes across flow lookups. */
@@ -227,7 +227,7 @@ export class FlowClaims {
       if (ids.length === 1 || holder === undefined) continue
       const { isProven } = compareSequences(seen[place]!, next)
       const losers = ids.filter((id) => id !== holder)
-      outcomes.push({ winner: holder, isProven, losers, published: publishedOf(this.#flows, place) })
+      outcomes.push({ winner: holder, isProven, losers, vip: vipOf(this.#flows, place) })
     }
     if (outcomes.length > 0) this.#disputes.note(outcomes)
   }

@@ -71,10 +71,10 @@ export class FlowHandoff {
         this.#seeMembers()
         return reconciler.peers.map(({ id }) => id)
       },
-      isKnown: (published) => this.#own.hasLoaded(published),
+      isKnown: (vip) => this.#own.hasLoaded(vip),
       isAnyAbsent: () => this.#misses.isAnyAbsent,
       indexOf: (id) => view().indexOf(id),
-      isAnnouncing: (id, published) => view().othersAnnouncing(published).includes(id),
+      isAnnouncing: (id, vip) => view().othersAnnouncing(vip).includes(id),
       reportDispute: (dispute) => record(disputeEvent(context, dispute)),
       now,
       random: Math.random,

@@ -24,7 +24,7 @@ import {
   FLOW_OPENS_HERE,
   FLOW_WAS_HERE,
   portsOf,
-  publishedOf,
+  vipOf,
   TUPLE_WORDS,
   tupleCount,
   tuplesAt,
@@ -98,7 +98,7 @@ export interface FlowLookupOptions {
   /** Returns the ids of the live peers. */
   livePeers: () => string[]
   /** Whether this node has loaded its local flows for an address. */
-  isKnown: (published: number) => boolean
+  isKnown: (vip: number) => boolean
   /**
    * Whether a node that cannot be asked may have flows. If so, negative responses from all live peers are not
    * conclusive.
@@ -106,7 +106,7 @@ export interface FlowLookupOptions {
   isAnyAbsent: () => boolean
   indexOf: (id: string) => { index: number; generation: number } | undefined
   /** Whether a peer is an entry node for this address. Sequence numbers are disclosed only to entry nodes. */
-  isAnnouncing: (id: string, published: number) => boolean
+  isAnnouncing: (id: string, vip: number) => boolean
   /** Called when two peers claim the same flow. */
   reportDispute: (dispute: Dispute) => void
   now: () => number
@@ -257,8 +257,7 @@ export class FlowLookup {
   async answer(from: string, { flows, areSequencesWanted }: AskedFlows): Promise<Uint8Array> {
     const { handoff, indexOf, isAnnouncing, isKnown } = this.#options
     for (let i = 0; i < tupleCount(flows); i++) {
-      if (!isKnown(publishedOf(flows, i)))
-        throw new CannotAnswer('this node has not loaded the flows for that address yet')
+      if (!isKnown(vipOf(flows, i))) throw new CannotAnswer('this node has not loaded the flows for that address yet')
     }
     if (!this.#quota.take(from, tupleCount(flows), this.#options.now()))
       throw new CannotAnswer('lookup rate limit exceeded')
@@ -267,7 +266,7 @@ export class FlowLookup {
       handoff.endHere(flows, indexOf(from)),
       areSequencesWanted ? handoff.nextSequences(flows, 'here') : undefined,
     ])
-    for (const i of sequences?.keys() ?? []) if (!isAnnouncing(from, publishedOf(flows, i))) sequences![i] = 0
+    for (const i of sequences?.keys() ?? []) if (!isAnnouncing(from, vipOf(flows, i))) sequences![i] = 0
     return encodeAnswer(words, sequences)
   }
 
@@ -290,7 +289,7 @@ export class FlowLookup {
     }
     const others = new ResponseBarrier()
     /** By flow index: the peer with status 3, and the peers with status 2. */
-    const opening = new Map<number, string>()
+    const halfOpen = new Map<number, string>()
     const weakClaims = new Map<number, WeakClaim[]>()
     /** Claims with status 1 and a wrong sequence number, which wait for all responses. */
     const unverified: [place: number, id: string, next: number][] = []
@@ -309,7 +308,7 @@ export class FlowLookup {
         else {
           for (const [place, word] of response.words.entries()) {
             const next = response.sequences[place]!
-            if (word === FLOW_OPENS_HERE) opening.set(place, id)
+            if (word === FLOW_OPENS_HERE) halfOpen.set(place, id)
             if (word === FLOW_WAS_HERE) weakClaims.set(place, [...(weakClaims.get(place) ?? []), { id, next }])
             if (word === FLOW_IS_HERE && isWrong(next, held[place]!)) unverified.push([place, id, next])
             else if (word === FLOW_IS_HERE) claims.add(place, id, next)
@@ -339,7 +338,7 @@ export class FlowLookup {
     if (timeouts === 0 && isEverybodyAsked()) {
       const byPeer = Map.groupBy(
         nobodys,
-        (place) => opening.get(place) ?? likeliestPeer(weakClaims.get(place) ?? [], sequences[place]!),
+        (place) => halfOpen.get(place) ?? likeliestPeer(weakClaims.get(place) ?? [], sequences[place]!),
       )
       for (const [id, theirs] of byPeer) {
         if (id !== undefined) await this.#take(id, tuplesAt(flows, theirs), sinceMs, HALF_OPEN)
@@ -417,7 +416,7 @@ export function foundFlows(flows: FlowTuples, index: MemberNumber, sinceMs: numb
   for (let i = 0; i < count; i++) {
     handed.protocol[i] = PROTOCOL_TCP
     handed.client[i] = clientOf(flows, i)
-    handed.published[i] = publishedOf(flows, i)
+    handed.vip[i] = vipOf(flows, i)
     handed.ports[i] = portsOf(flows, i)
     handed.state[i] = state
     handed.destination[i] = index.index
@@ -470,7 +469,7 @@ export function decodeFlows(bytes: Uint8Array): AskedFlows | undefined {
 /** Request type for flow lookups. */
 export const TOPIC_WHO: Topic<AskedFlows> = {
   name: 'who',
-  questionBytes: HEADER_BYTES + LOOKUP_FLOWS_MAX * TUPLE_WORDS * 4,
-  answerBytes: HEADER_BYTES + LOOKUP_FLOWS_MAX * (1 + 4),
+  requestBytes: HEADER_BYTES + LOOKUP_FLOWS_MAX * TUPLE_WORDS * 4,
+  responseBytes: HEADER_BYTES + LOOKUP_FLOWS_MAX * (1 + 4),
   read: decodeFlows,
 }

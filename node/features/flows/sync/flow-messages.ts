@@ -104,7 +104,7 @@ export interface PullRequest {
 export interface HandedFlow {
   client: number
   clientPort: number
-  publishedPort: number
+  servicePort: number
   /** Index into `FLOW_STATES`. */
   state: number
   /** Node id of the backend node, for a redirected flow. */
@@ -160,24 +160,24 @@ function udpSessionsOf(flags: number): PullRequest['udpSessions'] {
 /** Request type for pulling the flows of a VIP page by page. */
 export const TOPIC_PULL: Topic<PullRequest> = {
   name: 'pull',
-  questionBytes: 64,
-  answerBytes: MESSAGE_BYTES_MAX,
+  requestBytes: 64,
+  responseBytes: MESSAGE_BYTES_MAX,
   read: decodePullRequest,
 }
 
 /** Request type for reporting flows that started after the pull. */
 export const TOPIC_LATE: Topic<PulledFlows> = {
   name: 'late',
-  questionBytes: MESSAGE_BYTES_MAX,
-  answerBytes: ACK_BYTES,
+  requestBytes: MESSAGE_BYTES_MAX,
+  responseBytes: ACK_BYTES,
   read: decodePage,
 }
 
 /** Request type by which a backend node gives a standby copies of its UDP sessions. */
 export const TOPIC_SESSIONS: Topic<PulledFlows> = {
   name: 'sessions',
-  questionBytes: MESSAGE_BYTES_MAX,
-  answerBytes: ACK_BYTES,
+  requestBytes: MESSAGE_BYTES_MAX,
+  responseBytes: ACK_BYTES,
   read: decodePage,
 }
 
@@ -198,14 +198,14 @@ export function decodeEnded(bytes: Uint8Array): EndedFlows | undefined {
 /** Request type by which a backend node reports flows that have ended. */
 export const TOPIC_OVER: Topic<EndedFlows> = {
   name: 'over',
-  questionBytes: ENDED_HEADER_BYTES + MESSAGE_FLOWS_MAX * ENDED_BYTES,
-  answerBytes: ACK_BYTES,
+  requestBytes: ENDED_HEADER_BYTES + MESSAGE_FLOWS_MAX * ENDED_BYTES,
+  responseBytes: ACK_BYTES,
   read: decodeEnded,
 }
 
 /** Converts a flow that the datapath has reported (`rowsOf`). */
 export function flowOfRow([client, , ports]: readonly number[], state: number): HandedFlow {
-  return { client: client!, clientPort: ports! >>> 16, publishedPort: ports! & 0xffff, state }
+  return { client: client!, clientPort: ports! >>> 16, servicePort: ports! & 0xffff, state }
 }
 
 /** Encodes local flows as pages that belong to no list. */
@@ -230,7 +230,7 @@ export function fitPage(
   let bytesLeft = MESSAGE_BYTES_MAX - HEADER_BYTES
   for (const flow of flows) {
     const id = word === 'ends' ? undefined : flow.destination!
-    const isNewPort = !ports.has(flow.publishedPort)
+    const isNewPort = !ports.has(flow.servicePort)
     const isNewId = id !== undefined && !ids.has(id)
     const idBytes = flow.id === undefined ? 0 : ID_BYTES
     const agesBytes = flow.ages === undefined ? 0 : AGES_BYTES
@@ -240,7 +240,7 @@ export function fitPage(
       rest.push(flow)
       continue
     }
-    ports.add(flow.publishedPort)
+    ports.add(flow.servicePort)
     if (isNewId) ids.add(id)
     bytesLeft -= bytes
     fitting.push(flow)
@@ -254,7 +254,7 @@ export function fitPage(
  */
 export function encodePage({ word, address, list, next, flows }: PulledFlows): Uint8Array {
   if (flows.length > PAGE_FLOWS_MAX) throw new RangeError(`${flows.length} flows do not fit on one page`)
-  const ports = [...new Set(flows.map(({ publishedPort }) => publishedPort))]
+  const ports = [...new Set(flows.map(({ servicePort }) => servicePort))]
   const ids = word === 'ends' ? [] : [...new Set(flows.map(({ destination }) => destination!))]
   if (ports.length > PLACES_MAX || ids.length > PLACES_MAX) throw new RangeError('too many ports or nodes for one page')
   const names = ids.map((id) => new TextEncoder().encode(id))
@@ -283,10 +283,10 @@ export function encodePage({ word, address, list, next, flows }: PulledFlows): U
   }
   const placeOfPort = new Map(ports.map((port, i) => [port, i]))
   const placeOfId = new Map(ids.map((id, i) => [id, i]))
-  for (const { client, clientPort, publishedPort, state, destination, ages } of flows) {
+  for (const { client, clientPort, servicePort, state, destination, ages } of flows) {
     view.setUint32(at, client)
     view.setUint16(at + 4, clientPort)
-    bytes[at + 6] = placeOfPort.get(publishedPort)!
+    bytes[at + 6] = placeOfPort.get(servicePort)!
     bytes[at + 7] = state
     if (word !== 'ends') view.setUint16(at + 8, placeOfId.get(destination!)!)
     at += each
@@ -334,7 +334,7 @@ export function decodePage(bytes: Uint8Array): PulledFlows | undefined {
     const flow: HandedFlow = {
       client: view.getUint32(at),
       clientPort: view.getUint16(at + 4),
-      publishedPort: view.getUint16(HEADER_BYTES + portPlace * 2),
+      servicePort: view.getUint16(HEADER_BYTES + portPlace * 2),
       state,
     }
     if (word === 'rewritten') {
@@ -404,7 +404,7 @@ export function acceptedFlows(
   const udpTimes = new Float64Array(hasAges ? flows.client.length * TIME_WORDS : 0)
   let count = 0
   for (const flow of isRefused ? [] : page.flows) {
-    const { client, clientPort, publishedPort, state } = flow
+    const { client, clientPort, servicePort, state } = flow
     const isUdp = state >= FIRST_UDP_STATE
     const protocol = isUdp ? PROTOCOL_UDP : PROTOCOL_TCP
     const destination = page.word === 'ends' ? belief.from : flow.destination!
@@ -412,12 +412,12 @@ export function acceptedFlows(
     // that.
     if (!isUdp && destination === belief.self) continue
     const index = belief.indexOf(destination)
-    if (index === undefined || clientPort === 0 || !belief.isService(protocol, publishedPort)) continue
+    if (index === undefined || clientPort === 0 || !belief.isService(protocol, servicePort)) continue
     if (!mayBeClientOf(client, belief.address) || belief.isOurs(client)) continue
     flows.protocol[count] = protocol
     flows.client[count] = client
-    flows.published[count] = belief.address
-    flows.ports[count] = ((clientPort << 16) | publishedPort) >>> 0
+    flows.vip[count] = belief.address
+    flows.ports[count] = ((clientPort << 16) | servicePort) >>> 0
     flows.state[count] = state
     flows.destination[count] = index.index
     flows.generation[count] = index.generation

@@ -59,7 +59,7 @@ export interface PullProgress {
 
 interface PullOptions {
   belief: ValidationContext
-  question: Pick<PullRequest, 'epoch' | 'rewritten' | 'udpSessions'>
+  request: Pick<PullRequest, 'epoch' | 'rewritten' | 'udpSessions'>
   /** Filters a page down to the flows to import, and resolves once they may be imported. Never rejects. */
   admit: (flows: HandoffFlows) => Promise<HandoffFlows>
   /** Whether the flows are still needed. */
@@ -76,7 +76,7 @@ export async function pullFrom(
   result: PullProgress,
   options: PullOptions,
 ): Promise<void> {
-  const { admit, belief, question: request, isWanted } = options
+  const { admit, belief, request, isWanted } = options
   const untilMs = now() + PULL_MS
   const ask = (list: number, page: number): Promise<Uint8Array> => {
     const asked = asking.ask(
@@ -267,8 +267,8 @@ export class FlowLists {
     const { datapath, members, now } = this.#options
     const destination = { index: members().self.index, generation: 0 }
     const filter: FlowFilter = list.rewritten
-      ? { published: list.address, withoutShort: true }
-      : { published: list.address, protocol: 17, destination }
+      ? { vip: list.address, withoutShort: true }
+      : { vip: list.address, protocol: 17, destination }
     const untilMs = now() + READ_MS
     const flows: HandedFlow[] = []
     while (list.nextEntry >= 0 && flows.length < PAGE_FLOWS_MAX && now() < untilMs) {
@@ -307,9 +307,9 @@ export function sessionAt(page: FlowPage, i: number, nowMs: number): HandedFlow 
   return { ...flowOf(page, i), state: CONFIRMED, ages: agesAt(page, i, nowMs)!, ...(id && { id }) }
 }
 
-function flowOf(page: FlowPage, i: number): Pick<HandedFlow, 'client' | 'clientPort' | 'publishedPort'> {
+function flowOf(page: FlowPage, i: number): Pick<HandedFlow, 'client' | 'clientPort' | 'servicePort'> {
   const ports = page.ports[i]!
-  return { client: page.client[i]!, clientPort: ports >>> 16, publishedPort: ports & 0xffff }
+  return { client: page.client[i]!, clientPort: ports >>> 16, servicePort: ports & 0xffff }
 }
 
 function idAt({ ids }: FlowPage, i: number): Uint32Array | undefined {
@@ -329,20 +329,20 @@ function bytesOf(lists: readonly List[]): number {
   let bytes = 0
   for (const sockets of new Set(lists.map((list) => list.sockets))) {
     if (sockets === undefined) continue
-    const { client, published, ports, state } = sockets
-    for (const { buffer } of [client, published, ports, state]) bytes += buffer.byteLength
+    const { client, vip, ports, state } = sockets
+    for (const { buffer } of [client, vip, ports, state]) bytes += buffer.byteLength
   }
   return bytes
 }
 
-function socketsOf(list: List, { client, published, ports, state }: LocalSockets): HandedFlow[] {
+function socketsOf(list: List, { client, vip, ports, state }: LocalSockets): HandedFlow[] {
   const end = Math.min(client.length, list.nextSocket + PAGE_SOCKETS_MAX)
   const flows: HandedFlow[] = []
   let at = list.nextSocket
   for (; at < end && flows.length < PAGE_FLOWS_MAX; at++) {
     const shown = stateOfSocket(state[at]!)
-    if (published[at] !== list.address || shown === undefined) continue
-    flows.push({ client: client[at]!, clientPort: ports[at]! >>> 16, publishedPort: ports[at]! & 0xffff, state: shown })
+    if (vip[at] !== list.address || shown === undefined) continue
+    flows.push({ client: client[at]!, clientPort: ports[at]! >>> 16, servicePort: ports[at]! & 0xffff, state: shown })
   }
   list.nextSocket = at
   return flows

@@ -254,6 +254,6 @@ export class FlowUpdates {
   }
 }
 
-function tuplesOf({ client, published, ports }: FlowPage, places: readonly number[]): FlowTuples {
-  return Uint32Array.from(places.flatMap((i) => [client[i]!, published[i]!, ports[i]!]))
+function tuplesOf({ client, vip, ports }: FlowPage, places: readonly number[]): FlowTuples {
+  return Uint32Array.from(places.flatMap((i) => [client[i]!, vip[i]!, ports[i]!]))
 }

@@ -34,14 +34,14 @@ export interface HandoffView {
   /**
    * Returns the peers that are entry nodes for a service address: its owner and receiver, or all live peers for an anycast address.
    */
-  othersAnnouncing: (published: number) => readonly string[]
+  othersAnnouncing: (vip: number) => readonly string[]
   /**
    * The addresses for which this node is or may become an entry node. Each has a text that changes whenever flows may
    * move to this node: the live nodes and the VIP owners of an anycast address, or the epoch of a floating VIP.
    */
   entryNodes: ReadonlyMap<string, string>
   /** Returns the peers that are most likely to become an address's entry node. */
-  standbysOf: (published: number) => Standbys
+  standbysOf: (vip: number) => Standbys
   /** Returns whether a peer's host has shown that it is up, whatever the state of its daemon. */
   hostOf: (id: string) => 'up' | 'unknown' | 'gone'
   /** Whether a peer's datapath has answered a path probe of this daemon. */
@@ -49,7 +49,7 @@ export interface HandoffView {
   /** Whether flow entries may refer to an earlier boot of a peer's host. */
   hasRebooted: (id: string) => boolean
   isAnycast: (address: string) => boolean
-  isFloatingIp: (published: number) => boolean
+  isFloatingIp: (vip: number) => boolean
   /** Whether an address is the alias of this node's IP, which cannot fail over. */
   isOwn: (address: string) => boolean
   /** Returns the previous owner of a VIP, if that node is dead. */
@@ -57,7 +57,7 @@ export interface HandoffView {
   /** Whether an address is a service address, and therefore not a valid client address. */
   isOurs: (address: number) => boolean
   /** Returns the 16-byte IPv6 service address for an address number. */
-  publishedIpv6: (published: number) => Uint8Array | undefined
+  vipIpv6: (vip: number) => Uint8Array | undefined
   /** Returns the ARP request that probes a peer's host; undefined without a shared L2 segment. */
   arpQueryTo: (id: string) => OnLinkHost | undefined
 }
@@ -73,11 +73,13 @@ export function handoffViews(clusterState: () => ClusterState): () => HandoffVie
   }
 }
 
-function standbysAmong({ members, addresses }: ClusterState, published: number): Standbys {
-  const row = addresses.find(({ address }) => ipNumber(address) === published)
+function standbysAmong({ members, addresses }: ClusterState, vip: number): Standbys {
+  const row = addresses.find(({ address }) => ipNumber(address) === vip)
   // A node IP never moves.
   if (row === undefined || row.own !== undefined) return { ids: [], daemons: '' }
-  const segments = new Set(row.homes.flatMap(({ record }) => record.attachments.map(({ segment }) => segment)))
+  const segments = new Set(
+    row.preferredOwners.flatMap(({ record }) => record.attachments.map(({ segment }) => segment)),
+  )
   const isOnLink = ({ record }: Member): number =>
     Number(row.isFloatingIp === true || record.attachments.some(({ segment }) => segments.has(segment)))
   const candidates = members.filter((member) => !member.self && isCandidate(member, row.address))
@@ -115,9 +117,9 @@ function handoffView(latest: () => ClusterState): HandoffView {
   }
   return {
     entryNodes,
-    standbysOf(published) {
-      if (!standbys.has(published)) standbys.set(published, standbysAmong(latest(), published))
-      return standbys.get(published)!
+    standbysOf(vip) {
+      if (!standbys.has(vip)) standbys.set(vip, standbysAmong(latest(), vip))
+      return standbys.get(vip)!
     },
     hostOf(id) {
       const one = latest().known.find((other) => other.id === id)
@@ -136,24 +138,24 @@ function handoffView(latest: () => ClusterState): HandoffView {
       const one = byIndex.get(index)
       return one?.generation === generation ? one.id : undefined
     },
-    othersAnnouncing: (published) => others.get(published) ?? [],
+    othersAnnouncing: (vip) => others.get(vip) ?? [],
     isAnycast: (address) => rows.get(address)?.isAnycast === true,
-    isFloatingIp: (published) => addresses.some((row) => row.isFloatingIp && ipNumber(row.address) === published),
+    isFloatingIp: (vip) => addresses.some((row) => row.isFloatingIp && ipNumber(row.address) === vip),
     isOwn(address) {
       const row = rows.get(address)
-      return row?.own !== undefined && row.homes.some((preferredOwner) => preferredOwner.self)
+      return row?.own !== undefined && row.preferredOwners.some((preferredOwner) => preferredOwner.self)
     },
     deadVipOwnerOf(address) {
       const gone = rows.get(address)?.gone
       return gone?.status === 'dead' ? { id: gone.record.id, name: gone.record.name, why: 'dead' } : undefined
     },
     isOurs: (address) => ours.has(address),
-    publishedIpv6(published) {
-      const row = addresses.find(({ address }) => ipNumber(address) === published)
+    vipIpv6(vip) {
+      const row = addresses.find(({ address }) => ipNumber(address) === vip)
       return row && parseIpv6(row.address)
     },
     arpQueryTo(id) {
-      const link = byId.get(id)?.ways.link
+      const link = byId.get(id)?.allowedPaths.link
       const ifindex = link === undefined ? undefined : links.ifindexOf.get(link.ours.address)
       if (link === undefined || ifindex === undefined) return undefined
       return { link: { ...link.ours, ifindex }, target: link.theirs.address }

@@ -43,8 +43,8 @@ export class OwnFlows {
     this.#options = options
   }
 
-  hasLoaded(published: number): boolean {
-    return this.#loadedAddresses.has(published)
+  hasLoaded(vip: number): boolean {
+    return this.#loadedAddresses.has(vip)
   }
 
   /**
@@ -135,8 +135,8 @@ export function stateOfSocket(state: number): number | undefined {
 export function flowsOfSockets(listed: LocalSockets, self: number, sinceMs: number, address?: number): HandoffFlows {
   const places: number[] = []
   for (let i = 0; i < listed.client.length; i++) {
-    if (isLoopbackSocket(listed, listed.client[i]!, listed.published[i]!)) continue
-    const isWanted = address === undefined || listed.published[i] === address
+    if (isLoopbackSocket(listed, listed.client[i]!, listed.vip[i]!)) continue
+    const isWanted = address === undefined || listed.vip[i] === address
     if (isWanted && stateOfSocket(listed.state[i]!) !== undefined) places.push(i)
   }
   const flows = createHandoffFlows(places.length, 'destination', sinceMs)
@@ -144,7 +144,7 @@ export function flowsOfSockets(listed: LocalSockets, self: number, sinceMs: numb
   flows.destination.fill(self)
   for (const [to, from] of places.entries()) {
     flows.client[to] = listed.client[from]!
-    flows.published[to] = listed.published[from]!
+    flows.vip[to] = listed.vip[from]!
     flows.ports[to] = listed.ports[from]!
     flows.state[to] = stateOfSocket(listed.state[from]!)!
   }

@@ -70,7 +70,7 @@ export class SessionCopies {
   /** For each address with local sessions, the standbys that have been sent all of them. */
   readonly #standbys = new Map<number, string | undefined>()
   /** The sessions at floating IPs that were imported for dead peers. */
-  readonly #unanswered = new Set<{ id: string; published: number; untilMs: number }>()
+  readonly #unanswered = new Set<{ id: string; vip: number; untilMs: number }>()
   #entryNodes = { latest: new Map() as ReadonlyMap<string, string>, changedMs: -Infinity }
   #refreshedMs = -Infinity
   #expiredMs = -Infinity
@@ -118,7 +118,7 @@ export class SessionCopies {
     this.#copies.set(from, copies)
     for (const flow of flows) {
       if (flow.state !== CONFIRMED || flow.ages === undefined) continue
-      const key = [address, flow.client, flow.clientPort, flow.publishedPort].join()
+      const key = [address, flow.client, flow.clientPort, flow.servicePort].join()
       copies.sessions.delete(key)
       copies.sessions.set(key, { address, flow, atMs })
     }
@@ -162,7 +162,7 @@ export class SessionCopies {
     const { datapath, view, now } = this.#context
     for (const [address, sessions] of Map.groupBy(this.#copiesOf(id)?.sessions.values() ?? [], (one) => one.address)) {
       if (!addresses.has(address)) continue
-      if (view().isFloatingIp(address)) this.#unanswered.add({ id, published: address, untilMs: now() + UNANSWERED_MS })
+      if (view().isFloatingIp(address)) this.#unanswered.add({ id, vip: address, untilMs: now() + UNANSWERED_MS })
       const page = { word: 'ends', address, flows: flowsAt(sessions, now()) } as const
       await datapath.transfer.take(acceptedFlows(page, validationOf(this.#context, address, id)).flows)
     }
@@ -176,7 +176,7 @@ export class SessionCopies {
       this.#unanswered.delete(one)
       if (member === undefined) continue
       datapath.transfer
-        .forget({ published: one.published, destinations: [member], isUdp: true })
+        .forget({ vip: one.vip, destinations: [member], isUdp: true })
         .catch((error: unknown) => reportError(error, 'UDP sessions'))
     }
   }
@@ -197,8 +197,7 @@ export class SessionCopies {
     this.#standbys.clear()
     for await (const page of pagesOf(datapath, filter)) {
       const atMs = now()
-      for (const [i, address] of page.published.entries())
-        sessions.push({ address, flow: sessionAt(page, i, atMs), atMs })
+      for (const [i, address] of page.vip.entries()) sessions.push({ address, flow: sessionAt(page, i, atMs), atMs })
       if (sessions.length >= PEER_COPIES_MAX) break
     }
     for (const { address } of sessions) this.#standbys.set(address, view().standbysOf(address).daemons)

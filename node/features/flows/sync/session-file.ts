@@ -125,7 +125,7 @@ export class SessionFile {
     const found = new Map<string, Session[]>()
     let count = 0
     for (const address of entryNodes.keys().filter(isOwn).map(ipNumber)) {
-      for await (const page of pagesOf(datapath, { published: address, states: ['confirmed'] })) {
+      for await (const page of pagesOf(datapath, { vip: address, states: ['confirmed'] })) {
         const atMs = now()
         for (const [i, index] of page.destination.entries()) {
           const id = index === self.index ? undefined : idOf(index, page.generation[i]!)
@@ -148,9 +148,9 @@ export class SessionFile {
     this.#dueMs = Infinity
     let count = 0
     for await (const page of pagesOf(datapath, filter)) {
-      const { protocol, client, published, ports, state, destination, generation, ids, udpTimes } = page
+      const { protocol, client, vip, ports, state, destination, generation, ids, udpTimes } = page
       if (udpTimes === undefined) continue
-      const flows = { protocol, client, published, ports, state, destination, generation, udpTimes }
+      const flows = { protocol, client, vip, ports, state, destination, generation, udpTimes }
       stored.pages.push({ word: 'destination', sinceMs: now(), ...flows, ...(ids && { ids }) })
       count += client.length
       if (count >= SESSIONS_MAX) break

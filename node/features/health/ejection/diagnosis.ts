@@ -27,8 +27,8 @@ const SOCKET_LIST_MS = 1_000
 
 export const TOPIC_HANDSHAKE: Topic<FlowTuple> = {
   name: 'handshake',
-  questionBytes: REQUEST_BYTES,
-  answerBytes: 1,
+  requestBytes: REQUEST_BYTES,
+  responseBytes: 1,
   read(bytes) {
     const protocol = bytes[0]
     if (bytes.length !== REQUEST_BYTES || (protocol !== 6 && protocol !== 17)) return undefined
@@ -38,7 +38,7 @@ export const TOPIC_HANDSHAKE: Topic<FlowTuple> = {
       clientAddress: view.getUint32(1),
       clientPort: view.getUint16(5),
       vip: view.getUint32(7),
-      publishedPort: view.getUint16(11),
+      servicePort: view.getUint16(11),
     }
   },
 }
@@ -49,7 +49,7 @@ function encodeRequest(flow: FlowTuple): Uint8Array {
   view.setUint32(1, flow.clientAddress)
   view.setUint16(5, flow.clientPort)
   view.setUint32(7, flow.vip)
-  view.setUint16(11, flow.publishedPort)
+  view.setUint16(11, flow.servicePort)
   return new Uint8Array(view.buffer)
 }
 
@@ -107,7 +107,7 @@ export class Diagnosis {
       sockets = await this.listSockets()
     }
     if (sockets === undefined || sockets.takenMs < entry.createdMs) return 'unknown'
-    const ports = ((flow.clientPort << 16) | flow.publishedPort) >>> 0
+    const ports = ((flow.clientPort << 16) | flow.servicePort) >>> 0
     const hasSocket = sockets.ports.some((one, i) => one === ports && sockets.client[i] === flow.clientAddress)
     return hasSocket ? 'reply-lost' : 'no-reply'
   }

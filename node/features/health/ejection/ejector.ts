@@ -124,12 +124,12 @@ export class Ejector {
 
   /** Runs the outlier detectors. @returns whether `state` differs from the ejections in the given cluster state */
   evaluate(clusterState: ClusterState): boolean {
-    const { services, membershipState, unsure, nowMs } = clusterState
+    const { services, membershipState, isStale, nowMs } = clusterState
     const before = this.#clusterState
     this.#clusterState = clusterState
-    if (unsure || services.table !== before?.services.table || membershipState !== before.membershipState) {
+    if (isStale || services.table !== before?.services.table || membershipState !== before.membershipState) {
       for (const [key, pool] of this.#pools) {
-        if (unsure) pool.detector.discardEvidence()
+        if (isStale) pool.detector.discardEvidence()
         if (groupOf(clusterState, pool) !== undefined) continue
         this.#pools.delete(key)
         this.#active.delete(pool)

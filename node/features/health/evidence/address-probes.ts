@@ -215,7 +215,7 @@ export class AddressProbes {
       reports.ask(entry, vip.address, services, true),
       ...(isUnresolved ? [] : due.map((one) => this.#forgetIfBlocked(one, entry, route))),
     ])
-    if (typeof report !== 'object' || witness === 'failed' || clusterState().unsure)
+    if (typeof report !== 'object' || witness === 'failed' || clusterState().isStale)
       return this.#conclude(due, 'unknown', seen)
     const guess = isUnresolved
       ? 'a switch port or VLAN has probably failed'

@@ -130,10 +130,10 @@ export class ClientEvidence {
   /** Call it once per second. */
   tick(): void {
     const clusterState = this.#options.clusterState()
-    const { addresses, services, own, unsure } = clusterState
+    const { addresses, services, own, isStale } = clusterState
     this.#pruned.get([addresses, services.table], () => this.#prune(clusterState))
     this.#moved.follow(clusterState)
-    if (unsure || !(own.serves || own.isHeldBack)) return
+    if (isStale || !(own.serves || own.isHeldBack)) return
     this.#tcp.tick()
     this.#probes.tick()
     const { length } = this.conditions

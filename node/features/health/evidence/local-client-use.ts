@@ -37,7 +37,7 @@ export class LocalClientUse {
   }
 
   /** Call it with every list of the local servers' sockets. */
-  observe({ client, published, ports, state }: LocalSockets): void {
+  observe({ client, vip: server, ports, state }: LocalSockets): void {
     const { clusterState, resolvers, nowMs } = this.#parts
     const atMs = nowMs()
     if (atMs - this.#sample.atMs < SAMPLE_MS || this.#obstacle() === undefined) return
@@ -51,10 +51,10 @@ export class LocalClientUse {
     for (const resolver of resolvers()) if (plan.vips.includes(resolver)) note('udp', DNS_PORT, resolver)
     const connections = new Set<string>()
     for (let i = 0; i < client.length && connections.size < SAMPLED_MAX; i++) {
-      if (client[i] !== published[i] || state[i] !== TCP_ESTABLISHED) continue
-      const key = `${published[i]} ${ports[i]}`
+      if (client[i] !== server[i] || state[i] !== TCP_ESTABLISHED) continue
+      const key = `${server[i]} ${ports[i]}`
       connections.add(key)
-      if (this.#sample.connections.has(key)) note('tcp', ports[i]! & 0xffff, vips.get(published[i]!))
+      if (this.#sample.connections.has(key)) note('tcp', ports[i]! & 0xffff, vips.get(server[i]!))
     }
     this.#sample = { atMs, connections }
     for (const [name, use] of this.#used) if (atMs - use.atMs > REMEMBERED_MS) this.#used.delete(name)

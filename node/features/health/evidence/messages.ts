@@ -75,7 +75,7 @@ export function readMessage<Message>(schema: z.ZodType<Message>, bytes: Uint8Arr
 
 function topicOf<Request>({ name: topic, request }: Query<Request, unknown>): Topic<Request> {
   const read = (bytes: Uint8Array) => readMessage(request, bytes)
-  return { name: topic, questionBytes: LIMITS.bytes, answerBytes: LIMITS.bytes, read }
+  return { name: topic, requestBytes: LIMITS.bytes, responseBytes: LIMITS.bytes, read }
 }
 
 /** @returns undefined without a valid response. Never rejects. */

@@ -238,7 +238,7 @@ function queryOf({ ifindex, mac, address }: ProbeLink, target: string, test: Nei
     sender: test === 'in-use' ? 0 : parseIpv4(address),
     target: parseIpv6(target) ?? parseIpv4(target),
     heedless: test === 'in-use',
-    mustHearUs: test === 'two-way',
+    isTwoWay: test === 'two-way',
   }
 }
 

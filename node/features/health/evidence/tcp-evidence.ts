@@ -109,7 +109,7 @@ export class TcpEvidence {
     }
     const sample = retransmitted ?? started
     // The ports of a range are closed until the server needs them.
-    if (service.protocol === 'udp' || !sample || !singlePorts(service).includes(sample.flow.publishedPort)) return
+    if (service.protocol === 'udp' || !sample || !singlePorts(service).includes(sample.flow.servicePort)) return
     const streak = this.#streaks.get(key) ?? {
       service,
       isIpv6,
@@ -177,7 +177,7 @@ export class TcpEvidence {
     if (!state || node?.status !== 'alive' || groupAt(state, vip.address).backends.get(member)?.health !== 'healthy')
       return { hasCause: false }
     const clients = isIpv6 ? {} : { client: flow.clientAddress, served }
-    const finding = await this.#options.inspect(node.id, { address: vip.address, port: flow.publishedPort, ...clients })
+    const finding = await this.#options.inspect(node.id, { address: vip.address, port: flow.servicePort, ...clients })
     const { name } = node.member.record
     const cause =
       hostCause(finding, streak, state.service, name, served !== undefined && isIpv6) ??
@@ -216,7 +216,7 @@ function hostCause(
   name: string,
   mayAdmitOthers: boolean,
 ): Cause | undefined {
-  const port = service.targetPort ?? streak.sample.flow.publishedPort
+  const port = service.targetPort ?? streak.sample.flow.servicePort
   if (finding === 'not-listening')
     return {
       code: 'service-not-listening',

@@ -52,8 +52,8 @@ const replySchema = z.array(reportSchema).max(2 * BATCH_MAX)
 
 export const TOPIC_RESPONSES: Topic<Request> = {
   name: 'health.responses',
-  questionBytes: LIMITS.bytes,
-  answerBytes: LIMITS.bytes,
+  requestBytes: LIMITS.bytes,
+  responseBytes: LIMITS.bytes,
   read: (bytes) => requestSchema.safeParse(parseJson(bytes, LIMITS)).data,
 }
 

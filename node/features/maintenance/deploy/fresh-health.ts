@@ -170,7 +170,9 @@ export class FreshHealth {
     const { nodeAddress, floatingIps } = this.#parts.clusterState().config
     if (service.targetPort !== undefined)
       return listeners?.has(service.protocol, service.targetPort, nodeAddress) === true
-    const nodeIps = this.#parts.clusterState().addresses.filter(({ homes }) => homes.some(({ self }) => self))
+    const nodeIps = this.#parts
+      .clusterState()
+      .addresses.filter(({ preferredOwners }) => preferredOwners.some(({ self }) => self))
     return uncheckedPorts(service).every((port) => {
       const has = (address: string | undefined) =>
         address !== undefined && listeners?.has(service.protocol, port, address)

@@ -62,8 +62,8 @@ export type Send = (to: string, request: Request, done?: (response: Response | u
 
 export const TOPIC_DEPLOY: Topic<Request> = {
   name: 'deploy.turn',
-  questionBytes: LIMITS.bytes,
-  answerBytes: LIMITS.bytes,
+  requestBytes: LIMITS.bytes,
+  responseBytes: LIMITS.bytes,
   read: (bytes) => requestSchema.safeParse(parseJson(bytes, LIMITS)).data,
 }
 

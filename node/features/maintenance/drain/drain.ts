@@ -48,7 +48,7 @@ export interface DrainParts {
     /** Lists the open connections of this node's local clients that depend on DPR. */
     localClients(): Promise<readonly LocalClient[]>
     /** Whether a socket has the addresses of a health check. */
-    isCheck(client: number, published: number): boolean
+    isCheck(client: number, vip: number): boolean
     /** Returns this node's member index and the VIPs that it announces, as numbers and as text. */
     announced(): { self: number; addresses: ReadonlySet<number>; texts: readonly string[] }
     /** Names of the peers that can accept new flows from this node. */
@@ -172,7 +172,7 @@ export class Drain {
     const recentMs = nowMs() - QUIET_MS
     for await (const page of pagesOf(datapath, { active: true })) {
       for (const [i, destination] of page.destination.entries()) {
-        if (destination !== self && page.seenMs[i]! >= recentMs && anycast.has(page.published[i]!)) return true
+        if (destination !== self && page.seenMs[i]! >= recentMs && anycast.has(page.vip[i]!)) return true
       }
     }
     return false
@@ -215,15 +215,15 @@ export class Drain {
     }
     const sockets = await this.#parts.control.sockets()
     for (const [i, state] of sockets?.state.entries() ?? []) {
-      if (state !== TCP_FIN_WAIT2) count(PROTOCOL_TCP, sockets!.published[i]!, sockets!.ports[i]! & 0xffff)
+      if (state !== TCP_FIN_WAIT2) count(PROTOCOL_TCP, sockets!.vip[i]!, sockets!.ports[i]! & 0xffff)
     }
-    for (const { server, published, ports } of await this.#parts.control.localClients()) {
-      if (typeof server === 'object') count(PROTOCOL_TCP, published, ports & 0xffff)
+    for (const { server, vip, ports } of await this.#parts.control.localClients()) {
+      if (typeof server === 'object') count(PROTOCOL_TCP, vip, ports & 0xffff)
     }
     for await (const page of pagesOf(this.#parts.datapath, { active: true })) {
       for (const [i, protocol] of page.protocol.entries()) {
         if (protocol === PROTOCOL_TCP && page.destination[i] === self) continue
-        count(protocol, page.published[i]!, page.ports[i]! & 0xffff)
+        count(protocol, page.vip[i]!, page.ports[i]! & 0xffff)
       }
     }
     const sum = (addresses: Iterable<number>, isCounted: (key: number) => boolean): number =>
@@ -285,7 +285,7 @@ export class Drain {
     let count = 0
     for await (const page of pagesOf(this.#parts.datapath, { active: true })) {
       for (const [i, destination] of page.destination.entries()) {
-        if (destination !== self && addresses.has(page.published[i]!)) count++
+        if (destination !== self && addresses.has(page.vip[i]!)) count++
       }
     }
     return count
@@ -307,10 +307,10 @@ export function openConnections(
   const counted = new Set(
     here.flatMap((one) => [one, one.atServer].map(({ client, ports }) => `${client} ${ports >>> 16}`)),
   )
-  const { client, published, ports } = sockets
+  const { client, vip, ports } = sockets
   const isOpen = (state: number, i: number): boolean =>
     state !== TCP_FIN_WAIT2 &&
-    isSelected(published[i]!, ports[i]! & 0xffff, client[i]!) &&
+    isSelected(vip[i]!, ports[i]! & 0xffff, client[i]!) &&
     (counted.size === 0 || !counted.has(`${client[i]} ${ports[i]! >>> 16}`))
   return sockets.state.reduce((open, state, i) => open + Number(isOpen(state, i)), clients.length)
 }

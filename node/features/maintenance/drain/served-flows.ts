@@ -41,7 +41,7 @@ export function servedFlows({ datapath, self, services, mayHaveAnswered, nowMs }
       const sinceMs = nowMs() - ANSWERED_MS
       for (const [i, protocol] of page.protocol.entries()) {
         const port = page.ports[i]! & 0xffff
-        const service = serviceAt(protocol === 6 ? 'tcp' : 'udp', page.published[i]!, port)
+        const service = serviceAt(protocol === 6 ? 'tcp' : 'udp', page.vip[i]!, port)
         if (service === undefined) continue
         const isActive = page.isActive[i] === 1
         const mayContinue = isActive || FLOW_STATES[page.state[i]!] === 'confirmed'

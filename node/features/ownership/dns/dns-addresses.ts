@@ -18,7 +18,10 @@ const ACCUSERS_MIN = 2
 /** Grace period for a VIP without an owner during a failover. */
 const MOVING_MS = 500
 
-export type DnsInputAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes' | 'vipOwners' | 'gone' | 'sinceMs'>
+export type DnsInputAddress = Pick<
+  AnnouncedAddress,
+  'address' | 'own' | 'preferredOwners' | 'vipOwners' | 'gone' | 'sinceMs'
+>
 
 /** The derived state of a node that DNS failover needs. */
 export interface DnsInputNode {
@@ -72,7 +75,7 @@ export function addressHealth(clusterState: DnsInput): AddressHealth[] {
   const serves = (node: Member): boolean =>
     isThere(node) && !node.record.draining && clusterState.hasHealthyService(node.record.id)
   const healthOf = (row: DnsInputAddress, nodes: readonly Member[]): AddressHealth['health'] => {
-    if (row.own === undefined ? row.vipOwners.some(isThere) : row.homes.some(serves)) return 'up'
+    if (row.own === undefined ? row.vipOwners.some(isThere) : row.preferredOwners.some(serves)) return 'up'
     const isMoving = (row.vipOwners.length > 0 || nowMs - row.sinceMs < MOVING_MS) && canMove(row, members)
     if (isMoving || nodes.some((node) => hostOf(node)?.isReturning === true)) return 'changing'
     const isMissing = (node: Member): boolean => node.status !== 'left' && !isThere(node)
@@ -80,7 +83,7 @@ export function addressHealth(clusterState: DnsInput): AddressHealth[] {
   }
   return addresses.map((row) => {
     const others = row.own === undefined ? [...row.vipOwners, row.gone ?? []].flat() : []
-    const nodes = [...new Set([...row.homes, ...others].map(current))]
+    const nodes = [...new Set([...row.preferredOwners, ...others].map(current))]
     return { address: shownAddress(row), health: healthOf(row, nodes), isNodeIp: row.own !== undefined, nodes }
   })
 }

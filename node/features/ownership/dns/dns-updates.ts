@@ -44,7 +44,7 @@ const PROBED_PORTS_MAX = 3
 const TASK_DIGITS = 16
 
 type Settings = Pick<Config, 'name' | 'nodeAddress' | 'names' | 'hooks'>
-export type DnsClusterState = DnsInput & Pick<ClusterState, 'unsure' | 'isAwaiting' | 'stored'>
+export type DnsClusterState = DnsInput & Pick<ClusterState, 'isStale' | 'isAwaiting' | 'stored'>
 
 /** The I/O of DNS failover. */
 export interface DnsNetwork {
@@ -130,7 +130,7 @@ export class DnsUpdates {
   tick(clusterState: DnsClusterState): void {
     const nowMs = this.#options.now()
     this.#firstMs ??= nowMs
-    if (clusterState.unsure) return
+    if (clusterState.isStale) return
     if (clusterState !== this.#seen) this.#see(clusterState)
     if (!this.#isUsed) return
     if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#verify(clusterState, nowMs)

@@ -63,8 +63,8 @@ export class FitnessWatch {
   /** Call it several times per second. */
   tick(): void {
     const clusterState = this.#options.clusterState()
-    const { addresses, links, routers, own, unsure } = clusterState
-    if (unsure || !own.announces) return
+    const { addresses, links, routers, own, isStale } = clusterState
+    if (isStale || !own.announces) return
     this.#plan.get([addresses, links, routers, Math.floor(clusterState.nowMs / REREAD_MS)], () =>
       this.#replan(clusterState),
     )

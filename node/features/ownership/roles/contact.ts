@@ -79,7 +79,7 @@ export class Contact {
   update(state: ClusterState, nowMs: number): void {
     const last = this.#lastMs
     if (state !== this.#state) this.#followMembers(state, nowMs)
-    const isCurrent = !state.unsure && state.nowMs >= last.resumed
+    const isCurrent = !state.isStale && state.nowMs >= last.resumed
     const isWhole = state.isCalm && state.members.length > 1
     const expectsPeers = state.members.length > 1 || state.config.gossip.seeds.length > 0
     this.isCatchingUp = expectsPeers && nowMs - last.resumed < CATCH_UP_MS && !(isCurrent && isWhole)

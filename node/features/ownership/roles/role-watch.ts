@@ -46,9 +46,9 @@ export class RoleWatch {
 
   /** Call it with every new cluster state. */
   follow(cluster: ClusterState): void {
-    const { services, own, isAwaiting, unsure } = cluster
+    const { services, own, isAwaiting, isStale } = cluster
     // A node that is starting or has stalled does not know its peers' verdicts.
-    if (unsure || !own.announces) return
+    if (isStale || !own.announces) return
     const states = services.table.hasGates ? services.states : []
     if (!isAwaiting) this.#followServing(cluster, states)
     const conditions = states.flatMap((state) => conditionsOf(cluster, state))

@@ -64,7 +64,7 @@ export class StandbySessions {
 
   /** Call it several times a second. @param states of the services with a gate that this node runs */
   tick(cluster: ClusterState, states: readonly ServiceState[], nowMs: number): void {
-    if (cluster.unsure) return
+    if (cluster.isStale) return
     if (cluster !== this.#cluster) this.#follow(cluster, states, nowMs)
     const [first] = [...this.#scans.values()].filter(({ dueMs }) => dueMs <= nowMs).sort((a, b) => a.dueMs - b.dueMs)
     if (first !== undefined && !this.#isScanning) void this.#scan(first, nowMs)

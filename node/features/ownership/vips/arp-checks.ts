@@ -84,7 +84,7 @@ export class ArpChecks {
     return found
   }
 
-  update({ members, links, lastExchangeAgeMs, unsure: stale }: FailoverInput, nowMs: number): void {
+  update({ members, links, lastExchangeAgeMs, isStale }: FailoverInput, nowMs: number): void {
     this.#links = links
     this.#members = members
     const peersExpected = members.some((member) => !member.self && present(member))
@@ -103,7 +103,7 @@ export class ArpChecks {
     this.#lapsed = lapsed
     if (lapsed) this.lapses++
     // Record no event after a stall, which is reported separately, or for the suspension that follows every startup.
-    if (stale || this.lapses === 0) return
+    if (isStale || this.lapses === 0) return
     const why = carrier ? 'no peer responds, and no neighbor replies to ARP' : 'no interface has a carrier'
     this.#actions.report(
       lapsed ? { type: 'lapsed', why } : { type: 'resumed', why: 'a peer responded, or the hold-down timer expired' },

@@ -55,8 +55,8 @@ export class Candidacy {
   }
 
   /** Returns the L2 segment on which this node would announce a VIP; undefined if it has no working link there. */
-  segmentOf(published: Vip, { first, gone, unverified }: Claimants): string | undefined {
-    const segments = segmentsFor(published, first?.member ?? gone?.member ?? unverified[0]?.member)
+  segmentOf(vip: Vip, { first, gone, unverified }: Claimants): string | undefined {
+    const segments = segmentsFor(vip, first?.member ?? gone?.member ?? unverified[0]?.member)
     return this.input.links.find((link) => link.up && segments.has(link.segment))?.segment
   }
 
@@ -78,16 +78,16 @@ export class Candidacy {
   }
 
   /** Returns why this node should take a VIP from its live owner; undefined if it should not. */
-  transferFrom({ address, homes }: Vip, owner: Member): TransferKind | undefined {
+  transferFrom({ address, preferredOwners }: Vip, owner: Member): TransferKind | undefined {
     const advantage = this.#advantageOver(owner, address)
     if (advantage < 0) return undefined
     if (advantage > 0 && !this.#isUnable(address)) return 'unfit'
     if (owner.record.draining) return 'drained'
     const isFailback =
-      homes.some((home) => home.self && !waivesFailback(home) && !keeps(home, address)) &&
+      preferredOwners.some((one) => one.self && !waivesFailback(one) && !keeps(one, address)) &&
       !this.#isUnable(address) &&
       fitnessOf(this.#self.record, address) > FITNESS.cutOff &&
-      !homes.some(({ record }) => record.id === owner.record.id)
+      !preferredOwners.some(({ record }) => record.id === owner.record.id)
     if (isFailback) return 'returned'
     return this.#mustDisplace(address, owner) ? 'excluded' : undefined
   }
@@ -108,14 +108,14 @@ export class Candidacy {
   }
 
   /** Returns the number of failover candidates ahead of this node; undefined if this node is not a candidate. */
-  place(published: Vip, segment: string, withDraining: boolean, nowMs: number): number | undefined {
+  place(vip: Vip, segment: string, withDraining: boolean, nowMs: number): number | undefined {
     const { rendezvous, verifier, claims } = this.#parts
-    const { address } = published
+    const { address } = vip
     const candidates = this.input.members.filter(
       (member) => !verifier.isIgnored(address, member.record.id) && !this.enforcement.excludes(address, member),
     )
-    const retained = this.#retainedOwner(published)
-    const line = successors(published, new Set([segment]), candidates, rendezvous, withDraining, retained)
+    const retained = this.#retainedOwner(vip)
+    const line = successors(vip, new Set([segment]), candidates, rendezvous, withDraining, retained)
     const place = line.findIndex(({ self }) => self)
     if (place < 0) return undefined
     // After its announce hook has failed, this node is the last resort.
@@ -124,14 +124,14 @@ export class Candidacy {
   }
 
   /** Returns for how long a VIP without an owner is reserved for a node that restarts. */
-  reservedMs(published: Vip, gone: Member | undefined, nowMs: number): number {
+  reservedMs(vip: Vip, gone: Member | undefined, nowMs: number): number {
     const { leases, verifier } = this.#parts
-    const { address, homes } = published
-    const retained = this.#retainedOwner(published)
-    if (retained === undefined && homes.some(({ self }) => self)) return 0
+    const { address, preferredOwners } = vip
+    const retained = this.#retainedOwner(vip)
+    if (retained === undefined && preferredOwners.some(({ self }) => self)) return 0
     // Use the preferred owners' leases only if there was no last owner, because any peer can advertise itself as one.
     const last = retained ?? gone
-    const awaited = (last === undefined ? homes : [last]).filter(
+    const awaited = (last === undefined ? preferredOwners : [last]).filter(
       ({ record }) => !verifier.isIgnored(address, record.id),
     )
     return Math.max(0, ...awaited.map(({ record }) => leases.leftMs(record.id, nowMs)))
@@ -143,17 +143,17 @@ export class Candidacy {
   }
 
   /** Returns this node's role in verifying a peer's claim; undefined if other nodes verify it. */
-  concernOf(published: Vip, claimants: Claimants, claimant: Member, isOurs: boolean): Concern | undefined {
+  concernOf(vip: Vip, claimants: Claimants, claimant: Member, isOurs: boolean): Concern | undefined {
     const { serving, drained, members } = this.input
     const { rendezvous, claims } = this.#parts
-    const { address, homes } = published
+    const { address, preferredOwners } = vip
     const isAble =
       (serving || drained) && this.accepts(address) && fitnessOf(this.#self.record, address) > FITNESS.cutOff
-    const segment = isAble ? this.segmentOf(published, claimants) : undefined
+    const segment = isAble ? this.segmentOf(vip, claimants) : undefined
     if (segment === undefined) return undefined
     const isConcerned =
-      isOurs || claims.has(address) || isNearFront(published, segment, members, rendezvous, WATCHERS, claimant)
-    return isConcerned ? { segment, isHome: homes.some(({ self }) => self) } : undefined
+      isOurs || claims.has(address) || isNearFront(vip, segment, members, rendezvous, WATCHERS, claimant)
+    return isConcerned ? { segment, isPreferredOwner: preferredOwners.some(({ self }) => self) } : undefined
   }
 
   #advantageOver({ record }: Member, address: string): number {
@@ -178,14 +178,14 @@ export class Candidacy {
   }
 
   /** Returns the VIP's latest owner if no preferred owner will take the VIP back. That node keeps it across a restart. */
-  #retainedOwner({ address, homes }: Vip): Member | undefined {
+  #retainedOwner({ address, preferredOwners }: Vip): Member | undefined {
     const { history, leases } = this.#parts
-    const mayReturn = (home: Member): boolean =>
-      !waivesFailback(home) &&
-      !keeps(home, address) &&
-      !this.enforcement.excludes(address, home) &&
-      fitnessOf(home.record, address) === FITNESS.fit
-    if (homes.length === 0 || homes.some(mayReturn)) return undefined
+    const mayReturn = (one: Member): boolean =>
+      !waivesFailback(one) &&
+      !keeps(one, address) &&
+      !this.enforcement.excludes(address, one) &&
+      fitnessOf(one.record, address) === FITNESS.fit
+    if (preferredOwners.length === 0 || preferredOwners.some(mayReturn)) return undefined
     const id = history.lastOwner(address) ?? (leases.wasAnnounced(address) ? this.#self.record.id : undefined)
     return this.input.members.find(({ record }) => record.id === id)
   }

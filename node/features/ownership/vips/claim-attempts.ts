@@ -71,11 +71,11 @@ interface Attempt {
 /** The inputs for the decision about one VIP. */
 interface Situation {
   candidacy: Candidacy
-  published: Vip
+  vip: Vip
   claimants: Claimants
   /** L2 segment on which this node would announce the VIP. */
   segment: string
-  isHome: boolean
+  isPreferredOwner: boolean
   /** Epoch that a new claim would have. */
   epoch: number
   /** Whether `epoch` is already the maximum, so that a new claim would not outrank the existing claims. */
@@ -132,8 +132,8 @@ export class ClaimAttempts {
    * This node's configured VIPs always count toward the limit, claimed or not. If more VIPs are configured later, this
    * node gives up VIPs of other nodes as needed, and the next failover candidate takes them over.
    */
-  begin({ published }: FailoverInput): void {
-    const own = published.filter(({ homes }) => homes.some(({ self }) => self)).length
+  begin({ vips }: FailoverInput): void {
+    const own = vips.filter(({ preferredOwners }) => preferredOwners.some(({ self }) => self)).length
     this.#freeClaims = Math.max(0, CLAIMS_MAX - own)
     this.#freeClaims -= this.#parts.claims.keepOthers(this.#freeClaims)
     this.#crowdedOut = 0
@@ -143,29 +143,29 @@ export class ClaimAttempts {
   }
 
   /** Decides whether to claim a VIP that this node does not own, and claims it if so. */
-  consider(published: Vip, claimants: Claimants, candidacy: Candidacy, nowMs: number): void {
+  consider(vip: Vip, claimants: Claimants, candidacy: Candidacy, nowMs: number): void {
     const { actions, withheld, claims, history } = this.#parts
     const { input } = candidacy
-    const { address, homes } = published
-    const segment = candidacy.segmentOf(published, claimants)
+    const { address, preferredOwners } = vip
+    const segment = candidacy.segmentOf(vip, claimants)
     const waitMs = claims.givenUpUntilMs(address)
     const isTop = history.epoch(address) >= VERSION_MAX
     const epoch = Math.min(VERSION_MAX, history.epoch(address) + (candidacy.isContested(address) ? 2 : 1))
     const isWithheld = withheld.addresses.has(address)
-    const isHome = homes.some(({ self }) => self)
+    const isPreferredOwner = preferredOwners.some(({ self }) => self)
     const isOurs = candidacy.accepts(address) || isWithheld
     if (segment === undefined || !isOurs || !candidacy.mayClaim(address, claimants, nowMs)) {
       this.#forget(address)
       if (nowMs < waitMs) actions.wake(waitMs)
       return
     }
-    if (!isHome && this.#freeClaims === 0) {
+    if (!isPreferredOwner && this.#freeClaims === 0) {
       this.#crowdedOut++
       this.#forget(address)
       return
     }
     const ground = this.#step(
-      { candidacy, published, claimants, segment, isHome, epoch, isTop, isWithheld },
+      { candidacy, vip, claimants, segment, isPreferredOwner, epoch, isTop, isWithheld },
       input,
       nowMs,
     )
@@ -179,8 +179,8 @@ export class ClaimAttempts {
     // A VIP that was withheld is claimed once this host accepts packets for it again.
     if (isWithheld) return
     history.noteOwnClaim(address, epoch)
-    if (!isHome) this.#freeClaims--
-    claims.make(published, segment, epoch, ground.reason, ground.previous, nowMs)
+    if (!isPreferredOwner) this.#freeClaims--
+    claims.make(vip, segment, epoch, ground.reason, ground.previous, nowMs)
   }
 
   /**
@@ -188,21 +188,21 @@ export class ClaimAttempts {
    * @returns the reason for the claim, once the VIP should be claimed
    */
   #step(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
-    const { candidacy, published, claimants, isHome } = now
-    const { address } = published
+    const { candidacy, vip, claimants, isPreferredOwner } = now
+    const { address } = vip
     const transfer = this.#attempts.get(address)?.transfer
     // Once the owner has released the VIP or timed out, do not wait for its claim to disappear from gossip.
     const release = transfer?.releaseState(now.isTop, nowMs)
     if (release === 'waiting') return undefined
     if (release === 'released') {
       const { from, kind } = transfer!
-      const reason = kind === 'returned' || kind === 'drained' ? kind : isHome ? 'home' : 'took-over'
+      const reason = kind === 'returned' || kind === 'drained' ? kind : isPreferredOwner ? 'home' : 'took-over'
       return { reason, previous: previousOf(from, kind) }
     }
     const { first } = claimants
     if (first === undefined) return this.#takeVacant(now, input, nowMs)
     if (first.member.status === 'suspect') return this.#takeFromSuspect(now, first.member, input, nowMs)
-    const kind = candidacy.transferFrom(published, first.member)
+    const kind = candidacy.transferFrom(vip, first.member)
     if (kind !== undefined) this.#transfer(now, first.member, kind, input, nowMs)
     else this.#forget(address)
     return undefined
@@ -215,8 +215,8 @@ export class ClaimAttempts {
    */
   #takeFromSuspect(now: Situation, owner: Member, input: FailoverInput, nowMs: number): Ground | undefined {
     const { arp, majority, leases, fastFailover } = this.#parts
-    const { published, segment, isHome, isTop } = now
-    const { address } = published
+    const { vip, segment, isPreferredOwner, isTop } = now
+    const { address } = vip
     const place = placeOf(now, true, nowMs)
     if (place === undefined || place > 1 || majority.applies) {
       this.#forget(address)
@@ -225,7 +225,7 @@ export class ClaimAttempts {
     const attempt = this.#attempt(address, segment)
     attempt.vacantMs = undefined
     attempt.probes ??= new AddressProbes(nowMs)
-    const isFree = arp.isFree(address, segment, attempt.probes, !isHome, nowMs)
+    const isFree = arp.isFree(address, segment, attempt.probes, !isPreferredOwner, nowMs)
     const timers = fastFailover
     // Where hooks move the VIPs, hosts may never answer each other's ARP requests.
     if (timers === undefined || place > 0 || input.isHooked || isTop || leases.leftMs(owner.record.id, nowMs) > 0)
@@ -236,17 +236,17 @@ export class ClaimAttempts {
     // Without a third node for indirect probes, the probe that caused the suspicion took longer.
     const probedMs = owner.statusSinceMs - (possibleAccusers > 1 ? timers.probeDeadlineMs : timers.probeFinalMs)
     if (!isFree || !isSilent || !isConfirmed || nowMs - probedMs < SILENT_HOST_MS) return undefined
-    return { reason: isHome ? 'home' : 'took-over', previous: previousOf(owner, 'dead') }
+    return { reason: isPreferredOwner ? 'home' : 'took-over', previous: previousOf(owner, 'dead') }
   }
 
   /** Takes over a VIP without an owner: the owner is dead or has left, or the VIP was never claimed. */
   #takeVacant(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
     const { actions, arp, majority } = this.#parts
-    const { candidacy, published, claimants, segment, isHome } = now
-    const { address } = published
+    const { candidacy, vip, claimants, segment, isPreferredOwner } = now
+    const { address } = vip
     const gone = claimants.gone?.member
     const place = placeOf(now, true, nowMs)
-    const waitMs = candidacy.reservedMs(published, gone, nowMs)
+    const waitMs = candidacy.reservedMs(vip, gone, nowMs)
     if (place === undefined || waitMs > 0) {
       this.#forget(address)
       if (place !== undefined) actions.wake(nowMs + waitMs)
@@ -266,20 +266,20 @@ export class ClaimAttempts {
       return undefined
     }
     attempt.probes ??= new AddressProbes(nowMs)
-    const reason = isHome ? 'home' : 'took-over'
+    const reason = isPreferredOwner ? 'home' : 'took-over'
     const previous = gone && previousOf(gone, gone.status)
     if (majority.applies) {
       actions.wakeSoon(nowMs)
       const turnMs = gone === undefined ? dueMs : Math.max(dueMs, majority.settledMs + delayMs)
       if (majority.isConfirmed(attempt.probes)) return nowMs < turnMs ? undefined : { reason, previous }
       // Without a majority, only the preferred owner may claim the VIP, after the usual ARP checks.
-      if (!isHome) {
+      if (!isPreferredOwner) {
         if (nowMs >= dueMs + NO_MAJORITY_MS)
           this.#reportNotClaimed(address, attempt, 'majority', undefined, 'this node reaches no majority of the nodes')
         return undefined
       }
     }
-    const isFree = arp.isFree(address, segment, attempt.probes, !isHome, nowMs)
+    const isFree = arp.isFree(address, segment, attempt.probes, !isPreferredOwner, nowMs)
     if (!claimants.unverified.every(({ member }) => candidacy.mayOverrule(address, member, attempt.vacantMs!)))
       return undefined
     // The owner's daemon has crashed, but its kernel answers ARP for a little longer. Use that time to sync the flows.
@@ -295,8 +295,8 @@ export class ClaimAttempts {
     // Do not wait for the sync, because the next candidate's turn is running out.
     if (isFree) return { reason, previous }
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
-    if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isHome, input, nowMs)
-    else if (nowMs >= dueMs + TURN_MS && !isHome && !arp.isOn(segment, nowMs)) {
+    if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isPreferredOwner, input, nowMs)
+    else if (nowMs >= dueMs + TURN_MS && !isPreferredOwner && !arp.isOn(segment, nowMs)) {
       const why = 'no router, peer or client on the segment answers ARP, so this node may be isolated'
       this.#reportNotClaimed(address, attempt, 'wire', undefined, why)
     }
@@ -306,8 +306,8 @@ export class ClaimAttempts {
   /** Takes over a VIP from a live owner with a flow sync and a release request. */
   #transfer(now: Situation, from: Member, kind: TransferKind, input: FailoverInput, nowMs: number): void {
     const { actions, arp } = this.#parts
-    const { published, segment, isHome, epoch } = now
-    const { address } = published
+    const { vip, segment, isPreferredOwner, epoch } = now
+    const { address } = vip
     const place = kind === 'returned' ? 0 : placeOf(now, kind === 'unfit', nowMs)
     if (place === undefined) {
       this.#forget(address)
@@ -326,7 +326,7 @@ export class ClaimAttempts {
       actions.wakeSoon(nowMs)
       return
     }
-    const mayRequest = (): boolean => (isHome || arp.isOn(segment, nowMs)) && this.#releases < RELEASES_MAX
+    const mayRequest = (): boolean => (isPreferredOwner || arp.isOn(segment, nowMs)) && this.#releases < RELEASES_MAX
     if (attempt.transfer.advance(epoch, place, mayRequest, input, nowMs))
       this.#reportNotClaimed(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
     if (attempt.transfer.isAwaitingRelease) this.#releases++
@@ -363,7 +363,7 @@ export class ClaimAttempts {
   #reportArpReply(
     address: string,
     attempt: Attempt,
-    isHome: boolean,
+    isPreferredOwner: boolean,
     { members, isHooked }: FailoverInput,
     nowMs: number,
   ): void {
@@ -372,7 +372,7 @@ export class ClaimAttempts {
     if (mac === undefined) return
     const owner = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
     if (owner !== undefined) withheld.endConflict(address)
-    else if (isHome) withheld.noteConflict(address, mac, nowMs)
+    else if (isPreferredOwner) withheld.noteConflict(address, mac, nowMs)
     const mayOptIn = isHooked && !majority.applies
     const hint = mayOptIn ? '; if the network replies on behalf of dead hosts, set hooks.failover: majority' : ''
     const who = owner?.record.name ?? `${mac}, a host outside the cluster,`
@@ -407,6 +407,6 @@ export class ClaimAttempts {
 }
 
 /** @param withDraining whether draining nodes are candidates too, because no working owner is left */
-function placeOf({ candidacy, published, segment, isWithheld }: Situation, withDraining: boolean, nowMs: number) {
-  return isWithheld ? 0 : candidacy.place(published, segment, withDraining, nowMs)
+function placeOf({ candidacy, vip, segment, isWithheld }: Situation, withDraining: boolean, nowMs: number) {
+  return isWithheld ? 0 : candidacy.place(vip, segment, withDraining, nowMs)
 }

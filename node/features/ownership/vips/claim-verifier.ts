@@ -59,7 +59,7 @@ const CHECKS_MAX = 16
 export interface Concern {
   /** L2 segment on which this node would announce the VIP. */
   segment: string
-  isHome: boolean
+  isPreferredOwner: boolean
 }
 
 interface Check {
@@ -221,7 +221,7 @@ export class ClaimVerifier {
       seen.found ??= { concern: seen.concern() }
       check.concern = seen.found.concern
       if (check.concern === undefined) check.nextMs = nowMs + RECHECK_MS
-      else if (check.concern.isHome ? caught !== undefined : caught?.isThere === true)
+      else if (check.concern.isPreferredOwner ? caught !== undefined : caught?.isThere === true)
         this.#ignore(address, check, nowMs)
       else if (nowMs >= turnMs) this.#probe(address, check, check.concern, nowMs)
     }
@@ -237,7 +237,7 @@ export class ClaimVerifier {
     return caught !== undefined && nowMs - caught.atMs < CAUGHT_MS ? caught : undefined
   }
 
-  #probe(address: string, check: Check, { segment, isHome }: Concern, nowMs: number): void {
+  #probe(address: string, check: Check, { segment, isPreferredOwner }: Concern, nowMs: number): void {
     const { record, metAt } = check.claimant
     const claimProbe = { do: 'question', address, claimant: record.id, segment, waitMs: PROBE_EVERY_MS } as const
     this.#probedMs = nowMs
@@ -248,7 +248,7 @@ export class ClaimVerifier {
     // The connectivity test is needed only to interpret a timeout, so skip it until a probe has timed out.
     if (!check.isSuspicious) return
     this.#arp.askNeighbours(segment, nowMs)
-    if (isHome) return
+    if (isPreferredOwner) return
     const there = record.attachments.filter((attachment) => attachment.segment === segment)
     // If the claiming node has no interface on this segment, its host cannot reply here, so do not require a reply.
     if (there.length === 0) check.hostMs = nowMs
@@ -388,7 +388,7 @@ export class ClaimVerifier {
     if (check.silent < TIMEOUTS_TO_IGNORE || check.silentAlive < TIMEOUTS_WHILE_ALIVE) return
     check.silent = 0
     const isThere = check.hostMs >= check.silentSinceMs
-    if (!concern.isHome && !isThere) {
+    if (!concern.isPreferredOwner && !isThere) {
       check.nextMs = nowMs + RECHECK_MS
       return
     }

@@ -10,7 +10,7 @@ import type { Member, Membership } from '../../../../gossip/types.ts'
 import { memberEndpoint } from '../../../state/claims.ts'
 
 /** A request type that has no handler. Its only purpose is to open a connection. */
-const TOPIC: Topic<never> = { name: 'meeting', questionBytes: 0, answerBytes: 0, read: () => undefined }
+const TOPIC: Topic<never> = { name: 'meeting', requestBytes: 0, responseBytes: 0, read: () => undefined }
 const WAIT_MS = 3_000
 /** Failed connection attempts after which an endpoint counts as unreachable. A single failure can have other causes. */
 const TRIES = 2

@@ -20,7 +20,7 @@ export interface Ability {
 
 export interface FailoverInput extends Ability {
   members: readonly Member[]
-  published: readonly Vip[]
+  vips: readonly Vip[]
   links: readonly SegmentLink[]
   /** The services that a VIP's owner must enforce (../../../state/enforcement.ts). */
   enforced: readonly Service[]
@@ -30,7 +30,7 @@ export interface FailoverInput extends Ability {
   serving: boolean
   /** Whether this node is ready but drained by the operator. It then claims only VIPs that no other node can take. */
   drained: boolean
-  unsure: boolean
+  isStale: boolean
   /** Whether an announce hook moves the VIPs. If so, ARP may not show which node has a VIP. */
   isHooked: boolean
   /** Time since the last gossip exchange with any peer; Infinity if there was none. */
@@ -122,16 +122,21 @@ export function isSameInput(before: FailoverInput, now: FailoverInput): boolean 
     before.enforced === now.enforced &&
     before.canEnforce === now.canEnforce &&
     before.members.length === now.members.length &&
-    before.published.length === now.published.length &&
-    before.published.every((vip, i) => vip === now.published[i] || isSameVip(vip, now.published[i]!)) &&
+    before.vips.length === now.vips.length &&
+    before.vips.every((vip, i) => vip === now.vips[i] || isSameVip(vip, now.vips[i]!)) &&
     before.members.every((member, i) => isSameMember(member, now.members[i]!))
   )
 }
 
 /** The list of VIPs is rebuilt whenever any service changes. */
-function isSameVip({ address, homes }: Vip, now: Vip): boolean {
-  const isSameHome = (home: Member, i: number): boolean => isSameMember(home, now.homes[i]!)
-  return address === now.address && homes.length === now.homes.length && homes.every(isSameHome)
+function isSameVip({ address, preferredOwners }: Vip, now: Vip): boolean {
+  const isSameOwner = (preferredOwner: Member, i: number): boolean =>
+    isSameMember(preferredOwner, now.preferredOwners[i]!)
+  return (
+    address === now.address &&
+    preferredOwners.length === now.preferredOwners.length &&
+    preferredOwners.every(isSameOwner)
+  )
 }
 
 function isSameMember(before: Member, now: Member): boolean {

@@ -68,7 +68,7 @@ const RECORDED_AS: Record<FailoverEvent['type'], EventType> = {
 /** The parts of the cluster state that VIP failover needs. */
 export type ClaimClusterState = Pick<
   ClusterState,
-  'version' | 'members' | 'addresses' | 'unsure' | 'lastExchangeAgeMs'
+  'version' | 'members' | 'addresses' | 'isStale' | 'lastExchangeAgeMs'
 > & {
   links: { claimLinks: readonly ClaimLink[] }
   own: Pick<ClusterState['own'], 'serves' | 'isHeldBack' | 'withheld'>
@@ -128,7 +128,7 @@ export class FailoverRunner {
   #links: readonly ClaimLink[] = []
   #timer: NodeJS.Timeout | undefined
   #soon: NodeJS.Immediate | undefined
-  #lastEvaluation = { version: -1, takeover: 0, unsure: false, atMs: -Infinity }
+  #lastEvaluation = { version: -1, failoverVersion: 0, isStale: false, atMs: -Infinity }
   #running = false
 
   constructor(options: FailoverRunnerOptions) {
@@ -213,9 +213,11 @@ export class FailoverRunner {
   tick(): void {
     const { clusterState } = this.#options.control
     const nowMs = this.#options.nowMs()
-    const { version, unsure: stale, atMs } = this.#lastEvaluation
+    const { version, isStale, atMs } = this.#lastEvaluation
     const isSame =
-      clusterState.version === version && clusterState.unsure === stale && clusterState.links.claimLinks === this.#links
+      clusterState.version === version &&
+      clusterState.isStale === isStale &&
+      clusterState.links.claimLinks === this.#links
     const isGossipOverdue = clusterState.lastExchangeAgeMs > this.#isolationMs / 2
     if (isSame && !isGossipOverdue && nowMs < this.#failover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
     this.evaluate()
@@ -226,26 +228,26 @@ export class FailoverRunner {
     const { control, handoff } = this.#options
     const clusterState = control.latest()
     const nowMs = this.#options.nowMs()
-    const { members, addresses, own, links, stored, version, unsure: stale, lastExchangeAgeMs } = clusterState
+    const { members, addresses, own, links, stored, version, isStale, lastExchangeAgeMs } = clusterState
     this.#links = links.claimLinks
     const input = {
       ...this.#options.ability,
       members,
-      published: withWithheld(floatingVips(addresses), own.withheld, members),
+      vips: withWithheld(floatingVips(addresses), own.withheld, members),
       links: links.claimLinks,
       enforced: this.#enforced.get([stored.table], () => enforcedServices(stored.table)),
       canEnforce: this.#options.canEnforce?.() ?? true,
       serving: own.serves,
       drained: own.isHeldBack,
-      unsure: stale,
+      isStale,
       lastExchangeAgeMs,
       isHooked: this.#hooks.movesAddresses,
       isPulled: (address: string) => handoff.isPulled(address),
       isPulledFromAll: (address: string) => handoff.isPulledFromAll(address),
     }
     const actions = this.#failover.evaluate(input, nowMs)
-    const isChanged = this.#failover.version !== this.#lastEvaluation.takeover
-    this.#lastEvaluation = { version, takeover: this.#failover.version, unsure: stale, atMs: nowMs }
+    const isChanged = this.#failover.version !== this.#lastEvaluation.failoverVersion
+    this.#lastEvaluation = { version, failoverVersion: this.#failover.version, isStale, atMs: nowMs }
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
@@ -444,8 +446,8 @@ const WHY_CHARACTERS_MAX = 200
 /** Request from the next owner of a VIP to the current owner to release the VIP. */
 export const TOPIC_RELEASE: Topic<Claim> = {
   name: 'release',
-  questionBytes: 256,
-  answerBytes: 4_096,
+  requestBytes: 256,
+  responseBytes: 4_096,
   read: readRelease,
 }
 

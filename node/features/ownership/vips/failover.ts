@@ -19,7 +19,13 @@ import { ArpChecks } from './arp-checks.ts'
 import { Candidacy } from './candidacy.ts'
 import { ClaimAttempts, type AttemptParts } from './claim-attempts.ts'
 import { ClaimVerifier } from './claim-verifier.ts'
-import { FailoverActions, isSameInput, type FailoverAction, type FailoverInput, type ClaimProbe } from './failover-actions.ts'
+import {
+  FailoverActions,
+  isSameInput,
+  type FailoverAction,
+  type FailoverInput,
+  type ClaimProbe,
+} from './failover-actions.ts'
 import { Majority } from './majority.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
 import { OwnerHistory } from './owner-history.ts'
@@ -82,7 +88,7 @@ export class Failover {
     actions.routineMs = Infinity
     claims.see(input)
     arp.update(input, nowMs)
-    const isStill = input.unsure || arp.lapsed || arp.hasRecovered
+    const isStill = input.isStale || arp.lapsed || arp.hasRecovered
     const { version } = this
     if (!isStill && this.#settled?.version === version && isSameInput(this.#settled.input, input)) {
       verifier.seeAgain(input.members, nowMs)
@@ -99,19 +105,19 @@ export class Failover {
     }
     // Decide nothing while the cluster state is stale after a stall. Isolation alone does not stop the evaluation,
     // because the state may still be current and show that a VIP has a new owner.
-    if (!input.unsure) {
+    if (!input.isStale) {
       verifier.accept((address, claimant) => candidacy.defersTo(claimant, address))
       const board = new ClaimIndex(input.members, rendezvous, verifier.ignoredClaims)
       this.#keepOnly(input, board)
       this.#attempts.begin(input)
-      for (const published of input.published) {
-        const claimants = board.of(published.address)
-        history.noteClaims(published.address, claimants)
-        claims.keep(published, claimants, isStill, input, nowMs)
-        history.noteOwner(published.address, claimants, claims.has(published.address), candidacy.enforcement)
+      for (const vip of input.vips) {
+        const claimants = board.of(vip.address)
+        history.noteClaims(vip.address, claimants)
+        claims.keep(vip, claimants, isStill, input, nowMs)
+        history.noteOwner(vip.address, claimants, claims.has(vip.address), candidacy.enforcement)
         if (isStill) continue
-        if (!input.isHooked) this.#verify(published, claimants, candidacy, nowMs)
-        if (!claims.has(published.address)) this.#attempts.consider(published, claimants, candidacy, nowMs)
+        if (!input.isHooked) this.#verify(vip, claimants, candidacy, nowMs)
+        if (!claims.has(vip.address)) this.#attempts.consider(vip, claimants, candidacy, nowMs)
       }
       this.#rivals.follow(claims.held, input, nowMs)
       // At this point every pending operation has set its deadline, so `wakeMs` shows whether any operation is pending.
@@ -134,26 +140,26 @@ export class Failover {
    * Verifies the current owner's claim to a VIP by ARP. Also rechecks ignored claims, because their nodes may have
    * recovered.
    */
-  #verify(published: Vip, claimants: Claimants, candidacy: Candidacy, nowMs: number): void {
+  #verify(vip: Vip, claimants: Claimants, candidacy: Candidacy, nowMs: number): void {
     const { claims, verifier } = this.#parts
-    const { address, homes } = published
+    const { address, preferredOwners } = vip
     // Verify a peer's claim even if this node's claim outranks it, because a working peer would drop its claim on
     // learning of the higher one.
     const { first, unverified } = claimants
     const claiming = first === undefined ? unverified : [...unverified, first]
     if (claiming.length === 0) return
-    const isOurs = homes.some(({ self }) => self) || claims.formers.has(address)
+    const isOurs = preferredOwners.some(({ self }) => self) || claims.formers.has(address)
     for (const claim of claiming) {
       if (candidacy.defersTo(claim.member, address)) continue
-      const concern = () => candidacy.concernOf(published, claimants, claim.member, isOurs)
+      const concern = () => candidacy.concernOf(vip, claimants, claim.member, isOurs)
       verifier.see(address, claim, isOurs, concern, nowMs)
     }
   }
 
   /** Forgets VIPs that have been removed from the cluster. */
-  #keepOnly({ published }: FailoverInput, board: ClaimIndex): void {
+  #keepOnly({ vips }: FailoverInput, board: ClaimIndex): void {
     const { withheld, claims, history, verifier } = this.#parts
-    const addresses = new Set(published.map(({ address }) => address))
+    const addresses = new Set(vips.map(({ address }) => address))
     claims.keepOnly(addresses, board)
     verifier.keepOnly(addresses)
     this.#attempts.keepOnly(addresses)
@@ -261,7 +267,7 @@ export class Failover {
   get unsettled(): string[] {
     const { arp, claims } = this.#parts
     // While the node may be isolated, as after every start, it postpones its attempts.
-    const postponed = arp.lapsed || arp.hasRecovered ? (this.#candidacy?.input.published ?? []) : []
+    const postponed = arp.lapsed || arp.hasRecovered ? (this.#candidacy?.input.vips ?? []) : []
     const attempted = this.#attempts.addresses.filter((address) => !this.withheld.has(address))
     return [...postponed.map(({ address }) => address), ...attempted, ...claims.unsettled]
   }

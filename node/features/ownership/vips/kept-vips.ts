@@ -69,11 +69,13 @@ export class KeptVips {
     const state = this.#parts.clusterState()
     const { addresses, members, nowMs } = state
     if (members.length > 1) this.#joinedMs = Math.min(this.#joinedMs, nowMs)
-    for (const { address, homes } of this.#isJoining(nowMs) ? addresses : []) {
-      if (homes.length > 0) this.#seen.add(address)
-      if (homes.some(({ status }) => status === 'alive')) this.#listed.add(address)
+    for (const { address, preferredOwners } of this.#isJoining(nowMs) ? addresses : []) {
+      if (preferredOwners.length > 0) this.#seen.add(address)
+      if (preferredOwners.some(({ status }) => status === 'alive')) this.#listed.add(address)
     }
-    const unlisted = addresses.filter(({ homes, vipOwners }) => homes.length === 0 && vipOwners[0]?.self)
+    const unlisted = addresses.filter(
+      ({ preferredOwners, vipOwners }) => preferredOwners.length === 0 && vipOwners[0]?.self,
+    )
     this.#unlistedSinceMs = new Map(
       unlisted.map(({ address }) => [address, this.#unlistedSinceMs.get(address) ?? nowMs]),
     )
@@ -125,17 +127,17 @@ export class KeptVips {
     // An operator who has stopped a node may be about to retire its VIPs.
     const isLost = ({ status, deadReason, record }: Member): boolean =>
       (status === 'dead' && deadReason !== 'daemon-only') || record.name === config.name
-    const isDue = ({ address, homes }: AnnouncedAddress): boolean => {
+    const isDue = ({ address, preferredOwners }: AnnouncedAddress): boolean => {
       // A node that joins with its old id has just replaced the record that listed the VIP.
-      const replaces = this.#seen.has(address) ? homes.some(isLost) : this.#parts.joinsWith === 'old id'
+      const replaces = this.#seen.has(address) ? preferredOwners.some(isLost) : this.#parts.joinsWith === 'old id'
       if (replaces && this.#isJoining(nowMs) && !this.#listed.has(address)) return true
-      if (homes.length === 0) return nowMs - (this.#unlistedSinceMs.get(address) ?? nowMs) >= UNLISTED_MS
-      return successorsOf([...homes, self.member])
+      if (preferredOwners.length === 0) return nowMs - (this.#unlistedSinceMs.get(address) ?? nowMs) >= UNLISTED_MS
+      return successorsOf([...preferredOwners, self.member])
         .values()
         .some((successor) => successor.self)
     }
     const added = addresses.filter(
-      (vip) => isClaimed(vip) && !vip.homes.some(present) && isDue(vip) && canOwn(vip, state),
+      (vip) => isClaimed(vip) && !vip.preferredOwners.some(present) && isDue(vip) && canOwn(vip, state),
     )
     const staying = this.#kept.filter((vip) => !isRelieved(vip))
     const all = new Set([...staying, ...added.map(({ address }) => address)])
@@ -151,6 +153,6 @@ export class KeptVips {
 
 /** Peers derive the segment of a VIP from the node that advertises it, so that node must not change the result. */
 function canOwn(vip: AnnouncedAddress, { self }: ClusterState): boolean {
-  const own = segmentsFor({ address: vip.address, homes: [] }, self.member)
+  const own = segmentsFor({ address: vip.address, preferredOwners: [] }, self.member)
   return !own.isDisjointFrom(segmentsFor(vip, vip.vipOwners[0]))
 }

@@ -54,7 +54,7 @@ const GIVEN_UP_MAX_MS = 960_000
 
 interface Claimed extends OwnClaim, Pick<ContestedClaim, 'displaced' | 'overruled'> {
   /** Last known ids of the VIP's preferred owners. */
-  homes: ReadonlySet<string>
+  preferredOwners: ReadonlySet<string>
   segment: string
   /** Whether announcements are suspended until `probes` show that the VIP is unused. */
   paused: boolean
@@ -160,7 +160,8 @@ export class OwnClaims {
   }
 
   retire(preferredOwner: string): void {
-    for (const [address, { homes }] of this.#held) if (homes.has(preferredOwner)) this.#retired.add(address)
+    for (const [address, { preferredOwners }] of this.#held)
+      if (preferredOwners.has(preferredOwner)) this.#retired.add(address)
   }
 
   /** Whether a VIP was given up after repeated announce hook failures, and the hook has not succeeded since. */
@@ -192,7 +193,7 @@ export class OwnClaims {
 
   /** Claims a VIP, starts its flow sync and runs the announce hook. */
   make(
-    { address, homes }: Vip,
+    { address, preferredOwners }: Vip,
     segment: string,
     epoch: number,
     reason: ClaimReason,
@@ -205,7 +206,7 @@ export class OwnClaims {
       sinceMs: nowMs,
       reason,
       previous,
-      homes: new Set(homes.map(({ record }) => record.id)),
+      preferredOwners: new Set(preferredOwners.map(({ record }) => record.id)),
       segment,
       paused: false,
       probes: undefined,
@@ -236,8 +237,8 @@ export class OwnClaims {
   }
 
   /** Re-evaluates this node's claim to a VIP, if it has one, and keeps, resumes or drops it. */
-  keep(published: Vip, claimants: Claimants, isStill: boolean, input: FailoverInput, nowMs: number): void {
-    const { address, homes } = published
+  keep(vip: Vip, claimants: Claimants, isStill: boolean, input: FailoverInput, nowMs: number): void {
+    const { address, preferredOwners } = vip
     const { first } = claimants
     const mine = this.#held.get(address)
     if (mine === undefined) return
@@ -263,19 +264,19 @@ export class OwnClaims {
     // A peer that claimed the VIP at the same time has run its announce hook too, possibly last.
     if (input.isHooked && first?.epoch === mine.epoch) mine.hookDueMs = nowMs + HOOK_TIMEOUT_MS
     this.#setEpoch(mine, claimants, nowMs)
-    if (homes.length > 0) mine.homes = new Set(homes.map(({ record }) => record.id))
-    mine.unwantedSinceMs = this.#isWanted(published, mine) ? undefined : (mine.unwantedSinceMs ?? nowMs)
-    const graceMs = mine.homes.has(this.#self) ? 0 : UNWANTED_MS
+    if (preferredOwners.length > 0) mine.preferredOwners = new Set(preferredOwners.map(({ record }) => record.id))
+    mine.unwantedSinceMs = this.#isWanted(vip, mine) ? undefined : (mine.unwantedSinceMs ?? nowMs)
+    const graceMs = mine.preferredOwners.has(this.#self) ? 0 : UNWANTED_MS
     if (mine.unwantedSinceMs !== undefined && nowMs - mine.unwantedSinceMs >= graceMs) {
       this.ends.released++
       this.#drop(address, mine, undefined, 'released', 'the preferred owner no longer publishes the VIP')
       return
     }
     // The interface with the VIP's subnet may have appeared after the claim.
-    const segments = segmentsFor(published, undefined)
+    const segments = segmentsFor(vip, undefined)
     if (!segments.has(mine.segment)) {
       const link = input.links.find(({ segment }) => segments.has(segment))
-      mine.segment = link?.segment ?? published.missingSegment ?? mine.segment
+      mine.segment = link?.segment ?? vip.missingSegment ?? mine.segment
     }
     const isUp = input.links.some(({ segment, up }) => up && segment === mine.segment)
     mine.downSinceMs = isUp ? undefined : (mine.downSinceMs ?? nowMs)
@@ -321,13 +322,13 @@ export class OwnClaims {
    * Whether the VIP should stay in service. False if its preferred owner is alive and no longer has it configured. True
    * if the preferred owner is dead or was removed from the membership, because clients still use the VIP.
    */
-  #isWanted({ address, homes }: Vip, mine: Claimed): boolean {
-    if (homes.length > 0) {
+  #isWanted({ address, preferredOwners }: Vip, mine: Claimed): boolean {
+    if (preferredOwners.length > 0) {
       this.#retired.delete(address)
       return true
     }
     if (this.#retired.has(address)) return false
-    const known = this.#members.filter(({ record }) => mine.homes.has(record.id))
+    const known = this.#members.filter(({ record }) => mine.preferredOwners.has(record.id))
     return (
       known.length === 0 || known.some(({ status, record }) => status !== 'alive' || record.homes.includes(address))
     )
@@ -339,7 +340,7 @@ export class OwnClaims {
    */
   #resume(address: string, mine: Claimed, nowMs: number): void {
     mine.probes ??= new AddressProbes(nowMs)
-    const isForeign = !mine.homes.has(this.#self)
+    const isForeign = !mine.preferredOwners.has(this.#self)
     if (!this.#arp.isFree(address, mine.segment, mine.probes, isForeign, nowMs)) return
     mine.paused = false
     mine.probes = undefined
@@ -363,7 +364,7 @@ export class OwnClaims {
    * @returns the number of claims kept
    */
   keepOthers(max: number): number {
-    const others = [...this.#held].filter(([, { homes }]) => !homes.has(this.#self))
+    const others = [...this.#held].filter(([, { preferredOwners }]) => !preferredOwners.has(this.#self))
     for (const [address, claim] of others.splice(max)) {
       this.ends.givenUp++
       this.#drop(
@@ -400,7 +401,7 @@ export class OwnClaims {
     // is accepted.
     if (epoch <= claim.epoch && epoch < VERSION_MAX) return `epoch ${epoch} is not above ${claim.epoch}`
     if (!asker.record.accepts.includes(address)) return 'the requesting node does not accept packets for the VIP yet'
-    const isTheirs = claim.homes.has(from) && !claim.homes.has(this.#self)
+    const isTheirs = claim.preferredOwners.has(from) && !claim.preferredOwners.has(this.#self)
     const { record } = this.#members.find(({ self }) => self)!
     const isUnfit = isFitter(asker.record, record, address)
     // Such a peer would otherwise take the VIP by force, and both nodes would answer ARP for a moment.

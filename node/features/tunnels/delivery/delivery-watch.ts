@@ -169,7 +169,7 @@ export class DeliveryWatch {
         protocol: PROTOCOL_UDP,
         destination: { index: self, generation: 0 },
       })) {
-        for (const [i, alias] of page.published.entries()) {
+        for (const [i, alias] of page.vip.entries()) {
           if (aliases.has(alias)) delivery.table.keepUdpFlow(page.client[i]!, alias, page.ports[i]!)
         }
       }

@@ -33,7 +33,7 @@ require('node:net').createServer({ allowHalfOpen: true }, (socket) => {
   })
   socket.on('end', () => setTimeout(() => socket.end(), 200))
 }).listen(80)
-// Answers must come from the published address, which is there once the daemon is.
+// Answers must come from the VIP, which is there once the daemon is.
 function answer() {
   const udp = require('node:dgram').createSocket('udp4')
   udp.on('error', () => setTimeout(answer, 100))

@@ -7,7 +7,7 @@ const LISTEN = 'use ADDRESS:PORT of this host, such as "127.0.0.1:9600"'
 const ID = 'use a node id as shown by dpr peers --json: 52 characters that start with 12D3KooW'
 const SOMEBODY = '12D3KooWLqLxEfJ9nDdEe8Kh8PFvNPQRYDQBwyL7CMM7HhVd5LsX'
 
-const PUBLISHED = 'use a unicast address such as 10.1.0.101 or 2001:db8::101'
+const VIP_REMEDY = 'use a unicast address such as 10.1.0.101 or 2001:db8::101'
 const IPV6_BLOCK = 'use a block in CIDR form without host bits, such as 2001:db8:0:1::/64'
 
 function published(address: string, remedy: string): [line: string, lines: string[]] {
@@ -244,24 +244,24 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   ['an IPv4-mapped IPv6 address', ...published('"::ffff:10.1.0.101"', 'write it as an IPv4 address: 10.1.0.101')],
   [
     'a link-local address',
-    ...published('"fe80::1"', `${PUBLISHED}: this address is link-local, so clients cannot reach it`),
+    ...published('"fe80::1"', `${VIP_REMEDY}: this address is link-local, so clients cannot reach it`),
   ],
   [
     'a link-local address with a zone',
-    ...published('"fe80::1%eth0"', `${PUBLISHED}: this address is link-local, so clients cannot reach it`),
+    ...published('"fe80::1%eth0"', `${VIP_REMEDY}: this address is link-local, so clients cannot reach it`),
   ],
   ['a global address with a zone', ...published('"2001:DB8::1%eth0"', 'write it without a zone: 2001:db8::1')],
   [
     'an IPv6 multicast address',
-    ...published('"ff02::1"', `${PUBLISHED}: this address is multicast, so clients cannot reach it`),
+    ...published('"ff02::1"', `${VIP_REMEDY}: this address is multicast, so clients cannot reach it`),
   ],
   [
     'the unspecified IPv6 address',
-    ...published('"::"', `${PUBLISHED}: this address is the unspecified address, so clients cannot reach it`),
+    ...published('"::"', `${VIP_REMEDY}: this address is the unspecified address, so clients cannot reach it`),
   ],
   [
     'the IPv6 loopback address',
-    ...published('"::1"', `${PUBLISHED}: this address is loopback, so clients cannot reach it`),
+    ...published('"::1"', `${VIP_REMEDY}: this address is loopback, so clients cannot reach it`),
   ],
   [
     'an address with a prefix length',
@@ -273,7 +273,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ...published('"[2001:db8::1]:80"', 'write it without a port (ports belong in services): 2001:db8::1'),
   ],
   ['IPv4 with a prefix length', ...published('"10.1.0.101/24"', 'write it without a prefix length: 10.1.0.101')],
-  ['an IPv6 address with too many groups', ...published('"2001:db8:1:2:3:4:5:6:7"', PUBLISHED)],
+  ['an IPv6 address with too many groups', ...published('"2001:db8:1:2:3:4:5:6:7"', VIP_REMEDY)],
   [
     'an address that YAML parses as a list',
     'published: [[2001:db8::1]]',

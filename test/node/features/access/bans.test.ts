@@ -264,7 +264,7 @@ describe('limits', () => {
     const row: Row = [block, 'n'.repeat(63), VERSION_MAX, 'r'.repeat(128), BAN_MS_MAX, BAN_MS_MAX]
     const rows = Array.from({ length: PAGE_ROWS }, () => row)
     const bytes = encodePage(rows, { bucket: 255, key: `${block} ${row[1]}` })
-    expect(bytes.length).toBeLessThan(TOPIC_BANS_PUSH.questionBytes)
+    expect(bytes.length).toBeLessThan(TOPIC_BANS_PUSH.requestBytes)
     expect(TOPIC_BANS_PUSH.read(bytes)?.rows).toEqual(rows)
   })
 

@@ -8,7 +8,15 @@ import { servicesOf } from './fixtures.ts'
 const VIP = '10.1.0.97'
 const ATTACHMENT = { ...memberOf('n1').record.attachments[0]!, subnets: ['10.1.0.1/24'] }
 const MEMBER = memberOf('n1', { attachments: [ATTACHMENT] })
-const ROW = { address: VIP, homes: [MEMBER], vipOwners: [MEMBER], gone: undefined, epoch: 1, sinceMs: 0, why: '' }
+const ROW = {
+  address: VIP,
+  preferredOwners: [MEMBER],
+  vipOwners: [MEMBER],
+  gone: undefined,
+  epoch: 1,
+  sinceMs: 0,
+  why: '',
+}
 const WORKING: AnnouncementState = {
   nowMs: 0,
   members: [MEMBER],

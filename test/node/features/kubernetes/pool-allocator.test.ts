@@ -1,6 +1,6 @@
 /** The allocation of floating VIPs from the pool. */
 import { describe, expect, it } from 'vitest'
-import { PUBLISHED_MAX } from '../../../../node/base/config/keys.ts'
+import { NODE_VIPS_MAX } from '../../../../node/base/config/keys.ts'
 import { SERVICES_MAX } from '../../../../node/base/config/service-keys.ts'
 import { FRONTENDS_MAX } from '../../../../node/base/config/service-rules.ts'
 import { ADDRESS_COUNT_MAX, SHARED_ON_REQUEST, type KubeService } from '../../../../node/features/kubernetes/objects.ts'
@@ -245,7 +245,7 @@ describe('limits', () => {
     Array.from({ length: count }, (_, at) => serviceOf(String(at).padStart(4, '0'), fields(at)))
 
   it('addresses; sharing still works at the limit', () => {
-    const services = [...many(PUBLISHED_MAX + 1, () => shared('tcp/80')), serviceOf('z', shared('tcp/81'))]
+    const services = [...many(NODE_VIPS_MAX + 1, () => shared('tcp/80')), serviceOf('z', shared('tcp/81'))]
     const outcomes = outcomesOf(allocate(services, ['10.0.0.0/8']))
     expect(outcomes.slice(-3)).toEqual(['10.0.1.2', 'LimitExceeded', '10.0.0.1'])
   })

@@ -21,7 +21,7 @@ describe('forgetting a member', () => {
     new Forgetting({
       membership,
       whyServing: () => why,
-      retire: (home) => void retired.push(home),
+      retire: (preferredOwner) => void retired.push(preferredOwner),
       emit: ({ type, member, why }) => void told.push(`${type} ${member}: ${why}`),
     })
 

@@ -18,12 +18,12 @@ import { freePort } from '../../../../lab/harness/free-port.ts'
 const HERE = '127.0.0.1'
 /** Address that clients reach when they ask for HERE, by rules that this host's own connections do not meet. */
 const OUTSIDE = '127.0.0.2'
-/** Way of clients to the published address; undefined: there is none but the host's own. */
+/** Way of clients to the VIP; undefined: there is none but the host's own. */
 let outside: HairpinAddresses | undefined
 const runCheck = checkRunner(
   {
-    use: async (published, connect) => {
-      expect(published).toBe(HERE)
+    use: async (vip, connect) => {
+      expect(vip).toBe(HERE)
       return outside && (await connect(outside))
     },
   },

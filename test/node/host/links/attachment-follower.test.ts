@@ -98,12 +98,12 @@ describe('interfaces after a change', () => {
 
 describe('the interface tracker', () => {
   function follower() {
-    const table = { news: false, reads: 0, links: [ETH0, ETH1], failure: undefined as Error | undefined }
+    const table = { hasChanged: false, reads: 0, links: [ETH0, ETH1], failure: undefined as Error | undefined }
     const warnings = new Warnings()
     const following = new AttachmentFollower({
       config: CONFIG,
       table: {
-        changed: () => [table.news, (table.news = false)][0]!,
+        changed: () => [table.hasChanged, (table.hasChanged = false)][0]!,
         read() {
           table.reads++
           if (table.failure !== undefined) throw table.failure
@@ -121,7 +121,7 @@ describe('the interface tracker', () => {
     const { table, following } = follower()
     for (let ms = 0; ms < 9_999; ms += 100) following.poll(ms)
     expect(table.reads).toBe(1)
-    table.news = true
+    table.hasChanged = true
     expect(following.poll(9_999)).toBe(BEFORE)
     expect(table.reads).toBe(2)
     following.poll(19_998)
@@ -134,11 +134,11 @@ describe('the interface tracker', () => {
     const { table, warnings, following } = follower()
     following.poll(0)
     table.links = [ETH0]
-    table.news = true
+    table.hasChanged = true
     expect(following.poll(100)).toEqual([A])
     expect(warnings.texts).toEqual(['interface eth1 does not exist'])
     table.links = [ETH0, link('eth1', 9, ['10.2.0.1/24'])]
-    table.news = true
+    table.hasChanged = true
     const again = following.poll(200)
     expect(again).toMatchObject([{ ifindex: 2 }, { ifindex: 9, segment: 'lan-b' }])
     expect(following.poll(300)).toBe(again)

@@ -67,7 +67,7 @@ function flow(clientPort: number, destination: number, changes: Partial<FlowEntr
     clientAddress: parseIpv4('10.9.0.9'),
     clientPort,
     vip: parseIpv4(P),
-    publishedPort: 80,
+    servicePort: 80,
     destination,
     state: 'established',
     ...changes,
@@ -169,8 +169,8 @@ describe('lists', () => {
     await datapath.importFlows([
       flow(1, 2),
       flow(2, 0, { state: 'rst' }),
-      flow(3, 1, { state: 'half-open', publishedPort: 81 }),
-      flow(4, 0, { state: 'fin', publishedPort: 79 }),
+      flow(3, 1, { state: 'half-open', servicePort: 81 }),
+      flow(4, 0, { state: 'fin', servicePort: 79 }),
     ])
     const found = ports(await listed({ sort, reverse }))
     if (sort === 'client' || sort === 'state') expect(found).toEqual(order)

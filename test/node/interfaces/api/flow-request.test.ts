@@ -42,9 +42,9 @@ describe('the client filter', () => {
 })
 
 it.each<[service: string, request: Partial<FlowsRequest>]>([
-  ['2001:db8::101', { published: ipNumber('2001:db8::101') }],
-  ['[2001:db8::101]:80', { published: ipNumber('2001:db8::101'), publishedPort: 80 }],
-  [':80', { publishedPort: 80 }],
+  ['2001:db8::101', { vip: ipNumber('2001:db8::101') }],
+  ['[2001:db8::101]:80', { vip: ipNumber('2001:db8::101'), servicePort: 80 }],
+  [':80', { servicePort: 80 }],
 ])('the service filter: %s', (service, request) => {
   expect(flowsRequest({ service })).toEqual({ ...ANY, ...request })
 })

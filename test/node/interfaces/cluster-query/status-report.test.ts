@@ -36,7 +36,7 @@ test('a report of 1,024 services is accepted, and keeps the unhealthy and the sl
     linuxCompression,
     JSON.stringify(reportOf((i) => (i === 1_000 ? { health: 'failing' } : {}))),
   )
-  expect(bytes.length).toBeLessThan(TOPIC_CLUSTER_QUERY.answerBytes)
+  expect(bytes.length).toBeLessThan(TOPIC_CLUSTER_QUERY.responseBytes)
   const report = (await decodeResponse(linuxCompression, 'host', bytes))!
   // The limit in the parsers of released versions.
   expect([report.services.length, report.requests!.services.length]).toEqual([64, 64])

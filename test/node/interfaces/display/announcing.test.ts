@@ -5,7 +5,7 @@ import { announcing } from '../../../../node/interfaces/display/announcing.ts'
 const ADDRESS = { address: '10.1.0.101', homes: ['h1'], announcer: 'h1', here: false, epoch: 1, forMs: 0, why: '' }
 
 test.each<[name: string, changes: Partial<AddressJson>, text: string, tone: string | undefined]>([
-  ['its home', {}, 'h1', undefined],
+  ['its preferred owner', {}, 'h1', undefined],
   ['another member', { announcer: 'h2' }, 'h2, preferred owner h1', 'warning'],
   ['a node, although the VIP has no preferred owner', { homes: [] }, 'h1, preferred owner unknown', 'warning'],
   ['nobody', { announcer: null }, 'no owner', 'bad'],

@@ -9,11 +9,11 @@ import { eventually } from '../../../patience.ts'
 import { writeConfinedWg } from '../../features/tunnels/wireguard/confined-wg.ts'
 
 const DPR = join(import.meta.dirname, '../../../../cli/dpr')
-const PUBLISHED = ['10.77.0.101', '10.77.0.102']
+const VIPS = ['10.77.0.101', '10.77.0.102']
 const CONFIG = `name: h1
 nodeAddress: 10.77.0.1
 publishedRanges: [10.77.0.96/28]
-published: [${PUBLISHED[0]}]
+published: [${VIPS[0]}]
 services: [{ protocol: tcp, port: 80 }]
 datapath: { engine: bpf }
 `
@@ -151,19 +151,17 @@ it('reports whether the host supports encryption, and why not', async () => {
 
 it('detects outside changes while the daemon is steering traffic', async () => {
   const program = host.program()
-  const plan = { device: 'dpr0', interfaces: [host.eth0], vips: PUBLISHED, clamps: [] }
+  const plan = { device: 'dpr0', interfaces: [host.eth0], vips: VIPS, clamps: [] }
   await program.must({ do: 'tap' })
   await program.must({ do: 'deviceReady' })
   await program.must({ do: 'steer', plan })
   const ofLoopback = () => examine().findings.filter((line) => line.startsWith('lo: '))
   expect(ofLoopback()).toEqual(['lo: ok: VIPs and ARP sysctls are as the daemon set them'])
 
-  host.run(`ip address del ${PUBLISHED[1]}/32 dev lo`)
+  host.run(`ip address del ${VIPS[1]}/32 dev lo`)
   host.run('sysctl -qw net.ipv4.conf.all.arp_announce=0 net.ipv4.conf.eth0.arp_announce=0')
   expect(ofLoopback()).toEqual([
-    expect.stringContaining(
-      `problem: VIPs are missing from lo, so this host refuses connections to them: ${PUBLISHED[1]}`,
-    ),
+    expect.stringContaining(`problem: VIPs are missing from lo, so this host refuses connections to them: ${VIPS[1]}`),
     expect.stringContaining('problem: arp_announce on eth0 was lowered to 0'),
   ])
   await program.must({ do: 'undo' })

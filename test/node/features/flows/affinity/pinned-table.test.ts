@@ -20,7 +20,7 @@ function backend() {
 
 async function entryNode(inherited?: Map<string, number[]>) {
   const backends = { a: backend(), b: backend(), c: backend() }
-  const given = { table: tableOf({ affinity: true, fallback: inherited ? WITHOUT_B : WHOLE }), nodes: NODES }
+  const given = { table: tableOf({ affinity: true, hashTable: inherited ? WITHOUT_B : WHOLE }), nodes: NODES }
   const [published, asked] = [[] as SnapshotTable[], [] as string[]]
   const apply = () => void published.push(pins.apply(given.table, [1], given.nodes))
   const pins: PinnedTable = new PinnedTable(
@@ -41,8 +41,8 @@ async function entryNode(inherited?: Map<string, number[]>) {
     await vi.advanceTimersByTimeAsync(ms)
     return [...(published.at(-1)!.pinned ?? [])]
   }
-  const change = (fallback: Uint16Array, nodes = NODES): void => {
-    Object.assign(given, { table: { ...given.table, fallback }, nodes })
+  const change = (hashTable: Uint16Array, nodes = NODES): void => {
+    Object.assign(given, { table: { ...given.table, hashTable }, nodes })
     apply()
   }
   apply()
@@ -57,8 +57,8 @@ test('the new table applies only together with the pins, and only the node that 
   Object.assign(b, { clients: [4, 7] })
   change(WITHOUT_B)
   expect(await pinnedAfter(RTT_MS)).toEqual([4, 1, 7, 1])
-  expect(published.filter(({ fallback, pinned }) => fallback === WITHOUT_B && pinned === undefined)).toEqual([])
-  expect([published.at(-1)!.fallback, asked]).toEqual([WITHOUT_B, ['b']])
+  expect(published.filter(({ hashTable, pinned }) => hashTable === WITHOUT_B && pinned === undefined)).toEqual([])
+  expect([published.at(-1)!.hashTable, asked]).toEqual([WITHOUT_B, ['b']])
 })
 
 test('a client that connects while the table changes is pinned within 30 ms', async () => {
@@ -88,7 +88,7 @@ test('a failure changes the table at once and removes the pins of the failed nod
   await pinnedAfter(100)
   const last = Uint16Array.of(0, 0, 0)
   change(last, new Map([['a', 0]]))
-  expect([published.at(-1)!.fallback, await pinnedAfter(0)]).toEqual([last, []])
+  expect([published.at(-1)!.hashTable, await pinnedAfter(0)]).toEqual([last, []])
 })
 
 test('pins outlast a restart of the backend node, but not a minute without responses', async () => {
@@ -105,7 +105,7 @@ test('a node that refuses the request and its repetition delays the change no fu
   b.isUp = false
   change(WITHOUT_B)
   await pinnedAfter(2 * RTT_MS)
-  expect(published.at(-1)!.fallback).toBe(WITHOUT_B)
+  expect(published.at(-1)!.hashTable).toBe(WITHOUT_B)
 })
 
 test('a busy node keeps its clients, and a drain lasts until the entry node uses the new table', async () => {
@@ -114,7 +114,7 @@ test('a busy node keeps its clients, and a drain lasts until the entry node uses
   change(Uint16Array.of(0, 0, 0))
   for (const ms of [RTT_MS, 2_900]) {
     await pinnedAfter(ms)
-    expect([published.at(-1)!.fallback, b.pinned]).toEqual([WHOLE, 1])
+    expect([published.at(-1)!.hashTable, b.pinned]).toEqual([WHOLE, 1])
   }
   expect([await pinnedAfter(200), b.pinned]).toEqual([[5, 2], 0])
 })
@@ -124,7 +124,7 @@ test('a node that hangs delays the change by 5 s', async () => {
   b.delayMs = Infinity
   change(WITHOUT_B)
   await pinnedAfter(5_000)
-  expect(published.at(-1)!.fallback).toBe(WITHOUT_B)
+  expect(published.at(-1)!.hashTable).toBe(WITHOUT_B)
 })
 
 test("the previous daemon's pins apply from the first table on", async () => {

@@ -8,7 +8,7 @@ type Existing = SnapshotMember['existing']
 
 /** Simulates h1's view of host h2 and returns the events of each update. */
 function eventSummary() {
-  const news = new DeadFlowEvents()
+  const updates = new DeadFlowEvents()
   const self = memberOf('h1', {}, { self: true })
   const state = { flows: 7, bootId: 'boot-1' }
   let last: Existing = 'forward'
@@ -17,7 +17,9 @@ function eventSummary() {
     last = existing
     const there = { existing: () => existing, flowsAt: () => state.flows }
     const member = memberOf('h2', { bootId: state.bootId }, { status })
-    return news.update([self, member], there, isChanged).map(({ type, member: name, why }) => `${type} ${name} ${why}`)
+    return updates
+      .update([self, member], there, isChanged)
+      .map(({ type, member: name, why }) => `${type} ${name} ${why}`)
   }
   look('alive', 'forward')
   return { state, look }

@@ -25,7 +25,7 @@ class Scene {
   readonly #states = new Map<string, State>()
   readonly names: string[]
   nowMs = 100_000
-  unsure = false
+  isStale = false
   /** Whether the watch is updated only when it is due. */
   isLazy = false
   flowMissesWait = false
@@ -93,7 +93,7 @@ class Scene {
       flowMissesWait: this.flowMissesWait,
       failoverMs: () => this.failoverMs,
       isRestarting: (id) => this.restarting.has(id),
-      unsure: this.unsure,
+      isStale: this.isStale,
       nowMs: this.nowMs,
     })
   }
@@ -318,7 +318,7 @@ describe('flows are not reset for', () => {
     ['a host that replies', (s) => s.findings.set('id-h3', 'answers')],
     ['a refused connection', (s) => s.findings.set('id-h3', 'refuses')],
     ['a timeout without a witness, because this node may be isolated', (s) => s.findings.set('id-h3', 'unknown')],
-    ['a timeout while the local cluster state is stale', (s) => (s.unsure = true)],
+    ['a timeout while the local cluster state is stale', (s) => (s.isStale = true)],
     ['a planned restart', (s) => s.restarting.add('id-h3')],
     ['an outstanding probe', (s) => s.findings.set('id-h3', undefined)],
     ['a host that was never probed', (s) => s.flows.set('id-h3', 0)],
@@ -346,9 +346,9 @@ describe('flows are not reset for', () => {
   it('a timeout of any length during a local stall', () => {
     const scene = new Scene(5)
     scene.cut('h3')
-    scene.unsure = true
+    scene.isStale = true
     scene.run(60_000)
-    scene.unsure = false
+    scene.isStale = false
     expect(scene.untilReset('h3', 60_000)).toBeGreaterThanOrEqual(RESET_AFTER_MS - 100)
   })
 
@@ -661,7 +661,7 @@ it('forwards to a peer that is dead when first seen, until a probe goes unanswer
   const watch = new HostWatch(RESET_AFTER_MS)
   const members = [memberOf('h2', {}, { status: 'dead', deadReason: 'silent' })]
   const input = { members, flowsAt: () => 1, pathReplyMs: () => 0, isRestarting: () => false }
-  const update = (nowMs: number) => watch.update({ ...input, flowMissesWait: false, unsure: false, nowMs })
+  const update = (nowMs: number) => watch.update({ ...input, flowMissesWait: false, isStale: false, nowMs })
   expect([update(1_000), watch.existing('id-h2')]).toEqual([['id-h2'], 'forward'])
   watch.found('id-h2', 'silent', 1_000, 1_400)
   update(1_400)

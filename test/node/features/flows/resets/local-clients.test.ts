@@ -9,7 +9,7 @@ import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
 const VIP = '10.1.0.101'
 const PEER = { index: 1, generation: 1, existing: 'forward', member: { status: 'alive' } }
 const STOPPED = { status: 'left', record: { draining: true, accepts: [], restartLeaseMs: 0 } }
-const CLIENT = { source: parseIpv4(VIP), published: parseIpv4(VIP), ports: 80, server: { index: 1, generation: 1 } }
+const CLIENT = { source: parseIpv4(VIP), vip: parseIpv4(VIP), ports: 80, server: { index: 1, generation: 1 } }
 const servicesAt = (port: number) => ({ table: serviceTableOf({ services: [{ protocol: 'tcp', port }] }) })
 
 it("a connection through the VIP's owner is reset if a failed peer had listed it", () => {
@@ -21,7 +21,7 @@ it("a connection through the VIP's owner is reset if a failed peer had listed it
     clients: { end: async (_addresses, isSelected) => selected.push(isSelected(client)) },
     log: { info: () => undefined, warn: () => undefined },
   })
-  for (const address of [7, 8]) resets.endListed([{ client: address, published: CLIENT.published, ports: 80 }])
+  for (const address of [7, 8]) resets.endListed([{ client: address, vip: CLIENT.vip, ports: 80 }])
   expect(selected).toEqual([true, false])
 })
 
@@ -34,7 +34,7 @@ it.each<[string, object, boolean]>([
   ['the VIP is removed', { plan: { vips: [], hasLocalClients: true } }, true],
   ['the peer is suspected', { known: [{ ...PEER, existing: 'hold' }] }, false],
   ['the peer is not known yet', { known: [], isAwaiting: true }, false],
-  ['this daemon has stalled', { known: [], unsure: true }, false],
+  ['this daemon has stalled', { known: [], isStale: true }, false],
   ['the service is reloaded', { services: servicesAt(80) }, false],
 ])('%s', (_name, change, isReset) => {
   const plan = { vips: [VIP], hasLocalClients: true }
@@ -45,7 +45,7 @@ it.each<[string, object, boolean]>([
     clusterState: () => state,
     clients: {
       end: async (addresses, isSelected) =>
-        (ended += Number(addresses.includes(CLIENT.published) && isSelected(CLIENT as LocalClient))),
+        (ended += Number(addresses.includes(CLIENT.vip) && isSelected(CLIENT as LocalClient))),
     },
     log: { info: () => undefined, warn: () => undefined },
   })

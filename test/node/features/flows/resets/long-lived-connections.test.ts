@@ -6,7 +6,7 @@ import {
 } from '../../../../../node/features/flows/resets/long-lived-connections.ts'
 import type { ClusterState } from '../../../../../node/state/cluster-state.ts'
 
-const connectionOf = (i: number) => ({ client: 0x0a00_0000 + i, published: 0x0b00_0001, ports: 80 })
+const connectionOf = (i: number) => ({ client: 0x0a00_0000 + i, vip: 0x0b00_0001, ports: 80 })
 
 it('replaces the closed connections of a full list with open ones in one scan', async () => {
   let open = Array.from({ length: LISTED_MAX }, (_, i) => connectionOf(i))

@@ -92,17 +92,17 @@ class Scene {
     this.h.send(tcpPacket({ sourcePort, flags: 'R', sequence: 1_001 }))
   }
 
-  #stateOf(peers: Member[], verdict: Verdict, unsure: boolean) {
-    const homes = this.entryNode === 'peer' ? peers : [SELF]
+  #stateOf(peers: Member[], verdict: Verdict, isStale: boolean) {
+    const preferredOwners = this.entryNode === 'peer' ? peers : [SELF]
     const owners = { vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }
     return {
-      addresses: [{ address: P1, ...(this.entryNode && { own: '10.1.0.2' }), homes, ...owners }],
+      addresses: [{ address: P1, ...(this.entryNode && { own: '10.1.0.2' }), preferredOwners, ...owners }],
       // The tests of entry nodes leave out the verification after a partition.
       members: this.entryNode === 'peer' ? [] : [SELF, ...peers],
       known: [],
       engine: { flowsByMember: new Uint32Array() },
       existing: (id: string): Verdict => (id === DEAD.record.id ? verdict : 'forward'),
-      unsure,
+      isStale,
       isAwaiting: false,
       nowMs: this.h.nowMs,
       self: { index: this.h.snapshot.self },
@@ -135,8 +135,8 @@ it.each<[string, Member[], Verdict, isStale?: boolean]>([
   ['left after a failed start', [memberOf('h2', { ...LEFT, restartLeaseMs: 10_000 }, { status: 'left' })], 'forward'],
   ['is down according to stale cluster state', [DEAD], 'reset', true],
   ['is the former identity of a running host', [DEAD, memberOf('h3')], 'reset'],
-])('keeps the connections of an entry node that %s', (_, homes, verdict, isStale) =>
-  inScene('peer', async (s) => expect(await s.see(homes, 5_000, verdict, isStale)).toEqual([])),
+])('keeps the connections of an entry node that %s', (_, preferredOwners, verdict, isStale) =>
+  inScene('peer', async (s) => expect(await s.see(preferredOwners, 5_000, verdict, isStale)).toEqual([])),
 )
 
 it.each<[string, Member, Verdict, string[]]>([

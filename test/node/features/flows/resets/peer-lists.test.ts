@@ -12,7 +12,7 @@ import { memberOf } from '../../../members.ts'
 const VIP = '10.1.0.101'
 
 function connection(clientPort: number, client = '192.0.2.1', address = VIP, port = 80): ProbedConnection {
-  return { client: ipNumber(client), published: ipNumber(address), ports: clientPort * 0x1_0000 + port }
+  return { client: ipNumber(client), vip: ipNumber(address), ports: clientPort * 0x1_0000 + port }
 }
 
 function scene() {

@@ -72,14 +72,14 @@ describe('the old id of a reinstalled host', () => {
       const { addresses, conditions } = clusterStateOf({
         members: [SELF, old({ status, record }), successor({ record })],
       })
-      expect(addresses.map(({ homes }) => ids(homes))).toEqual([['new']])
+      expect(addresses.map(({ preferredOwners }) => ids(preferredOwners))).toEqual([['new']])
       expect(conditions).toEqual([])
     })
   })
 
   it('keeps a VIP that the successor does not have', () => {
     const { addresses } = clusterStateOf({ members: [SELF, old({ record: { homes: [VIP] } }), successor()] })
-    expect(addresses.map(({ homes }) => ids(homes))).toEqual([['old']])
+    expect(addresses.map(({ preferredOwners }) => ids(preferredOwners))).toEqual([['old']])
   })
 
   it('does not become the WireGuard peer again while the successor restarts', () => {
@@ -92,7 +92,7 @@ describe('the old id of a reinstalled host', () => {
     ['are reset, although its host responds and it has a restart lease', old(), false, 'reset'],
     ['are not reset while it is suspect', old({ status: 'suspect' }), false, 'forward'],
     ['are not reset while the cluster state is stale', old(), true, 'forward'],
-  ])('its flows %s', (_name, former, unsure, expected) => {
+  ])('its flows %s', (_name, former, isStale, expected) => {
     const watch = new HostWatch(5_000)
     const members = [SELF, former, successor()]
     const input = {
@@ -101,7 +101,7 @@ describe('the old id of a reinstalled host', () => {
       flowsAt: () => 1,
       flowMissesWait: false,
       isRestarting: () => true,
-      unsure,
+      isStale,
       nowMs: 100,
     }
     watch.update(input)

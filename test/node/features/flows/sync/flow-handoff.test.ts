@@ -149,7 +149,7 @@ afterEach(() => a.handoff.close())
 const flowOf = (clientPort: number, state: FlowState = 'established'): HandedFlow => ({
   client: numberOf(CLIENT),
   clientPort,
-  publishedPort: 80,
+  servicePort: 80,
   state: FLOW_STATES.indexOf(state),
 })
 const pageOf = (flows: HandedFlow[], changes: Partial<PulledFlows> = {}): Uint8Array =>
@@ -191,7 +191,7 @@ function receiveDatagrams(...agesMs: number[]): void {
 function receiveSyn(port: number): void {
   const packet = tcpPacket({ source: CLIENT, sourcePort: port, destination: P, destinationPort: 80, flags: 'S' })
   a.datapath.core.decide(packet, 0, packet.length, false, true, boottimeMs())
-  a.datapath.tellNews()
+  a.datapath.emitEvents()
 }
 
 describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) => {
@@ -215,7 +215,7 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
     const stale = createHandoffFlows(1, 'destination', 0)
     stale.protocol[0] = PROTOCOL_TCP
     stale.client[0] = numberOf(CLIENT)
-    stale.published[0] = numberOf(P)
+    stale.vip[0] = numberOf(P)
     stale.ports[0] = ((9 << 16) | 80) >>> 0
     stale.state[0] = FLOW_STATES.indexOf('established')
     stale.destination[0] = 1
@@ -250,7 +250,7 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
     receiveDatagrams(20_000, 2_600)
     const first = await pull({ udpSessions: 'only', ages: true })
     const ages = { firstMs: expect.closeTo(20_000, -3), lastMs: expect.closeTo(2_600, -3) }
-    expect(first.flows).toEqual([{ ...flowOf(7, 'confirmed'), publishedPort: 53, ages }])
+    expect(first.flows).toEqual([{ ...flowOf(7, 'confirmed'), servicePort: 53, ages }])
     receiveSyn(8)
     expect(a.asks.asked).toEqual([])
   })
@@ -278,7 +278,7 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
   it("a peer's older UDP session corrects a session of an anycast address", async () => {
     const session = {
       ...flowOf(7, 'confirmed'),
-      publishedPort: 53,
+      servicePort: 53,
       ages: { firstMs: 20_000, lastMs: 2_600 },
     }
     a.asks.prepare('id-b', 'pull', () => pageOf([session]))
@@ -346,7 +346,7 @@ it('a flow lookup also asks a suspect peer', async () => {
   const [client, ports] = [numberOf(CLIENT), (2 << 16) | 80]
   const { flows, flowMisses } = a.datapath.core
   flowMisses.asked.treat(flows.hashOf(client, numberOf(P), ports, PROTOCOL_TCP), client, numberOf(P), ports, 0, false)
-  a.datapath.tellNews()
+  a.datapath.emitEvents()
   await untilPasses(() => expect(a.handoff.figures()['orphansFound']! + a.handoff.figures()['orphansDenied']!).toBe(1))
   expect(await a.flows()).toEqual([`${CLIENT} 2 b established`])
 })

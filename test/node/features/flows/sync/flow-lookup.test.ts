@@ -66,7 +66,7 @@ class Scene {
       nextSequences: (flows: FlowTuples) => Promise.resolve(new Uint32Array(tupleCount(flows)).fill(this.seen)),
     } as unknown as FlowTransfer,
     livePeers: () => [...this.members.keys()],
-    isKnown: (published) => published === 0x0a00_0002,
+    isKnown: (vip) => vip === 0x0a00_0002,
     isAnyAbsent: () => this.isAnyAbsent,
     indexOf: (id) => ({ index: id === 'a' ? 1 : 2, generation: 7 }),
     isAnnouncing: (id) => id === this.announcer,
@@ -341,8 +341,8 @@ describe('flows that two peers claim', () => {
     await scene.ask(flowsOf(2))
     expect(givenTo()).toEqual([winner])
     const loser = winner === 'a' ? 'b' : 'a'
-    const published = 0x0a00_0002
-    expect(scene.disputes).toEqual([{ winner, loser, isProven, flows: 2, published, isRepeated: false }])
+    const vip = 0x0a00_0002
+    expect(scene.disputes).toEqual([{ winner, loser, isProven, flows: 2, vip, isRepeated: false }])
     const { disputed, unproven } = scene.questions.disputes
     expect([disputed, unproven, scene.questions.counters.found]).toEqual([2, isProven ? 0 : 2, 2])
   })

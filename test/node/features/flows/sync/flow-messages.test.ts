@@ -25,11 +25,11 @@ const flow = fc.record(
   {
     client: u32,
     clientPort: fc.integer({ min: 0, max: 65_535 }),
-    publishedPort: fc.constantFrom(80, 443, 53),
+    servicePort: fc.constantFrom(80, 443, 53),
     state: fc.nat(FLOW_STATES.length - 1),
     id: fc.tuple(u32, u32, fc.integer({ min: 1, max: 20 })).map((words) => Uint32Array.from(words)),
   },
-  { requiredKeys: ['client', 'clientPort', 'publishedPort', 'state'] },
+  { requiredKeys: ['client', 'clientPort', 'servicePort', 'state'] },
 )
 const page: fc.Arbitrary<PulledFlows> = fc.oneof(
   fc.record({
@@ -55,7 +55,7 @@ const page: fc.Arbitrary<PulledFlows> = fc.oneof(
 
 describe('pages', () => {
   it('carry the ages of UDP flows, and are rejected if truncated', () => {
-    const one = { client: CLIENT, clientPort: 7, publishedPort: 53, state: FLOW_STATES.indexOf('confirmed') }
+    const one = { client: CLIENT, clientPort: 7, servicePort: 53, state: FLOW_STATES.indexOf('confirmed') }
     const flows = [
       { ...one, state: FLOW_STATES.indexOf('established') },
       { ...one, ages: { firstMs: 61_200, lastMs: 300 }, id: Uint32Array.of(1, 2, 8) },
@@ -98,7 +98,7 @@ describe('pages', () => {
     const flows = Array.from({ length: PAGE_FLOWS_MAX }, (_, i): HandedFlow => ({
       client: i,
       clientPort: i,
-      publishedPort: i % 200,
+      servicePort: i % 200,
       state: 1,
       destination: `12D3KooW${'x'.repeat(44)}${i % 10}`,
     }))
@@ -114,7 +114,7 @@ describe('pages', () => {
     fc.assert(
       fc.property(any, ({ ports, ids, idBytes, count }) => {
         let left = Array.from({ length: count }, (_, i): HandedFlow => {
-          const one = { client: i, clientPort: 1, publishedPort: i % (ports + 1), state: 1 }
+          const one = { client: i, clientPort: 1, servicePort: i % (ports + 1), state: 1 }
           return word === 'ends' ? one : { ...one, destination: `${'x'.repeat(idBytes)}${i % (ids + 1)}` }
         })
         const read: HandedFlow[] = []
@@ -159,7 +159,7 @@ describe('flow validation', () => {
     isService: (protocol, port) => (protocol === 6 && port === 80) || (protocol === 17 && port === 53),
     isOurs: (address) => address === P,
   }
-  const good: HandedFlow = { client: CLIENT, clientPort: 40_000, publishedPort: 80, state: 1 }
+  const good: HandedFlow = { client: CLIENT, clientPort: 40_000, servicePort: 80, state: 1 }
   const udp = FLOW_STATES.indexOf('confirmed')
   const rows: [
     name: string,
@@ -170,11 +170,11 @@ describe('flow validation', () => {
   ][] = [
     ['a local flow of the peer', {}, {}, {}, 1],
     ['a different address than requested', {}, { address: P + 1 }, {}, 0],
-    ['a port that is not a service', { publishedPort: 81 }, {}, {}, 0],
+    ['a port that is not a service', { servicePort: 81 }, {}, {}, 0],
     ['an invalid client address', { client: parseIpv4('224.0.0.1') }, {}, {}, 0],
     ['a cluster address as the client', { client: P }, {}, {}, 0],
     ['port 0', { clientPort: 0 }, {}, {}, 0],
-    ['a local UDP session of the peer', { state: udp, publishedPort: 53 }, {}, {}, 1],
+    ['a local UDP session of the peer', { state: udp, servicePort: 53 }, {}, {}, 1],
     ['a redirected flow from a peer that did not own the VIP', { destination: 'h3' }, { word: 'rewritten' }, {}, 0],
     ['a redirected flow', { destination: 'h3' }, { word: 'rewritten' }, { mayHaveRewritten: true }, 1],
     [
@@ -193,7 +193,7 @@ describe('flow validation', () => {
     ],
     [
       'a UDP flow redirected to this node',
-      { destination: 'h2', state: udp, publishedPort: 53 },
+      { destination: 'h2', state: udp, servicePort: 53 },
       { word: 'rewritten' },
       { mayHaveRewritten: true },
       1,

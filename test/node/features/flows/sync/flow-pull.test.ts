@@ -35,9 +35,9 @@ class Answering {
     now: () => this.nowMs,
   })
 
-  async ask(asker: string, address: number, question: Partial<PullRequest> = {}): Promise<PulledFlows> {
+  async ask(asker: string, address: number, request: Partial<PullRequest> = {}): Promise<PulledFlows> {
     const usual = { list: 0, page: 0, rewritten: false, udpSessions: 'none' as const }
-    const bytes = await this.lists.answer(asker, { address, epoch: 1, ...usual, ...question })
+    const bytes = await this.lists.answer(asker, { address, epoch: 1, ...usual, ...request })
     expect(bytes.length).toBeLessThanOrEqual(MESSAGE_BYTES_MAX)
     return decodePage(bytes)!
   }
@@ -59,7 +59,7 @@ class Answering {
       next,
       protocol: new Uint8Array(count).fill(udpSessions ? 17 : 6),
       client: numbers,
-      published: new Uint32Array(count).fill(P),
+      vip: new Uint32Array(count).fill(P),
       ports: numbers.map((i) => ((40_000 << 16) | (1 + (i % this.ports))) >>> 0),
       state: new Uint8Array(count).fill(FLOW_STATES.indexOf(udpSessions ? 'unconfirmed' : 'established')),
       destination: Uint16Array.from(numbers, (i) => (udpSessions ? 0 : 1 + (i % (MEMBERS - 1)))),
@@ -123,7 +123,7 @@ function full(): LocalSockets {
   return {
     ...socketsOn('10.1.0.101', [], 0),
     client: new Uint32Array(SOCKETS_MAX),
-    published: new Uint32Array(SOCKETS_MAX),
+    vip: new Uint32Array(SOCKETS_MAX),
     ports: new Uint32Array(SOCKETS_MAX),
     state: new Uint8Array(SOCKETS_MAX),
   }

@@ -5,7 +5,7 @@
 import { afterEach, expect, it } from 'vitest'
 import { FLOW_STATES } from '../../../../../datapath/flows/flow.ts'
 import { flowsOf, pagesOf } from '../../../../../datapath/flows/pages.ts'
-import { clientOf, portsOf, publishedOf } from '../../../../../datapath/flows/transfer.ts'
+import { clientOf, portsOf, vipOf } from '../../../../../datapath/flows/transfer.ts'
 import { boottimeMs } from '../../../../../system/linux/libc.ts'
 import { ipNumber } from '../../../../../system/ip/ip-text.ts'
 import { SocketScope } from '../../../../../system/sockets/local-sockets.ts'
@@ -96,7 +96,7 @@ class Host {
   send(fields: TcpFields): void {
     const packet = tcpPacket({ source: CLIENT, sourcePort: PORT, destination: P, destinationPort: 80, ...fields })
     this.datapath.core.decide(packet, 0, packet.length, false, true, boottimeMs())
-    this.datapath.tellNews()
+    this.datapath.emitEvents()
   }
 
   /** Member to which the client's connection goes; undefined: there is no entry. */
@@ -124,12 +124,12 @@ it.each<[string, Lie]>([
   const ids = memberships.map(({ id }) => id)
   const maliciousNode = memberships[MALICIOUS_NODE]!
   maliciousNode.onAsk(TOPIC_PULL, (_from, { address, page }) => {
-    const flows = [{ client: ipNumber(CLIENT), clientPort: PORT, publishedPort: 80, state: FLOW_STATES.indexOf('established') }] // prettier-ignore
+    const flows = [{ client: ipNumber(CLIENT), clientPort: PORT, servicePort: 80, state: FLOW_STATES.indexOf('established') }] // prettier-ignore
     // The liar repeats its page, so that one copy comes after the page of the member that has the connection.
     return encodePage({ word: 'ends', address, list: 1, next: page < 9 ? page + 1 : LAST_PAGE, flows })
   })
   maliciousNode.onAsk(TOPIC_WHO, (_from, { flows }) => {
-    expect([clientOf(flows, 0), publishedOf(flows, 0), portsOf(flows, 0) >>> 16]).toEqual([ipNumber(CLIENT), ipNumber(P), PORT]) // prettier-ignore
+    expect([clientOf(flows, 0), vipOf(flows, 0), portsOf(flows, 0) >>> 16]).toEqual([ipNumber(CLIENT), ipNumber(P), PORT]) // prettier-ignore
     return lie(maliciousNode, ids[SERVER]!, encodeFlows(flows, 1))
   })
   const [asker, server] = [ASKER, SERVER].map((i) => new Host(i, ids, memberships[i]!, i === SERVER ? [PORT] : []))

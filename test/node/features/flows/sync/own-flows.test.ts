@@ -13,7 +13,7 @@ const [P, Q] = [0x0a01_0065, 0x0a01_0066]
 
 function setUp() {
   let nowMs = 0
-  let published = [P]
+  let vips = [P]
   const listed: number[][] = []
   const taken: number[] = []
   const counted: LocalSockets[] = []
@@ -23,7 +23,7 @@ function setUp() {
       return { ...socketArrays(0) } as LocalSockets
     },
   }
-  const scope = (): SocketScope => new SocketScope(published, [80])
+  const scope = (): SocketScope => new SocketScope(vips, [80])
   const own = new OwnFlows({
     datapath: {
       transfer: { take: async (flows: HandoffFlows) => ({ taken: taken.push(flows.client.length), refused: 0 }) },
@@ -40,7 +40,7 @@ function setUp() {
   })
   const publish = (...addresses: number[]): void => {
     nowMs += 1_000
-    published = addresses
+    vips = addresses
   }
   return { own, scope, publish, listed, counted }
 }

@@ -54,7 +54,7 @@ it('the first session of another address causes no scan of the flow table', asyn
 
 describe("the copy of a dead peer's session", () => {
   beforeEach(async () => {
-    await a.asks.ask('id-b', 'sessions', pageOf([sessionOf(1), flowOf(2), { ...sessionOf(3), publishedPort: 22 }]))
+    await a.asks.ask('id-b', 'sessions', pageOf([sessionOf(1), flowOf(2), { ...sessionOf(3), servicePort: 22 }]))
     a.set('b', 'dead')
     await a.pass()
   })

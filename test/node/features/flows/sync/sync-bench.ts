@@ -45,7 +45,7 @@ export const PLAIN_VIEW: HandoffView = {
   isOurs: () => false,
   arpQueryTo: () => undefined,
   deadVipOwnerOf: () => undefined,
-  publishedIpv6: () => undefined,
+  vipIpv6: () => undefined,
 }
 
 export const never = (): Promise<never> => new Promise(() => undefined)
@@ -53,7 +53,7 @@ export const refuse = (): Promise<never> => Promise.reject(new Error('not now'))
 export const acknowledge = (): Uint8Array => new Uint8Array()
 
 export function flowOf(clientPort: number, state: FlowState = 'established'): HandedFlow {
-  return { client: CLIENT, clientPort, publishedPort: 80, state: FLOW_STATES.indexOf(state) }
+  return { client: CLIENT, clientPort, servicePort: 80, state: FLOW_STATES.indexOf(state) }
 }
 
 export function pageOf(flows: HandedFlow[] = [], changes: Partial<PulledFlows> = {}): Uint8Array {

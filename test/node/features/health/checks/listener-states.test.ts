@@ -40,7 +40,7 @@ class Host {
   own: string | undefined
   handshakesPerScan = 0
   handshakes = 0
-  knocks = 0
+  probeCount = 0
   nowMs = 0
 
   /** Scans some times. @returns the faults: `tcp/80 10.1.0.102`, or `tcp/80` */
@@ -64,7 +64,7 @@ class Host {
       const results = await probeAll(targets, {
         outside: {
           portProbe: ({ address }) => {
-            this.knocks++
+            this.probeCount++
             return Promise.resolve(this.found(address))
           },
         },
@@ -83,7 +83,7 @@ describe('a service', () => {
   it('with a listener on every address is not probed', async () => {
     const host = new Host()
     expect(await host.look(10)).toEqual([])
-    expect(host.knocks).toBe(0)
+    expect(host.probeCount).toBe(0)
   })
 
   it('with an unserved address gets a fault at the first scan, which clears two scans after the fix', async () => {
@@ -232,7 +232,7 @@ describe('without a listening socket', () => {
     const accepted = Array.from({ length: 1_000 }, (_, i) => `10.2.${i >> 8}.${i & 255}`)
     Object.assign(host, { accepted, sockets: [accepted[0]!] })
     await host.look()
-    expect(host.knocks).toBe(PROBES_MAX)
+    expect(host.probeCount).toBe(PROBES_MAX)
     expect(await host.look(Math.ceil(1_000 / PROBES_MAX))).toHaveLength(999)
   })
 })
@@ -291,7 +291,7 @@ describe('with transparent delivery', () => {
     Object.assign(host, { own: OWN, accepted: [OWN, ...ALIASES], sockets })
     host.found = (address) => (containers.includes(address) ? 'open' : 'closed')
     expect(await host.look()).toEqual(faults)
-    expect(host.knocks).toBe(probes)
+    expect(host.probeCount).toBe(probes)
   })
 })
 

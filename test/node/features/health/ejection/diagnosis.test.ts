@@ -13,7 +13,7 @@ const FLOW: FlowTuple = {
   clientAddress: 0xc000_0209,
   clientPort: 50_000,
   vip: 0xfa01_0001,
-  publishedPort: 80,
+  servicePort: 80,
 }
 
 interface Backend {

@@ -38,16 +38,16 @@ class Cluster {
   readonly #publish: (clusterState: ClusterState) => Snapshot
   #snapshot!: Snapshot
   members: Member[]
-  unsure = false
+  isStale = false
   nowMs = 0
   clusterState!: ClusterState
 
   constructor(policy: Config['policy']['name'] = 'above-average') {
     const services = STORED.table.all.map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
     const common = { services, accepts: [VIP] }
-    const home = { homes: [VIP], announces: [{ address: VIP, epoch: 1 }] }
+    const preferredOwner = { homes: [VIP], announces: [{ address: VIP, epoch: 1 }] }
     this.members = [
-      memberOf('h1', { ...common, ...home }, { self: true, report: { load: 0.6 } }),
+      memberOf('h1', { ...common, ...preferredOwner }, { self: true, report: { load: 0.6 } }),
       memberOf('h2', common),
       memberOf('h3', common, { report: { load: 0.3 } }),
     ]
@@ -76,9 +76,9 @@ class Cluster {
 
   #round(): void {
     do {
-      const { members, nowMs, unsure: stale } = this
+      const { members, nowMs, isStale } = this
       const chosen = { members, nowMs, stored: STORED, ejections: this.ejector.state }
-      this.clusterState = { ...clusterStateOf(chosen, this.#memory), unsure: stale }
+      this.clusterState = { ...clusterStateOf(chosen, this.#memory), isStale }
     } while (this.ejector.evaluate(this.clusterState))
     this.#snapshot = this.#publish(this.clusterState)
   }
@@ -103,11 +103,11 @@ describe('an ejection', () => {
     const before = cluster.table(80)
     expect([...before.ring]).toContain(H2)
     await cluster.run(2_000, H2_DROPS)
-    const { ring, refusing, localLimit, fallback } = cluster.table(80)
+    const { ring, refusing, localLimit, hashTable } = cluster.table(80)
     expect([...ring]).not.toContain(H2)
     expect(refusing).toEqual(Uint16Array.of(H2))
     expect(localLimit).toBeGreaterThan(before.localLimit)
-    expect(fallback).toEqual(before.fallback)
+    expect(hashTable).toEqual(before.hashTable)
     expect([cluster.table(53).ring.includes(H2), cluster.table(53).refusing]).toEqual([true, undefined])
     expect(cluster.events).toMatchObject([{ type: 'ejected', member: 'h2' }])
     expect(cluster.events[0]!.why).toMatch(/^h2 is ejected for tcp\/80 \(IPv4\).*no reply sent/u)
@@ -158,7 +158,7 @@ describe('an ejection', () => {
 
   it('is not caused by counts from a stall of this process', async () => {
     const cluster = new Cluster()
-    cluster.unsure = true
+    cluster.isStale = true
     await cluster.run(3_000, H2_DROPS)
     expect(cluster.events).toEqual([])
   })
@@ -170,7 +170,7 @@ describe('an ejection', () => {
       clientAddress: 1,
       clientPort: 2,
       vip: 3,
-      publishedPort: 80,
+      servicePort: 80,
     } as const
     await cluster.run(5_000, [
       { member: H1, started: 100, completed: 1 },

@@ -6,5 +6,5 @@ it('finds no route, instead of ending the daemon, while the interfaces cannot be
     throw new Error('EMFILE')
   }
   const routes = new ClientRoutes({ addresses } as never)
-  expect(routes.to({ address: '10.1.0.101', homes: [] }, { nowMs: 0 } as never)).toBeUndefined()
+  expect(routes.to({ address: '10.1.0.101', preferredOwners: [] }, { nowMs: 0 } as never)).toBeUndefined()
 })

@@ -28,9 +28,9 @@ function network() {
 const addresses = (length: number): string[] => Array.from({ length }, (_, i) => formatIpv4(0x0a02_0000 + i))
 
 it.each([
-  [undefined, { sender: parseIpv4(LINK.address), mustHearUs: true }],
-  ['is-up', { sender: parseIpv4(LINK.address), mustHearUs: false }],
-  ['in-use', { sender: 0, mustHearUs: false, heedless: true }],
+  [undefined, { sender: parseIpv4(LINK.address), isTwoWay: true }],
+  ['is-up', { sender: parseIpv4(LINK.address), isTwoWay: false }],
+  ['in-use', { sender: 0, isTwoWay: false, heedless: true }],
 ] as const)('builds the query for the test %s', async (test, query) => {
   const { prober, sent } = network()
   expect(await prober.neighbour('client-path', LINK, ROUTER, 100, test)).toEqual({ is: 'answers', mac: MAC })
@@ -75,7 +75,7 @@ it('simultaneous host probes share their witness, and fail as a whole over the l
     { onLink: 'silent', witnessed: true },
     { onLink: 'failed', witnessed: false },
   ])
-  expect(sent.filter(({ mustHearUs }) => mustHearUs)).toHaveLength(1)
+  expect(sent.filter(({ isTwoWay }) => isTwoWay)).toHaveLength(1)
 })
 
 it('a retransmission gets its own frame', () => {

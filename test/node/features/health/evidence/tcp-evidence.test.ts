@@ -63,7 +63,7 @@ it.each<[title: string, seconds: string, finding: ServerFinding, codes: string[]
   })
   for (const letter of seconds) {
     const { started = 0, retransmitted = 0, completed = 0, bitmap = 1, client = 1 } = SECONDS[letter] ?? {}
-    const flow = { protocol: 6, clientAddress: client, clientPort: 40_000, vip: 1, publishedPort: 80 } as const
+    const flow = { protocol: 6, clientAddress: client, clientPort: 40_000, vip: 1, servicePort: 80 } as const
     const row = {
       ...NO_COUNTS,
       member: 0,

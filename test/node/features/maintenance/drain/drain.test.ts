@@ -31,7 +31,7 @@ const NOW_MS = 1_000_000
 
 /** An active flow; the engine says which flows are active. */
 interface Entry {
-  published: number
+  vip: number
   destination: number
   ageMs?: number
   protocol?: 6 | 17
@@ -46,7 +46,7 @@ function pageOf(entries: readonly Entry[]): FlowPage {
     next: -1,
     protocol: Uint8Array.from(entries, ({ protocol }) => protocol ?? 6),
     client: Uint32Array.from(none),
-    published: Uint32Array.from(entries, ({ published }) => published),
+    vip: Uint32Array.from(entries, ({ vip }) => vip),
     ports: Uint32Array.from(none),
     state: Uint8Array.from(none),
     destination: Uint16Array.from(entries, ({ destination }) => destination),
@@ -120,7 +120,7 @@ function node(
 }
 
 describe('routers count as still sending anycast traffic', () => {
-  const live = { published: P1 } as const
+  const live = { vip: P1 } as const
   const rows: [what: string, entry: Entry, anycast: number[], isPassing: boolean][] = [
     ['if packets of redirected flows arrived recently', { ...live, destination: 1, ageMs: 1_000 }, [P1], true],
     ['not if the packets are old', { ...live, destination: 1, ageMs: 3_000 }, [P1], false],
@@ -139,7 +139,7 @@ describe('remaining connections', () => {
       ...atServer,
       client: P1,
       source: P1,
-      published: P1,
+      vip: P1,
       atServer,
       isEstablished: true,
       hasTargetPort: false,
@@ -158,7 +158,7 @@ describe('remaining connections', () => {
     ['only a UDP service', { selection: ['udp/53'] }, 1],
     ['clients that entry nodes still send here', { pinned: 5 }, 5],
   ])('%s', async (_what, options, local) => {
-    const { drain } = node([{ published: P1, destination: HERE, protocol: 17 }], { sockets: [1, 1], ...options })
+    const { drain } = node([{ vip: P1, destination: HERE, protocol: 17 }], { sockets: [1, 1], ...options })
     drain.begin(false)
     expect((await drain.left()).local).toBe(local)
   })
@@ -170,16 +170,16 @@ describe('remaining connections', () => {
       {
         name: 'redirected flows',
         entries: [
-          { published: P1, destination: 1, ageMs: 60_000 },
-          { published: P2, destination: 2 },
+          { vip: P1, destination: 1, ageMs: 60_000 },
+          { vip: P2, destination: 2 },
         ],
         left: [0, 2],
       },
       {
         name: 'local UDP sessions; local TCP flows are counted from kernel sockets',
         entries: [
-          { published: P1, destination: HERE, protocol: 17 },
-          { published: P1, destination: HERE },
+          { vip: P1, destination: HERE, protocol: 17 },
+          { vip: P1, destination: HERE },
         ],
         left: [1, 0],
       },
@@ -191,17 +191,17 @@ describe('remaining connections', () => {
 })
 
 it('the final count excludes redirected flows whose VIP has moved', async () => {
-  const entries = [P1, P2].map((published) => ({ published, destination: 1 }))
+  const entries = [P1, P2].map((vip) => ({ vip, destination: 1 }))
   const { drain } = node(entries, { sockets: [1] })
   expect(await drain.left()).toMatchObject({ local: 1, redirected: 2 })
   expect(await drain.countAtStop()).toMatchObject({ local: 1, redirected: 1 })
 })
 
 it('are counted by VIP and by service for withdrawals', async () => {
-  const udp = { published: P2, protocol: 17 as const }
+  const udp = { vip: P2, protocol: 17 as const }
   const entries: Entry[] = [
-    { published: P1, destination: 1, ageMs: 60_000 },
-    { published: P2, destination: HERE },
+    { vip: P1, destination: 1, ageMs: 60_000 },
+    { vip: P2, destination: HERE },
     { ...udp, destination: HERE },
     { ...udp, destination: 1 },
   ]

@@ -32,7 +32,7 @@ it.each<[string, Member[][], string, string]>([
   for (const members of views) {
     const addresses = members.map((member) => {
       const { gossipAddress: address } = member.record
-      return { address, own: address, homes: [member], vipOwners: [member], gone: undefined, sinceMs: 0 }
+      return { address, own: address, preferredOwners: [member], vipOwners: [member], gone: undefined, sinceMs: 0 }
     })
     states.update({ ...clusterStateOf({ members }), addresses, hasHealthyService: () => true })
   }

@@ -72,11 +72,11 @@ describe('a floating VIP', () => {
 })
 
 describe('a node IP', () => {
-  const row = (home: Member): DnsInputAddress => ({
-    address: home.record.homes[0]!.replace('10.1', '100.64'),
-    own: home.record.homes[0]!,
-    homes: [home],
-    vipOwners: [home],
+  const row = (preferredOwner: Member): DnsInputAddress => ({
+    address: preferredOwner.record.homes[0]!.replace('10.1', '100.64'),
+    own: preferredOwner.record.homes[0]!,
+    preferredOwners: [preferredOwner],
+    vipOwners: [preferredOwner],
     gone: undefined,
     sinceMs: 0,
   })

@@ -13,7 +13,7 @@ import {
 } from '../../../../../node/features/ownership/floating-ips/saved-state.ts'
 import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import { announcing, announcingText } from '../../../../../node/interfaces/display/announcing.ts'
-import { publishedView } from '../../../../../node/state/claims.ts'
+import { vipView } from '../../../../../node/state/claims.ts'
 import { memberOf } from '../../../members.ts'
 
 const VIP = '203.0.113.10'
@@ -41,7 +41,7 @@ describe('the field of a member record', () => {
   it("makes no node serve a floating IP that only its peer's record lists", () => {
     const floatingIps = { addresses: [OWNED] }
     const served = (own: object) =>
-      publishedView([memberOf('h1', own, { self: true }), memberOf('h2', { floatingIps })], [], new Set()).addresses
+      vipView([memberOf('h1', own, { self: true }), memberOf('h2', { floatingIps })], [], new Set()).addresses
     expect(served({})).toEqual([])
     expect(served({ floatingIps })).toMatchObject([{ address: VIP, isFloatingIp: true }])
   })

@@ -64,7 +64,7 @@ it('a flood of release requests does not trigger an evaluation per request', asy
     version: 1,
     members: membership.list,
     addresses: [],
-    unsure: false,
+    isStale: false,
     lastExchangeAgeMs: 1,
     // A node without a link is isolated, and evaluates on a timer.
     links: { claimLinks: [LINK] },
@@ -88,13 +88,15 @@ it('a flood of release requests does not trigger an evaluation per request', asy
 const VIP = '10.1.0.101'
 
 /** Runs a node that could take over a peer's VIP. @returns the ARP queries, which never get a reply from the peer */
-function queriesAbout(owner: Member, unsure = false): NeighbourQuery[] {
+function queriesAbout(owner: Member, isStale = false): NeighbourQuery[] {
   const membership = new FakeMembership([memberOf('h1', { accepts: [VIP] }, { self: true }), owner])
   const clusterState: ClaimClusterState = {
     version: 1,
     members: membership.list,
-    addresses: [{ address: VIP, homes: [owner], vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }],
-    unsure,
+    addresses: [
+      { address: VIP, preferredOwners: [owner], vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' },
+    ],
+    isStale,
     lastExchangeAgeMs: 1,
     links: { claimLinks: [LINK] },
     stored: { table: { all: [] } },
@@ -109,7 +111,7 @@ function queriesAbout(owner: Member, unsure = false): NeighbourQuery[] {
 }
 
 const needReplies = (queries: readonly NeighbourQuery[], address: string) =>
-  queries.filter(({ target }) => target === parseIpv4(address)).map(({ mustHearUs }) => mustHearUs)
+  queries.filter(({ target }) => target === parseIpv4(address)).map(({ isTwoWay }) => isTwoWay)
 
 const dead = (): Member => memberOf('h2', { homes: [VIP] }, { status: 'dead' })
 

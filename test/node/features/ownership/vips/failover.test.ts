@@ -11,7 +11,7 @@ import {
 } from '../../../../../node/features/ownership/vips/failover-actions.ts'
 import { TURN_MS } from '../../../../../node/features/ownership/vips/claim-attempts.ts'
 import { Failover } from '../../../../../node/features/ownership/vips/failover.ts'
-import { publishedView } from '../../../../../node/state/claims.ts'
+import { vipView } from '../../../../../node/state/claims.ts'
 import { advertise } from '../../../../../node/state/services/advertised.ts'
 import { memberOf } from '../../../members.ts'
 import { servicesFrom } from '../../../state/services/fixtures.ts'
@@ -37,13 +37,13 @@ class Driver {
   ])
   readonly input: FailoverInput = {
     members: [],
-    published: [],
+    vips: [],
     links: [LINK],
     enforced: [],
     canEnforce: true,
     serving: true,
     drained: false,
-    unsure: false,
+    isStale: false,
     isHooked: false,
     lastExchangeAgeMs: 0,
     isReached: () => true,
@@ -84,7 +84,7 @@ class Driver {
       self: one.record.name === this.#name,
       record: { ...one.record, accepts },
     }))
-    this.input.published = publishedView(this.input.members, RANGES, new Set()).addresses
+    this.input.vips = vipView(this.input.members, RANGES, new Set()).addresses
   }
 
   /** @returns the time until the condition held, or Infinity */

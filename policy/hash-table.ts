@@ -1,6 +1,6 @@
 /**
- * The stateless fallback table, used for new flows when the flow table is too full to store an entry. It depends only
- * on the membership, so every packet of a flow maps to the same backend node on any entry node.
+ * A service's consistent hash table. It places clients with affinity, and new flows that get no flow table entry. It
+ * depends only on the membership, so every packet of a flow maps to the same backend node on any entry node.
  */
 import type { Eligibility } from './eligibility.ts'
 import { maglevTable } from './maglev.ts'
@@ -16,17 +16,17 @@ export function maglevTables(
   service: Eligibility,
   settings: PolicySettings,
   build: TableBuilder = maglevTable,
-): Pick<RoutingTable, 'fallback' | 'settled'> {
+): Pick<RoutingTable, 'hashTable' | 'settled'> {
   const { hashTargets, settled } = service
-  const fallback = fallbackTable(service, settings, build)
-  return { fallback, ...(settled !== hashTargets && { settled: tableOf(settled, settings, build) }) }
+  const hashTable = hashTableOf(service, settings, build)
+  return { hashTable, ...(settled !== hashTargets && { settled: tableOf(settled, settings, build) }) }
 }
 
 /**
  * Returns the Maglev table over the eligible and suspect nodes, regardless of load. If there are no such nodes, the
  * table contains only this node, so it is never empty.
  */
-export function fallbackTable(
+export function hashTableOf(
   { self, hashTargets }: Eligibility,
   settings: PolicySettings,
   build: TableBuilder = maglevTable,
@@ -39,11 +39,11 @@ export function fallbackTable(
  * returned if the service has it already, or if it has been used recently.
  */
 function tableOf(members: readonly Reading[], settings: PolicySettings, given: TableBuilder): readonly number[] {
-  const isSmall = settings.hasSmallFallback === true && given === maglevTable && settings.name !== 'hash'
+  const isSmall = settings.hasSmallHashTable === true && given === maglevTable && settings.name !== 'hash'
   const [build, slots] = isSmall ? [rendezvousTable, SMALL_SLOTS] : [given, settings.maglevSlots]
   const key = `${build === maglevTable} ${keyOf(members, slots)}`
-  const { fallback, settled } = settings.previous ?? {}
-  const own = [fallback, settled].find((one) => one !== undefined && keys.get(one) === key)
+  const { hashTable, settled } = settings.previous ?? {}
+  const own = [hashTable, settled].find((one) => one !== undefined && keys.get(one) === key)
   if (own !== undefined) return own
   const table = latest.get(key) ?? Object.freeze(build(members, slots))
   keys.set(table, key)
