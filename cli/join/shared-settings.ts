@@ -59,6 +59,8 @@ const TO_ADD: Readonly<Record<string, string>> = {
   'hooks.announce':
     'install the program and set the key; until then, it does not run when a VIP fails over to this node',
   'hooks.release': 'install the program and set the key',
+  'hooks.notifyMaster': 'install the program and set the key',
+  'hooks.notifyBackup': 'install the program and set the key',
   'hooks.failover': 'set it to majority together with hooks.announce; it must be the same on every node',
   'hooks.names': 'install the program and set the key, so that this node can update DNS too',
   names: 'copy the section and its credentials file, so that this node can update DNS too',

@@ -119,7 +119,7 @@ services:
   const PRIVATE = `${RANGES}published: [10.1.0.101]
 labels: { role: secret }
 gossip: { otherClusterKeyFiles: [/secret] }
-hooks: { announce: /secret, release: /secret, names: /secret, failover: majority }
+hooks: { announce: /secret, release: /secret, notifyMaster: /secret, notifyBackup: /secret, names: /secret, failover: majority }
 names: { provider: cloudflare, records: ["*.example.org", www.example.org], keyFile: /secret }
 load: { source: http, url: "http://127.0.0.1/?token=secret", fullAt: 9, fullAtFlows: 500 }
 services:
@@ -143,7 +143,7 @@ services:
       'the check of tcp/5432',
       'the check of tcp/8443',
       'labels',
-      ...['announce', 'release', 'failover', 'names'].map((name) => `hooks.${name}`),
+      ...['announce', 'release', 'notifyMaster', 'notifyBackup', 'failover', 'names'].map((name) => `hooks.${name}`),
       'names',
       'gossip.otherClusterKeyFiles',
       'load.url',
