@@ -17,6 +17,8 @@ import { PATH_DOWN, PATH_UNKNOWN, PATH_UP } from './path-states.ts'
 /** Probe timeout. Networks that are suitable for a cluster have shorter round-trip times. */
 export const PROBE_TIMEOUT_MS = 500
 export const MISSES_MAX = 3
+/** A path in use is probed more often than this. */
+const PAUSE_MS = 1_150
 const ANSWERS_TO_RISE = 2
 const ANSWERS_TO_RISE_MAX = 16
 const FLAP_MS = 60_000
@@ -63,6 +65,11 @@ export class PathHealth {
   /** Whether the path is suspect: it is not up, or its last probe timed out. */
   get isSuspect(): boolean {
     return this.state !== PATH_UP || this.#misses > 0
+  }
+
+  /** Whether the path is still up, but the first probe after a pause has timed out. It may have failed long ago. */
+  get isOverdue(): boolean {
+    return this.state === PATH_UP && this.lostSinceMs - this.lastAnswerMs > PAUSE_MS
   }
 
   /** Time of the next event: the next probe, or the timeout of the last probe. */

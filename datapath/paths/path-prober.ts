@@ -7,8 +7,8 @@
  * - The `mac` and `nat` paths are probed every second. The `ipip` path is probed every second if it is the only path or
  *   if `mac` is suspect (not up, or its last probe timed out), and every ten seconds otherwise.
  * - In a cluster of more than six nodes, this node probes less often while it redirects no flows.
- * - An idle node probes working paths every five seconds at most. It is idle while it forwards nothing, can serve
- *   every service itself, and the cluster does not change. When that ends, it probes immediately.
+ * - An idle node probes working paths every two seconds, together with its peers. It is idle while it forwards nothing,
+ *   could avoid any peer, and the cluster does not change. When that ends, it probes immediately.
  * - A peer that is suspect or dead in gossip is probed immediately and then every second, because a reply postpones
  *   connection resets. After a minute without replies, it is probed every ten seconds.
  * - A probe is normally answered on one path that is up. If the probed path is suspect, the reply is sent on all paths
@@ -34,7 +34,7 @@ import {
   type PathProbe,
 } from '../packet/path-probe.ts'
 import { TokenBucket } from '../token-bucket.ts'
-import { PathHealth } from './path-health.ts'
+import { PathHealth, PROBE_TIMEOUT_MS } from './path-health.ts'
 import {
   BY_IPIP,
   BY_MAC,
@@ -80,8 +80,9 @@ const UNUSED_PROBES_PER_SECOND = 5
 const UNUSED_INTERVAL_MAX_MS = 10_000
 /** Changes of the cluster come in series, and often close paths for a moment. */
 const IDLE_AFTER_MS = { use: 5_000, change: 20_000 }
-/** Below WireGuard's keepalive timeout of 10 s, which would otherwise add packets of its own. */
-const IDLE_INTERVAL_MS = 5_000
+/** A failed path is overdue after one timeout, so new flows avoid it as early as after three at the full rate. */
+const IDLE_INTERVAL_MS = 2_000
+const OVERDUE_MICROS = PROBE_TIMEOUT_MS * 1_000
 /** Time without replies after which a dead peer is probed rarely. It exceeds the longest wait for a reset (30 s). */
 const DEAD_QUIET_MS = 60_000
 /**
@@ -161,7 +162,7 @@ export interface PathProberOptions {
 export class PathProber {
   /** See `PathProberOptions`. */
   readonly tunnelMtu: Int32Array
-  /** Whether only peers can serve some service. The paths then decide this node's fitness, even without flows. */
+  /** Whether some service cannot avoid an overdue path: only peers can serve it, or no scores place it. */
   needsPeers = false
 
   #keys: readonly SipKey[]
@@ -308,9 +309,24 @@ export class PathProber {
   }
 
   #noteActivity(kind: keyof typeof IDLE_AFTER_MS, nowMs: number): void {
-    // In a large cluster, an idle node has not slowed down, and a change must not make all nodes probe at once.
-    if (nowMs >= this.#idleFromMs && this.#unusedIntervalMs < IDLE_INTERVAL_MS) this.#hastenAll(nowMs)
+    if (this.#isSlowed(nowMs)) this.#hastenAll(nowMs)
     this.#idleFromMs = Math.max(this.#idleFromMs, nowMs + IDLE_AFTER_MS[kind])
+  }
+
+  /** In a large cluster, an idle node has not slowed down, and the nodes must not all probe at once. */
+  #isSlowed(nowMs: number): boolean {
+    return nowMs >= this.#idleFromMs && this.#unusedIntervalMs < IDLE_INTERVAL_MS
+  }
+
+  /** Sends an idle node's next probes with a reply. Idle nodes thus fall into step, and wake once per interval. */
+  #joinPeer(nowMs: number): void {
+    for (const { ways } of this.#peers.values()) {
+      for (const health of ways) {
+        if (health?.isSuspect !== false || health.nextMs - nowMs > IDLE_INTERVAL_MS / 2) continue
+        health.hasten(nowMs)
+        this.#dueMs = nowMs
+      }
+    }
   }
 
   /** Reschedules all paths except standby paths to be probed by `soonMs`. */
@@ -420,7 +436,8 @@ export class PathProber {
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
     const flags = FLAG_BY_PATH[pathType] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
     const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#intervalMs(peer, nowMs)
-    const sequence = health.sent(nowMs, intervalMs * crowd * jitter)
+    const isJoint = intervalMs === IDLE_INTERVAL_MS && this.#isSlowed(nowMs)
+    const sequence = health.sent(nowMs, isJoint ? intervalMs : intervalMs * crowd * jitter)
     return this.#probe(peer, pathType, flags, sequence, pathType === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
   }
 
@@ -497,6 +514,7 @@ export class PathProber {
       health.hurry(nowMs)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
+    if (this.#isSlowed(nowMs)) this.#joinPeer(nowMs)
     const best = PATH_TYPES.find((pathType) => peer.ways[pathType]?.isSuspect === false)
     if (best !== undefined && (flags & PROBE_ALL_PATHS) === 0) {
       this.#values[COUNTER.pathAnswersSent]!++
@@ -540,7 +558,10 @@ export class PathProber {
     fence(this.#shared)
     this.#shared.lastAnswerMs[slot] = health?.lastAnswerMs ?? 0
     this.#shared.rttMicros[slot] = (health?.rttMs ?? 0) * 1_000
-    this.#shared.leastRttMicros[slot] = (health?.leastRttMs ?? 0) * 1_000
+    const wasOverdue = this.#shared.leastRttMicros[slot] === OVERDUE_MICROS
+    const leastMicros = health?.isOverdue === true ? OVERDUE_MICROS : (health?.leastRttMs ?? 0) * 1_000
+    this.#shared.leastRttMicros[slot] = leastMicros
+    if (wasOverdue !== (leastMicros === OVERDUE_MICROS)) Atomics.add(this.#shared.version, 0, 1)
     if (this.#shared.state[slot] === state) return
     Atomics.store(this.#shared.state, slot, state)
     this.#values[COUNTER.pathChanges]!++

@@ -57,7 +57,10 @@ export interface PathFigures {
   lostSinceMs?: number
   /** Smoothed RTT in µs; 0 if not measured yet. */
   rttMicros: number
-  /** Minimum RTT in µs, which excludes queueing and scheduling delays; 0 if not measured yet. */
+  /**
+   * Minimum RTT in µs, which excludes queueing and scheduling delays; 0 if not measured yet. An overdue path has the
+   * probe timeout instead, so that the scores avoid it.
+   */
   leastRttMicros: number
 }
 
@@ -71,7 +74,7 @@ export interface MemberPaths {
 
 /** Reads the path states directly from shared memory. */
 export interface DatapathPaths {
-  /** Incremented whenever a path state or tunnel MTU changes. */
+  /** Incremented whenever a path state or tunnel MTU changes, or a path starts or stops being overdue. */
   readonly version: number
   /** The paths to a peer; undefined if the datapath has not yet received a snapshot with this index and generation. */
   member(index: number, generation: number): MemberPaths | undefined

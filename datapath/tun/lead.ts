@@ -162,9 +162,12 @@ export class Lead {
     return this.#prober.arrivals(run, address)
   }
 
-  /** Applies the active snapshot. */
-  update(snapshot: Snapshot, nowMs: number): void {
-    this.#prober.needsPeers = snapshot.tables.some(({ sendsLocalClients }) => sendsLocalClients)
+  /** Applies the active snapshot. @param hasScores whether live request counts place new flows */
+  update(snapshot: Snapshot, nowMs: number, hasScores: boolean): void {
+    this.#prober.needsPeers = snapshot.tables.some(
+      ({ sendsLocalClients, stateless, affinity, fixed, ignoresLoad, localLimit }) =>
+        sendsLocalClients || stateless || affinity || fixed || (localLimit < Infinity && (ignoresLoad || !hasScores)),
+    )
     if (!this.#core.routing.hasClusterChanged) return
     this.#prober.update(snapshot, nowMs)
     this.#links.follow(this.#core.routing.announced, nowMs)

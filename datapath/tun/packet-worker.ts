@@ -345,7 +345,7 @@ export class PacketWorker {
           if (core.routing.version !== snapshot.version) break
           if (core.routing.ownAddress !== ownAddress) this.#followAddresses()
           this.#io.sockets.wireguard.follow(snapshot.wireguard?.ifindex ?? 0)
-          lead?.update(snapshot, nowMs)
+          lead?.update(snapshot, nowMs, this.#io.live?.isPlacing === true)
           kernel?.publish(snapshot, nowMs)
           break
         }

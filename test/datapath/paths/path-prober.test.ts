@@ -228,12 +228,34 @@ describe('an idle node', () => {
     return n
   }
 
-  it('probes each peer 12 times a minute, and has a deadline only for the probes and their timeout', () => {
+  it('probes each peer 30 times a minute, and has a deadline only for the probes and their timeout', () => {
     const n = idle()
     const [before, deadlines] = [n.sent.length, new Set<number>()]
     n.run(60_000, () => deadlines.add(n.hosts[A]!.prober.nextMs))
-    expect(n.sent.slice(before).filter((f) => f.from === A && f.to === B && !isAnswer(f))).toHaveLength(12)
-    expect(deadlines.size).toBeLessThanOrEqual(25)
+    expect(n.sent.slice(before).filter((f) => f.from === A && f.to === B && !isAnswer(f))).toHaveLength(30)
+    expect(deadlines.size).toBeLessThanOrEqual(61)
+  })
+
+  it('probes together with its peers', () => {
+    const n = idle(10_000)
+    const before = n.sent.length
+    n.run(20_000)
+    const times = n.sent.slice(before).map(({ atMs }) => atMs)
+    expect(times.filter((atMs, i) => atMs - times[i - 1]! > 50).length).toBeLessThanOrEqual(10)
+  })
+
+  it('reports a path as distant within 2.5 s, but a short outage does not close it', () => {
+    for (const phaseMs of [0, 500, 1_000, 1_500]) {
+      const n = idle(phaseMs)
+      const host = n.hosts[A]!
+      const path = () => readPaths(host.shared).member(B, host.members[B]!.generation)!.ipip
+      const { version } = readPaths(host.shared)
+      n.loses = (flight) => flight.from === B && flight.to === A
+      until(n, () => path().leastRttMicros === 500_000, 2_550)
+      n.loses = () => false
+      until(n, () => path().leastRttMicros < 100_000, 600)
+      expect([path().state, readPaths(host.shared).version]).toEqual(['up', version + 2])
+    }
   })
 
   it('falls back to the tunnel at once if it works, but not because it answered between two probes', () => {
@@ -254,11 +276,11 @@ describe('an idle node', () => {
     }
   })
 
-  it('finds a failed path within 7 s, and its recovery as fast as a busy node', () => {
+  it('finds a failed path within 3.5 s, and its recovery as fast as a busy node', () => {
     const n = idle()
     n.run(60_000)
     n.loses = () => true
-    until(n, () => n.hosts[A]!.sees(B) === 'unknown down', 7_000)
+    until(n, () => n.hosts[A]!.sees(B) === 'unknown down', 3_550)
     n.run(6_000)
     n.loses = () => false
     until(n, () => n.hosts[A]!.sees(B) === 'unknown up', 1_700)
