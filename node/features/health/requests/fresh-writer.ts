@@ -1,5 +1,10 @@
 /** Tells the datapath how one score set uses load pushes (docs/design/requests.md#fresh-counts). */
-import { RULE_CONNECTIONS, RULE_REPORTS, RULE_REQUESTS } from '../../../../datapath/requests/layout.generated.ts'
+import {
+  RULE_CONNECTIONS,
+  RULE_REPORTS,
+  RULE_REQUESTS,
+  SCORE_ONE,
+} from '../../../../datapath/requests/layout.generated.ts'
 import type { LiveChoice } from '../../../../datapath/requests/live-choice.ts'
 import { paddingOf, type RuleNode, RuleSelector } from '../../../../policy/requests/fresh-rule.ts'
 import type { LearnedCluster } from '../../../../policy/requests/learned-capacity.ts'
@@ -32,7 +37,7 @@ interface ServiceLoads {
   readonly arrivals: number
 }
 
-/** Reports are smoothed, so one supersedes a push only if it is this much newer. That also repairs a lost push. */
+/** Reports are smoothed, so one that shows no more load than a push supersedes it only if it is this much newer. */
 const REPORT_LAG_MS = 2_000
 /** A node with requests in flight repeats its push within this time. */
 const REQUESTS_VALID_MS = 1_000
@@ -60,7 +65,11 @@ export class FreshWriter {
         weight: isNear ? learned.configured : 0,
         padding: paddingOf(learned, reported),
       })
-      this.#expire(member, nowMs, agesMs[i]!)
+      const reportsMore =
+        choice.fresh.rule === RULE_REQUESTS
+          ? reported.inFlight >= choice.fresh.load(member) / SCORE_ONE + 1
+          : Math.round(connections[i] ?? 0) > choice.fresh.connections(member)
+      this.#expire(member, nowMs, agesMs[i]!, reportsMore)
       if (!learned.inService) continue
       hasDistantNodes ||= !isNear
       if (!isNear) continue
@@ -90,11 +99,13 @@ export class FreshWriter {
     } else choice.setRule(RULE_REPORTS)
   }
 
-  #expire(member: number, nowMs: number, reportAgeMs: number): void {
+  /** @param reportsMore whether the load report exceeds the push. If it is also newer, a later push was lost. */
+  #expire(member: number, nowMs: number, reportAgeMs: number, reportsMore: boolean): void {
     const { fresh } = this.#choice
     const stamp = fresh.stamp(member)
     if (this.#seen.get(member)?.stamp !== stamp) this.#seen.set(member, { stamp, atMs: nowMs })
     const validMs = fresh.rule === RULE_REQUESTS ? REQUESTS_VALID_MS : reportAgeMs + REPORT_LAG_MS
-    if (stamp === 0 || nowMs - this.#seen.get(member)!.atMs >= validMs) fresh.supersede(member, stamp)
+    const ageMs = nowMs - this.#seen.get(member)!.atMs
+    if (stamp === 0 || ageMs >= validMs || (reportsMore && ageMs >= reportAgeMs)) fresh.supersede(member, stamp)
   }
 }

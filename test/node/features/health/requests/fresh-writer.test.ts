@@ -69,6 +69,23 @@ it('load reports repair a lost push', () => {
   expect(cluster.burst(4, 0, [0])).toEqual([2, 2])
 })
 
+it('a node whose pushes are lost attracts nothing once its load report has arrived', () => {
+  const cluster = new EntryNodes(times(3, {}))
+  cluster.burst(3, 0, [0])
+  cluster.nodes[2]!.choice.addOpened(2, 4)
+  cluster.wait(400)
+  expect(cluster.burst(8, 0, [0, 1])).toEqual([5, 5, 5])
+})
+
+it('a newer load report with more requests supersedes a push', () => {
+  const cluster = new EntryNodes(times(3, short(100, 20)))
+  const { pushes, choice } = cluster.nodes[0]!
+  pushes.store(1, { live: 0 })
+  pushes.store(2, { live: 2 })
+  cluster.wait(400)
+  expect([choice.fresh.rule, choice.fresh.stamp(1), choice.fresh.stamp(2)]).toEqual([RULE_REQUESTS, 0, 1])
+})
+
 it.each<[title: string, nodes: NodeSpec[], rule: number]>([
   ['an idle service', times(3, {}), RULE_CONNECTIONS],
   ['small busy servers', times(3, short(60, 15)), RULE_REQUESTS],
