@@ -3,15 +3,19 @@
  * redirected to it since. Must match ../kernel/programs/include/fresh-counts.h.
  */
 import {
+  FIRST_WAIT,
+  FIRST_WAITS,
   FRESH_COUNTS,
   LOAD_PUSH,
   METER,
   METER_MEMBERS,
+  OVERDUE_MAX,
   PUSH_NODES,
   PUSH_SET,
   RULE_REPORTS,
   SCORE_ONE,
   SCORE_SET,
+  SCORE_SETS,
   TERMS,
 } from './layout.generated.ts'
 
@@ -59,6 +63,16 @@ export class FreshCounts {
     const isSelf = member === this.#word(METER.self)
     const base = isSelf ? this.#word(this.#pushAt + PUSH_SET.openBase) : this.#term(member, TERMS.openBase)
     return Math.max(0, (this.#term(member, TERMS.open) + base) | 0)
+  }
+
+  /** See `overdue_connections` in ../kernel/programs/include/first-bytes.h. */
+  overdueConnections(member: number): number {
+    const set = METER.sets + this.#set * SCORE_SET.bytes
+    const wait = METER.waits + ((member * SCORE_SETS + this.#set) % FIRST_WAITS) * FIRST_WAIT.bytes
+    const since = this.#word(wait + FIRST_WAIT.since)
+    const overdue = (this.#word(set + SCORE_SET.overdueBefore) - since) >>> 0
+    if (since === 0 || this.#term(member, TERMS.live) <= 0 || overdue > OVERDUE_MAX) return 0
+    return (this.#word(set + SCORE_SET.served) - this.#word(wait + FIRST_WAIT.served)) >>> 0
   }
 
   /** Requests in flight, in units of `SCORE_ONE`. */

@@ -14,6 +14,9 @@ export const TIME_STEPS = 16
 export const TIME_BINS = 323
 export const OVERTAKEN_BINS = 29
 export const LARGE_BYTES = 131072
+export const OVERDUE_MAX = 1953125
+export const OVERDUE_WEIGHT = 2
+export const FIRST_WAITS = 256
 export const PHASE_IDLE = 0
 export const PHASE_OPENING = 1
 export const PHASE_BUSY = 2
@@ -51,6 +54,7 @@ export const FLOW_SILENT = 128
 export const FLOW_ANSWERED = 256
 export const FLOW_HTTP2 = 512
 export const FLOW_RESTARTED = 1024
+export const FLOW_AWAITING = 2048
 export const OPENED_LONG_LIVED = 2
 export const METERED = {
   since: 0,
@@ -107,8 +111,15 @@ export const SCORE_SET = {
   rule: 16,
   freshMargin: 20,
   idleScore: 24,
-  unused: 28,
-  bytes: 32,
+  served: 28,
+  usualWait: 32,
+  overdueBefore: 36,
+  bytes: 40,
+} as const
+export const FIRST_WAIT = {
+  since: 0,
+  served: 4,
+  bytes: 8,
 } as const
 export const SERVICE_TIMES = {
   responses: 0,
@@ -190,12 +201,13 @@ export const METER = {
   timings: 72,
   unusedToo: 76,
   sets: 128,
-  slotSets: 384,
-  numbers: 2432,
-  terms: 6528,
-  buckets: 399744,
-  services: 1186176,
-  connections: 4176256,
-  push: 4184448,
-  bytes: 4190536,
+  slotSets: 448,
+  numbers: 2496,
+  terms: 6592,
+  waits: 399808,
+  buckets: 401856,
+  services: 1188288,
+  connections: 4178368,
+  push: 4186560,
+  bytes: 4192648,
 } as const

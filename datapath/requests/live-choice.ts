@@ -9,6 +9,7 @@ import {
   METER,
   METER_CANDIDATES,
   OPEN_COST_SHIFT,
+  OVERDUE_WEIGHT,
   RULE_CONNECTIONS,
   RULE_REPORTS,
   RULE_REQUESTS,
@@ -177,7 +178,7 @@ export class LiveChoice {
     let sum = 0
     let count = 0
     for (let i = this.candidates(ring) - 1; i >= 0; i--) {
-      const score = Math.max(0, this.#score(ring[i]!))
+      const score = Math.max(0, this.#score(ring[i]!, 0))
       if (score === WORD_MAX) continue
       sum += score
       count++
@@ -185,13 +186,14 @@ export class LiveChoice {
     return count > 0 ? Math.floor(sum / count) : WORD_MAX
   }
 
-  #score(member: number): number {
+  #score(member: number, overdueWeight = OVERDUE_WEIGHT): number {
     const words = this.#words
     const at = this.#termsAt(member)
     const { rule } = this.fresh
     if (rule === RULE_CONNECTIONS) {
       const cost = words[at + TERMS.connectionCost / 4]!
-      return cost === 0 ? WORD_MAX : Math.min(WORD_MAX, Math.floor((this.fresh.connections(member) * cost) / SCORE_ONE))
+      const connections = this.fresh.connections(member) + overdueWeight * this.fresh.overdueConnections(member)
+      return cost === 0 ? WORD_MAX : Math.min(WORD_MAX, Math.floor((connections * cost) / SCORE_ONE))
     }
     const reported = words[at + TERMS.base / 4]! + words[at + TERMS.live / 4]! * SCORE_ONE
     const load = Math.max(0, rule === RULE_REQUESTS ? this.fresh.load(member) : reported) + SCORE_ONE

@@ -6,6 +6,7 @@
 #define DPR_LIVE_CHOICE_H
 
 #include "config.h"
+#include "first-bytes.h"
 #include "fresh-counts.h"
 
 #define SCORE_MAX 0x7fffffff
@@ -37,11 +38,11 @@ inline_always __s64 within(__s64 value, __s64 limit)
 	return value > limit ? limit : value < -limit ? -limit : value;
 }
 
-/* Returns a node's score for the service of the current packet. */
-verified_once __s32 score_of(__u32 member)
+/* Returns a node's score for the service of the current packet. The mean leaves out overdue connections. */
+verified_once __s32 score_of(__u32 member, __u32 overdue_weight)
 {
 	const struct packet *packet = this_packet();
-	const struct meter *m = active_meter();
+	struct meter *m = active_meter();
 	const struct terms *terms;
 	__s64 load, score, own, limit;
 	__u32 set, rule;
@@ -52,7 +53,8 @@ verified_once __s32 score_of(__u32 member)
 	set = score_set_of(m, packet);
 	rule = rule_of(m, set);
 	if (rule == RULE_CONNECTIONS) {
-		score = (__u64)fresh_connections(m, set, member, terms) * terms->connection_cost / SCORE_ONE;
+		load = fresh_connections(m, set, member, terms) + overdue_weight * overdue_connections(m, terms_of(m, packet, member));
+		score = (__u64)load * terms->connection_cost / SCORE_ONE;
 		return terms->connection_cost != 0 && score < SCORE_MAX ? score : SCORE_MAX;
 	}
 	load = rule == RULE_REQUESTS ? fresh_load(m, set, member, terms) : terms->base + (__s64)terms->live * SCORE_ONE;
@@ -100,7 +102,7 @@ inline_always __s64 mean_score(__u32 slots)
 	for (__u32 i = 0; i < FRESH_CANDIDATES; i++) {
 		if (i >= (__u32)opaque(slots, total))
 			break;
-		total = add_score(total, score_of(ring_member(i)));
+		total = add_score(total, score_of(ring_member(i), 0));
 	}
 	return total != 0 ? (total >> PAIR_SHIFT) / (total & PAIR_MASK) : SCORE_MAX;
 }
@@ -125,7 +127,7 @@ verified_once int live_standing(__u32 self)
 		if (limit < set->idle_score)
 			limit = set->idle_score;
 	}
-	return score_of(self) <= limit ? AT_AVERAGE : ABOVE_AVERAGE;
+	return score_of(self, OVERDUE_WEIGHT) <= limit ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
 /* Adds the packet's flow to the live counts of the node that it is redirected to. */
@@ -162,7 +164,7 @@ verified_once __u32 choose_live(void)
 		return HERE;
 	cursor = cursor_of(packet, RING_CURSOR);
 	best = config->self;
-	lowest = table->limit != 0 && !is_remote(table) ? score_of(best) : SCORE_MAX + 1LL;
+	lowest = table->limit != 0 && !is_remote(table) ? score_of(best, OVERDUE_WEIGHT) : SCORE_MAX + 1LL;
 	if (rule_of(m, score_set_of(m, packet)) != RULE_REPORTS)
 		count = table->ring.count;
 	pair = lowest * (PAIR_MASK + 1) | best;
@@ -173,7 +175,7 @@ verified_once __u32 choose_live(void)
 		if (i >= (__u32)opaque(count, pair))
 			break;
 		member = ring_member(*cursor + i);
-		pair = lower_score(pair, score_of(member), member);
+		pair = lower_score(pair, score_of(member, OVERDUE_WEIGHT), member);
 	}
 	lowest = pair >> PAIR_SHIFT;
 	best = pair & PAIR_MASK;

@@ -6,6 +6,7 @@
 #define DPR_REDIRECTED_REQUESTS_H
 
 #include "control-frames.h"
+#include "first-bytes.h"
 
 /* Whether a client's segment acknowledges the first response of its redirected flow. */
 inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
@@ -46,15 +47,21 @@ verified_once int note_redirected_packet(struct __sk_buff *skb, __u32 hash)
 	const struct packet *packet = this_packet();
 	struct meter *m = active_meter();
 	struct metered *flow = m ? find_metered(m, hash) : NULL;
+	int is_new;
 
 	if (!flow || !packet)
 		return 0;
+	is_new = flow->stage <= STAGE_HELLO;
+	if ((flow->flags & FLOW_AWAITING) && (packet->tcp_flags & ACK) && packet->acknowledged != flow->response_bytes)
+		note_first_bytes(hash);
 	if (packet->tcp_flags & (FIN | RST)) {
 		free_metered(m, flow, hash);
 	} else if (is_answered(skb, m, flow, packet)) {
 		/* The entry stays, so that an early close is subtracted from the backend node's connections. */
 		set_phase(m, flow, PHASE_IDLE);
 		flow->flags |= FLOW_ANSWERED;
+	} else if (is_new && (packet->payload > 0 || service_of(m, flow)->greets > 0)) {
+		await_first_bytes(hash);
 	}
 	return 0;
 }

@@ -33,6 +33,12 @@
 #define OVERTAKEN_BINS 29
 /* A response of at least this many bytes is classified as a large transfer. */
 #define LARGE_BYTES 131072
+/* A node is overdue (first-bytes.h) for at most 2 s. By then its load reports show a hang. */
+#define OVERDUE_MAX 1953125
+/* Each connection that is served meanwhile counts this often, because other entry nodes also fill the other nodes. */
+#define OVERDUE_WEIGHT 2
+/* Only small clusters use them, so nodes whose indices differ by 32 may share an entry. */
+#define FIRST_WAITS (SCORE_SETS * 32)
 
 /* Request phases. Flows from PHASE_OPENING to PHASE_WAITING are included in the number of requests in flight. */
 enum phase {
@@ -64,6 +70,7 @@ enum stage {
 #define FLOW_ANSWERED 0x100
 #define FLOW_HTTP2 0x200
 #define FLOW_RESTARTED 0x400 /* after a pause, the client has sent more data without waiting for a response */
+#define FLOW_AWAITING 0x800 /* the client waits for the server's first bytes (first-bytes.h) */
 
 /* Value of `opened` once the daemon has seen the connection last for a second. Times in that field are odd. */
 #define OPENED_LONG_LIVED 2
@@ -127,7 +134,15 @@ struct score_set {
 	__u32 rule;
 	__s32 fresh_margin; /* with pushed counts, this node keeps flows up to this much above its peers' mean score */
 	__s32 idle_score; /* and always up to this score */
-	__u32 unused;
+	__u32 served; /* connections that have got their first bytes */
+	__u32 usual_wait; /* a decaying maximum of their waits */
+	__u32 overdue_before; /* a wait that began before this time is overdue */
+};
+
+/* A period in which new connections wait on a node, and none of them gets its first bytes. */
+struct first_wait {
+	__u32 since; /* 0 if there is none */
+	__u32 served; /* `served` of the score set at that time */
 };
 
 struct service_times {
@@ -219,6 +234,7 @@ struct meter {
 	/* Every packet reads this, so it starts in the first page. */
 	__u16 numbers[SERVICE_SLOTS]; /* service numbers by slot; 0 if the slot is not metered */
 	struct terms terms[METER_TERMS];
+	struct first_wait waits[FIRST_WAITS]; /* by node index, then score set */
 	struct meter_bucket buckets[1 << METER_BUCKET_BITS];
 	struct service_times services[METER_SERVICES];
 	__s32 connections[SERVICE_SLOTS]; /* open local connections by slot; written by the packet threads */

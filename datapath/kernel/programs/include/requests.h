@@ -203,11 +203,14 @@ verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 	if (!flow)
 		return 0;
 	if (!(packet->tcp_flags & SYN)) {
+		int is_first = flow->flags & FLOW_SILENT;
 		/* Two calls in a row need less stack than nested ones. */
 		__s32 size = note_client_payload(skb, hash);
 
 		if (size != NO_DATA)
 			note_client_data(hash, size);
+		if (is_first)
+			await_first_bytes(hash);
 		flow->received = packet->sequence + packet->payload;
 	} else if (!m->is_flooded) {
 		set_phase(m, flow, PHASE_OPENING);
@@ -229,8 +232,10 @@ inline_always void meter_request(struct __sk_buff *skb, const struct packet *pac
 	flow = find_metered(m, hash);
 	if (is_ack) {
 		/* If the server speaks first, the client waits from the end of the handshake. */
-		if (flow && (flow->flags & FLOW_SILENT) && !is_waiting(flow))
+		if (flow && (flow->flags & FLOW_SILENT) && !is_waiting(flow)) {
 			begin_wait(m, flow, 0);
+			await_first_bytes(hash);
+		}
 	} else if (packet->tcp_flags & (FIN | RST)) {
 		if (flow)
 			free_metered(m, flow, hash);
@@ -385,6 +390,8 @@ verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 		flow = add_metered(m, packet, hash, m->self, 0);
 	if (!flow || (flow->flags & FLOW_REDIRECTED))
 		return 0;
+	if (flow->flags & FLOW_AWAITING)
+		note_first_bytes(hash);
 	if (packet->payload > 0)
 		note_server_data(skb, m, flow, packet, hash);
 	if (!(packet->tcp_flags & (FIN | RST)))
@@ -409,7 +416,7 @@ inline_always void meter_response(struct __sk_buff *skb, const struct packet *pa
 		return;
 	hash = meter_hash(m, packet);
 	flow = find_metered(m, hash);
-	if (flow && flow->stage == STAGE_OPEN && !(flow->flags & FLOW_REDIRECTED) && !(packet->tcp_flags & (FIN | RST)) &&
+	if (flow && flow->stage == STAGE_OPEN && !(flow->flags & (FLOW_REDIRECTED | FLOW_AWAITING)) && !(packet->tcp_flags & (FIN | RST)) &&
 	    (is_waiting(flow) ? !(flow->flags & FLOW_RESTARTED) : flow->answered == 0) &&
 	    (is_udp(packet) ? !(flow->flags & FLOW_ENCRYPTED) : packet->payload > CONTROL_BYTES_MAX)) {
 		if (count_sent_bytes(flow, packet) && is_waiting(flow))
