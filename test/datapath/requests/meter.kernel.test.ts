@@ -9,6 +9,7 @@ import {
   METER,
   METER_BUCKET,
   METERED,
+  SCORE_SET,
   SERVICE_TIMES,
   RULE_CONNECTIONS,
   RULE_REQUESTS,
@@ -466,6 +467,28 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
         const { harness, pushes } = pushing(RULE_CONNECTIONS, [B, B, B, B, B, B, B, C])
         pushes.store(B, { open: 2 })
         expect(connect(harness, 5)).toEqual(['local', 'local', 'ipip c', 'ipip c', 'local'])
+      })
+
+      it.each([
+        ['a hung peer', 'mac b', [4, 1, 4]],
+        ['a hung local server', 'local', [1, 4, 4]],
+        ['no node if all respond', 'none', [3, 3, 3]],
+      ])('a pool avoids %s', (_title, hung, expected) => {
+        const { harness, choice } = pushing(RULE_CONNECTIONS)
+        const { words } = memory
+        for (let sourcePort = 1; sourcePort <= 9; sourcePort++) {
+          const verdict = harness.send(tcpPacket({ sourcePort }))
+          const client = (fields: TcpFields) =>
+            run(verdict === 'local' ? 'dpr_from_tun' : 'dpr_arrive', tcpPacket({ sourcePort, ...fields }))
+          if (verdict === 'local' && datapath === 'TUN') client({})
+          client({ flags: 'PA', acknowledgement: 7, payload: text(80) })
+          if (verdict === hung) continue
+          if (verdict === 'local') send('server', text(200), { destinationPort: sourcePort })
+          else client({ flags: 'A', acknowledgement: 207 })
+          // Any earlier wait is overdue, however slow this machine is.
+          words[(METER.sets + SCORE_SET.bytes + SCORE_SET.overdueBefore) / 4] = words[METER.now / 4]! | 1
+        }
+        expect([SELF, B, C].map((member) => choice.opened(member))).toEqual(expected)
       })
 
       it('ignores a superseded push and another region', () => {
