@@ -8,39 +8,10 @@ import { dirname, join, resolve } from 'node:path'
 import { nameBefore, quarantineFile, trustedUsers } from '../../../system/files/stored-file.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { someOf } from '../../base/format.ts'
+import { STORED_FILES } from '../../base/stored-files.ts'
 
-/** Files that the daemon stores in its state and runtime directories. */
-const SECRETS = ['identity.key', 'wireguard.key', 'console.token', 'console-proxy.conf']
-const STATE_FILES = [
-  'access.json',
-  'bans.json',
-  'deploy.json',
-  'document.json',
-  'lost-services.yaml',
-  'deploy-grant.json',
-  'weights.json',
-  'hash-key.json',
-  'vips.json',
-  'incarnation.json',
-  'key-rotation.json',
-  'kubernetes.json',
-  'members.json',
-  'reached-at.json',
-  'responses.json',
-  'settings.json',
-]
-const RUNTIME = [
-  'access.nft',
-  'connections.json',
-  'control.sock',
-  'datapath.bin',
-  'drained.json',
-  'host.json',
-  'host.lock',
-  'indices.json',
-  'served.json',
-  'sessions.b64',
-]
+const { secret: SECRETS, boot: RUNTIME } = STORED_FILES
+const STATE_FILES = [...STORED_FILES.node, ...STORED_FILES.cluster]
 
 /** Maximum number of symlinks followed while resolving a path, as in the kernel (path_resolution(7)). */
 const LINKS_MAX = 40
