@@ -56,7 +56,7 @@ function step(slot: number, skip: number, slots: number): number {
   return sum < slots ? sum : sum - slots
 }
 
-export function isPrime(n: number): boolean {
+function isPrime(n: number): boolean {
   if (!Number.isInteger(n) || n < 2) return false
   for (let divisor = 2; divisor * divisor <= n; divisor++) if (n % divisor === 0) return false
   return true

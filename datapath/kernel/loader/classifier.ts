@@ -117,11 +117,6 @@ export class Classifier {
     return this.#on.has(ifindex)
   }
 
-  /** True if any interface was skipped. */
-  get hasLeftOut(): boolean {
-    return this.#leftOut.size > 0
-  }
-
   /** Clears the state of an interface that is no longer steered. The program must already be detached. */
   forget(ifindex: number): void {
     this.#on.delete(ifindex)
