@@ -3,8 +3,8 @@
  * Open connections depend on the hook, so it stays until the node stops.
  */
 import { HostError } from '../../system/errors.ts'
-import { LOOPBACK_IFINDEX } from '../../system/linux/links.ts'
 import { readSysctl, restore, writeSysctl } from '../../system/linux/sysctl.ts'
+import { LOOPBACK_IFINDEX } from '../../system/ip/protocols.ts'
 import { LOCAL_IS_FIRST_START, LOCAL_PLACES_ALL } from '../delivery/layout.generated.ts'
 import type { LocalRoute, LocalRouteMap } from '../delivery/local-routes.ts'
 import { programId } from '../kernel/loader/program-info.ts'

@@ -2,6 +2,7 @@
  * The TUN worker's part of least-requests balancing: selects the backend node and records redirected flows in the
  * request meter.
  */
+import { swap32 } from '../../system/ip/bytes.ts'
 import {
   FLOW_REDIRECTED,
   FLOW_UDP,
@@ -110,11 +111,7 @@ export class LivePlacement {
  * network byte order.
  */
 export function meterHash(words: Int32Array, client: number, ports: number, slot: number): number {
-  let hash = Math.imul(swap(client) ^ words[METER.seed / 4]!, 0xcc9e2d51)
-  hash = Math.imul((hash ^ (hash >>> 15)) + swap(ports), 0x85ebca6b)
+  let hash = Math.imul(swap32(client) ^ words[METER.seed / 4]!, 0xcc9e2d51)
+  hash = Math.imul((hash ^ (hash >>> 15)) + swap32(ports), 0x85ebca6b)
   return Math.imul((hash ^ (hash >>> 13)) + slot, 0xc2b2ae35) | 1
-}
-
-function swap(word: number): number {
-  return (word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)
 }

@@ -12,12 +12,12 @@
  * points to another node is never changed. In that case the local socket is left from an earlier connection on the same
  * port, and making the entry local would break the new connection.
  */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { SOCKET_STATE_NAMES } from '../flows/flow.ts'
 import { STATE_CODES } from './flow-states.ts'
 import { ENDED, ESTABLISHED, FIN, LOCAL, OPENED, type FlowTable } from './flow-table.ts'
 import * as sockets from '../../system/sockets/local-sockets.ts'
 
-const PROTOCOL_TCP = 6
 /**
  * Minimum time that an entry must have been in its state, at the start of a socket dump, before that dump can override
  * the state.

@@ -28,8 +28,13 @@ const [LIST_BEGINS, LIST_ENDS, OBJECT_BEGINS, OBJECT_ENDS] = [0x5b, 0x5d, 0x7b, 
 /** Returns the parsed value, or undefined if the input is invalid JSON or exceeds the limits. */
 export function parseJson(bytes: Uint8Array, limits: JsonLimits): unknown {
   if (!isWithin(bytes, limits)) return undefined
+  return jsonOf(Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('utf8'))
+}
+
+/** Parses text without these limits. Returns undefined if it is invalid JSON. */
+export function jsonOf(text: string): unknown {
   try {
-    return JSON.parse(Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('utf8'))
+    return JSON.parse(text)
   } catch {
     return undefined
   }

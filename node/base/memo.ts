@@ -12,10 +12,15 @@ export class Memo<Value> {
 
   get(inputs: readonly unknown[], compute: () => Value): Value {
     const known = this.#inputs
-    if (known?.length === inputs.length && inputs.every((input, i) => input === known[i])) return this.value!
+    if (known !== undefined && isSameList(inputs, known)) return this.value!
     const value = compute()
     if (known === undefined || this.#isEqual?.(value, this.value!) !== true) this.value = value
     this.#inputs = inputs
     return this.value!
   }
+}
+
+/** Whether two lists have identical items in the same order. */
+export function isSameList(a: readonly unknown[], b: readonly unknown[]): boolean {
+  return a.length === b.length && a.every((item, i) => item === b[i])
 }

@@ -25,7 +25,7 @@ export const CLUSTER_VIPS_MAX = 1_024
 /** Keyed hash of an address and a node id, as an unsigned integer. */
 export type Rendezvous = (address: string, id: string) => number
 
-export function present({ status }: Member): boolean {
+export function present({ status }: Pick<Member, 'status'>): boolean {
   return status === 'alive' || status === 'suspect'
 }
 

@@ -1,4 +1,4 @@
-/** IP protocol numbers and sizes. */
+/** IP protocol numbers, and other fixed numbers of the network stack. */
 
 export const PROTOCOL_ICMP = 1
 export const PROTOCOL_IPIP = 4
@@ -12,3 +12,6 @@ export const PROTOCOL_PROBE = 253
 
 /** Minimum IPv6 link MTU (RFC 8200, 5), and the maximum size of an ICMPv6 error. */
 export const IPV6_MTU_MIN = 1_280
+
+/** The kernel gives `lo` this index in every network namespace. */
+export const LOOPBACK_IFINDEX = 1

@@ -379,6 +379,3 @@ export function parseDeviceDrops(text: string, device: string): number {
   }
   return 0
 }
-
-/** The kernel gives `lo` this index in every network namespace. */
-export const LOOPBACK_IFINDEX = 1

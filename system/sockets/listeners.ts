@@ -25,6 +25,7 @@ import {
   withSocket,
   type MessageHandler,
 } from '../linux/netlink.ts'
+import { LOOPBACK_IFINDEX } from '../ip/protocols.ts'
 import { diagHeader, INET_DIAG_MSG_BYTES, SOCK_DIAG_BY_FAMILY } from './sock-diag.ts'
 
 export type Protocol = 'tcp' | 'udp'
@@ -36,8 +37,6 @@ const INET_DIAG_SKV6ONLY = 11
 /** Socket state of a listening TCP socket and of an unconnected UDP socket. */
 const LISTENING = { tcp: TCP_LISTEN, udp: TCP_CLOSE } as const
 const NUMBERS = { tcp: 6, udp: 17 } as const
-/** Index of `lo`. A socket bound to this device receives no external traffic. */
-const LOOPBACK_IFINDEX = 1
 /** Enough for about 500 listeners. */
 const FEW_DATAGRAMS = 4
 
@@ -189,6 +188,7 @@ function listenerRequest(family: number, protocol: Protocol, sequence: number): 
 function takeListeners(protocol: Protocol, listeners: Listeners): MessageHandler {
   return (type, bytes, at, end) => {
     if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
+    // A socket that is bound to `lo` receives no external traffic.
     if (bytes[at + 1] !== LISTENING[protocol] || u32le(bytes, at + 40) === LOOPBACK_IFINDEX) return true
     const port = u16(bytes, at + 4)
     const inode = u32le(bytes, at + 68)

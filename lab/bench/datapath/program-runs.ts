@@ -22,6 +22,7 @@ import {
 } from '../../../datapath/kernel/state/layout.ts'
 import { type KernelObject, loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { DEFAULTS } from '../../../node/base/config/keys.ts'
+import { LOOPBACK_IFINDEX } from '../../../system/ip/protocols.ts'
 import type { Scope } from '../context.ts'
 import { putInMap, runRepeatedly } from '../../harness/bpf-calls.ts'
 import { compileForKernel } from '../../harness/compile.ts'
@@ -44,8 +45,6 @@ const CLIENTS = { same: 0, next: 1, random: 2, handshakes: 3 } as const
 
 /** The capacity of the default flow table. */
 export const MANY_FLOWS = 1_000_000
-/** Interface on which packets of a test run arrive. */
-const LOOPBACK_IFINDEX = 1
 const TC_ACT_OK = 0
 const TC_ACT_UNSPEC = 0xffff_ffff
 /** Packets of new flows per test run. More would count as a flood, or overflow the event ring. */

@@ -9,6 +9,8 @@
 import { ringNeighbours, ringPositionsOf } from '../../../gossip/members/overlay.ts'
 import { TokenBucket } from '../../../gossip/rate-limit.ts'
 import type { Member, Membership } from '../../../gossip/types.ts'
+import { doubledMs } from '../../base/backoff.ts'
+import { present } from '../../state/claims.ts'
 import { BANS_MAX, keyOf, TOMBSTONES_MAX, type BanList, type Cursor } from './ban-list.ts'
 import {
   banOf,
@@ -37,10 +39,6 @@ const ROWS_BURST = BANS_MAX + TOMBSTONES_MAX + PAGE_ROWS
 /** Whether a member's version has bans. They were introduced in the same release as the record field `offers`. */
 export function hasBans({ record }: Member): boolean {
   return record.offers !== undefined
-}
-
-export function isLive({ status }: Member): boolean {
-  return status === 'alive' || status === 'suspect'
 }
 
 interface Neighbour {
@@ -98,7 +96,7 @@ export class BanSync {
     const rateOf = (id: string) => this.#rates.get(id) ?? new TokenBucket(ROWS_PER_SECOND_MAX, ROWS_BURST, now())
     this.#rates = new Map(members.map(({ record: { id } }) => [id, rateOf(id)]))
     const onRing = (id: string) => ({ id, places: ringPositionsOf(id) })
-    const peers = members.filter((member) => isLive(member) && hasBans(member)).map(({ record }) => onRing(record.id))
+    const peers = members.filter((member) => present(member) && hasBans(member)).map(({ record }) => onRing(record.id))
     const ids = ringNeighbours(onRing(membership.id), peers, RINGS)
     for (const { id, pause } of this.#neighbours.values()) {
       if (ids.has(id)) continue
@@ -199,7 +197,7 @@ export class BanSync {
       if (neighbour.pull !== undefined) await this.#pull(neighbour, neighbour.pull)
       neighbour.failures = 0
     } catch {
-      pauseMs = Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** neighbour.failures++)
+      pauseMs = doubledMs([RETRY_MS_MIN, RETRY_MS_MAX], neighbour.failures++)
     }
     if (!this.#isCurrent(neighbour)) return
     neighbour.pause = setTimeout(() => this.#resume(neighbour), pauseMs)

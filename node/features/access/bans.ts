@@ -12,9 +12,10 @@ import { Saver } from '../../host/files/saver.ts'
 import { duration, someOf } from '../../base/format.ts'
 import type { Logger } from '../../base/log.ts'
 import type { Warnings } from '../../base/warnings.ts'
+import { present } from '../../state/claims.ts'
 import type { BanFile } from './ban-file.ts'
 import { BanList, BANS_MAX, keyOf, type Ban } from './ban-list.ts'
-import { BanSync, hasBans, isLive } from './ban-sync.ts'
+import { BanSync, hasBans } from './ban-sync.ts'
 import { addressesOf, enclosingBlocks, MemberAddresses, subnetOf, type MemberAddress } from './blocks.ts'
 import { Throttle } from './throttle.ts'
 
@@ -200,7 +201,7 @@ export class Bans {
   #follow(): void {
     const members = this.#options.membership.members()
     this.#sync.follow(members)
-    const older = members.filter((member) => isLive(member) && !member.self && !hasBans(member))
+    const older = members.filter((member) => present(member) && !member.self && !hasBans(member))
     this.#olderNodes = older.map(({ record }) => record.name)
     const addresses = addressesOf(members)
     const text = JSON.stringify(addresses)

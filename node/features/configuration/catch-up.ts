@@ -3,7 +3,7 @@
  * node asks several members itself, because the first one that it reaches may be stale or malicious.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { isLive } from '../access/ban-sync.ts'
+import { present } from '../../state/claims.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { DocumentSync } from './document-sync.ts'
 
@@ -36,9 +36,9 @@ export async function catchUp({ cluster, sync, hasSeed, isNewId, now, signal }: 
   let listedAtMs = Infinity
   while (now() - startMs <= WAIT_MS_MAX - POLL_MS) {
     const peers = membership.members().filter(({ self }) => !self)
-    const live = peers.filter(isLive)
+    const live = peers.filter(present)
     // A member that had left when this node stopped may be back.
-    const others = peers.filter((peer) => !isLive(peer))
+    const others = peers.filter((peer) => !present(peer))
     if (live.some(({ record }) => record.restartLeaseMs === 0))
       listedAtMs = Math.min(listedAtMs, now() + MEMBER_LIST_MS)
     const isListed = now() >= listedAtMs

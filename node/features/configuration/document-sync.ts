@@ -9,7 +9,8 @@ import type { DocumentRecord, Member, Membership } from '../../../gossip/types.t
 import type { Condition } from '../../base/conditions/condition.ts'
 import { errnoOf } from '../../base/errors.ts'
 import { someOf } from '../../base/format.ts'
-import { isLive } from '../access/ban-sync.ts'
+import { doubledMs } from '../../base/backoff.ts'
+import { present } from '../../state/claims.ts'
 import {
   encodePageRequest,
   PAGE_BYTES,
@@ -158,7 +159,7 @@ export class DocumentSync {
 
   #note(member: Member): void {
     const { id, name, document: advertised } = member.record
-    if (member.self || !isLive(member)) return this.#forget(id)
+    if (member.self || !present(member)) return this.#forget(id)
     const nowMs = this.#now()
     const peer = this.#peers.get(id) ?? newPeer(id, nowMs)
     const isChanged = peer.advertised?.hash !== advertised?.hash
@@ -213,7 +214,7 @@ export class DocumentSync {
     this.follow()
     // The text of an RPC error may come from the peer.
     const failure = await this.#download(peer).catch((error: unknown) => `the request failed (${errnoOf(error)})`)
-    peer.retryAtMs = this.#now() + Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** (failure ? peer.failures : 0))
+    peer.retryAtMs = this.#now() + doubledMs([RETRY_MS_MIN, RETRY_MS_MAX], failure ? peer.failures : 0)
     Object.assign(peer, { failure, failures: failure ? peer.failures + 1 : 0 })
     this.#fetching.delete(peer.id)
     this.follow()

@@ -6,6 +6,7 @@ import { createHash, type KeyObject } from 'node:crypto'
 import { z } from 'zod'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import { nodeName } from '../../base/config/values.ts'
+import { jsonOf } from '../../base/bounded-json.ts'
 import { signedTextSchema, signText, type SignedText } from './operator-key.ts'
 
 /** The body has two versions of the services. */
@@ -97,12 +98,4 @@ export function describeDocument({
 
 function sha256(text: string): string {
   return createHash('sha256').update(text).digest('hex')
-}
-
-function jsonOf(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined
-  }
 }

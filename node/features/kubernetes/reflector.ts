@@ -5,6 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
+import { doubledMs } from '../../base/backoff.ts'
 import { ApiError, failureText, hasStatus, type ApiClient, type WatchEvent } from './client.ts'
 import type { ListMetadata } from './list-parser.ts'
 
@@ -29,7 +30,7 @@ const RECONNECT_MS_MAX = 8_000
  */
 export function backoffMs(failures: number, error: unknown, random: number): number {
   const limitMs = error instanceof ApiError ? RETRY_MS_MAX : RECONNECT_MS_MAX
-  return Math.min(RETRY_MS_MIN * 2 ** (failures - 1), limitMs) * (1 - random / 2)
+  return doubledMs([RETRY_MS_MIN, limitMs], failures - 1) * (1 - random / 2)
 }
 
 interface ApiObject {

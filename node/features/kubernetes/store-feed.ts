@@ -13,6 +13,7 @@ import { blockContains } from '../../base/config/rule.ts'
 import { PREFIXES_MAX } from '../../base/config/service-rules.ts'
 import type { Backends } from '../../state/services/service.ts'
 import { definitionOf, type ServiceStore, type SourcedService } from '../../state/services/store.ts'
+import { isSameList } from '../../base/memo.ts'
 import type { KubeNode } from './nodes.ts'
 import { oldestFirst, parsePortId, type KubeObjects, type KubeService, type KubeSlice } from './objects.ts'
 import { fittest, isAvailable, isIncluded, isOurs, nodeIpsOf } from './scope.ts'
@@ -268,8 +269,4 @@ function withinLimits(services: readonly SourcedService[]): SourcedService[] {
     prefixes += allow.length
     return service
   })
-}
-
-function isSameList(a: readonly unknown[], b: readonly unknown[]): boolean {
-  return a.length === b.length && a.every((item, at) => item === b[at])
 }

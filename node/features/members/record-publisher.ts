@@ -6,7 +6,7 @@ import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { eachPort } from '../../base/config/ports.ts'
 import type { HostAttachment } from '../../host/links/host-facts.ts'
-import { Memo } from '../../base/memo.ts'
+import { isSameList, Memo } from '../../base/memo.ts'
 import { advertise, type Serving } from '../../state/services/advertised.ts'
 import { tcpServiceTest } from '../../state/services/node-ports.ts'
 import type { Health } from '../../state/services/service.ts'
@@ -126,7 +126,7 @@ export class RecordPublisher {
     const { stage, accepts, routes: routesBefore = [] } = this.#own
     const isAttached = attachments === this.#attachments
     this.#attachments = attachments
-    const isSame = sameTexts(addresses, accepts) && sameTexts(routes, routesBefore)
+    const isSame = isSameList(addresses, accepts) && isSameList(routes, routesBefore)
     if (stage === 'serving' && isAttached && isSame) return
 
     const hasPrograms = this.#options.programs !== undefined
@@ -239,7 +239,7 @@ export class RecordPublisher {
   setHealth({ health, ipv6Health, unserved, hung = [] }: Serving): void {
     const before = this.#own
     const isSame =
-      JSON.stringify(unserved) === JSON.stringify(before.unserved ?? []) && sameTexts(hung, before.hung ?? [])
+      JSON.stringify(unserved) === JSON.stringify(before.unserved ?? []) && isSameList(hung, before.hung ?? [])
     if (isSame && sameHealth(health, before.health) && sameHealth(ipv6Health, before.ipv6Health)) return
     const found = { health: new Map(health), ipv6Health: new Map(ipv6Health), hung }
     try {
@@ -297,8 +297,4 @@ export class RecordPublisher {
 
 function sameHealth(a: ReadonlyMap<string, Health>, b: ReadonlyMap<string, Health> = new Map()): boolean {
   return a.size === b.size && [...a].every(([name, health]) => b.get(name) === health)
-}
-
-function sameTexts(a: readonly string[], b: readonly string[]): boolean {
-  return a.length === b.length && a.every((text, i) => text === b[i])
 }

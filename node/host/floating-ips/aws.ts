@@ -21,6 +21,7 @@ import {
   type NetworkInterface,
   type Subnet,
 } from '@aws-sdk/client-ec2'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { canonicalIp, isIn, parseIp, parseIpBlock } from '../../base/config/ip.ts'
 import type { FloatingIpSettings } from '../../base/config/keys.ts'
 import { NodeError } from '../../base/errors.ts'
@@ -51,7 +52,7 @@ export class AwsProvider implements FloatingIpProvider {
   async identify({ addresses, macs }: HostIdentity, signal: AbortSignal): Promise<string> {
     const { server, anchors = {} } = this.#settings
     if (server !== undefined) return server
-    const Values = addresses.filter((address) => !isIpv6(address)).slice(0, FILTER_VALUES_MAX)
+    const Values = addresses.filter((address) => !isIpv6Text(address)).slice(0, FILTER_VALUES_MAX)
     const found = Values.length === 0 ? [] : await this.#interfaces([{ Name: 'private-ip-address', Values }], signal)
     const own = found.filter(({ MacAddress = '' }) => macs.includes(MacAddress))
     const anchored = own.filter((one) => Object.values(anchors).some((anchor) => has(one, anchor)))
@@ -78,7 +79,7 @@ export class AwsProvider implements FloatingIpProvider {
     const entry = (await this.#readSubnet([address], signal)).get(address)!
     if (entry instanceof NodeError) throw entry
     if (entry.server === server) return
-    if (!isIpv6(address)) {
+    if (!isIpv6Text(address)) {
       const input = { NetworkInterfaceId: server, PrivateIpAddresses: [address], AllowReassignment: true }
       await this.#api.call(address, signal, (ec2) => ec2.send(new AssignPrivateIpAddressesCommand(input)))
       return
@@ -102,7 +103,7 @@ export class AwsProvider implements FloatingIpProvider {
 
   #kindOf(address: string): 'elastic' | 'private' | 'ipv6' {
     if (this.#settings.anchors?.[address] !== undefined) return 'elastic'
-    return isIpv6(address) ? 'ipv6' : 'private'
+    return isIpv6Text(address) ? 'ipv6' : 'private'
   }
 
   async #associate(address: string, server: string, DryRun: boolean, signal: AbortSignal): Promise<void> {
@@ -155,7 +156,7 @@ export class AwsProvider implements FloatingIpProvider {
   /** Reads subnet addresses of one family. Such an address exists only while a network interface has it. */
   async #readSubnet(addresses: readonly string[], signal: AbortSignal): Promise<Entries> {
     const inSubnet = await this.#subnetFilters(signal)
-    const Name = isIpv6(addresses[0]!) ? 'ipv6-addresses.ipv6-address' : 'addresses.private-ip-address'
+    const Name = isIpv6Text(addresses[0]!) ? 'ipv6-addresses.ipv6-address' : 'addresses.private-ip-address'
     const found = await this.#interfaces([...inSubnet, { Name, Values: [...addresses] }], signal)
     const entries: Entries = new Map()
     let subnets: Subnet[] | undefined
@@ -209,10 +210,6 @@ export class AwsProvider implements FloatingIpProvider {
     )
     return pages.flatMap((page) => page.Subnets ?? [])
   }
-}
-
-function isIpv6(address: string): boolean {
-  return address.includes(':')
 }
 
 function idOf({ NetworkInterfaceId = '' }: NetworkInterface): string {

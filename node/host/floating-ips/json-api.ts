@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { z } from 'zod'
 import type { FloatingIpSettings } from '../../base/config/keys.ts'
 import { NodeError } from '../../base/errors.ts'
+import { jsonOf } from '../../base/bounded-json.ts'
 import { readToken, type TokenKind } from '../provider-api/credentials.ts'
 import { errorDetail, RateLimited, serverFailure } from '../provider-api/errors.ts'
 import { invalidResponse, sendRequest } from './api.ts'
@@ -102,7 +103,7 @@ export class JsonApi {
       throw new RateLimited(provider, retryAfterMs > 0 ? retryAfterMs : dialect.blockedMs(headers))
     }
     if (status >= 500) throw serverFailure(provider, status)
-    const json = parseJson(text)
+    const json = jsonOf(text)
     if (status < 300) {
       const { success, data } = schema.safeParse(json)
       if (success) return data
@@ -167,13 +168,5 @@ export class JsonApi {
     throw new NodeError('E_PROVIDER_API', `${server} is not a server id at ${this.#dialect.provider}`, {
       remedy: "set floatingIps.server to the number in the provider's console, or remove the key",
     })
-  }
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined
   }
 }

@@ -4,12 +4,11 @@
  */
 import { formatMac, NO_MAC, put16, put32 } from '../../../system/ip/bytes.ts'
 import type { KernelLink } from '../../../system/linux/links.ts'
+import { LOOPBACK_IFINDEX } from '../../../system/ip/protocols.ts'
 import type { Config } from '../../base/config/keys.ts'
 
 /** See filters-layout.h. */
 const VPN_MAC_PREFIX = 0x0644
-/** `lo` has an Ethernet header, but no MAC. */
-const LOOPBACK_IFINDEX = 1
 
 /** An Ethernet interface with a router. It replaces the VPN interface when ARP must show that the host is connected. */
 export interface Underlay {
@@ -27,6 +26,7 @@ export interface VpnFacts {
 type Link = Pick<KernelLink, 'ifindex' | 'mac'>
 
 export function lacksEthernet({ ifindex, mac }: Link): boolean {
+  // `lo` has an Ethernet header, but no MAC.
   return mac === NO_MAC && ifindex !== LOOPBACK_IFINDEX
 }
 

@@ -1,4 +1,5 @@
 /** When to repeat a failed request to a provider. DPR retries, so the providers' libraries do not. */
+import { doubledMs } from '../../base/backoff.ts'
 import { RateLimited } from './errors.ts'
 
 const FIRST_PAUSE_MS = 1_000
@@ -7,7 +8,7 @@ const RETRY_AFTER_MS_MAX = 3_600_000
 
 /** Returns the exponential back-off after one or more consecutive failures: 1 s, 2 s, 4 s, and so on up to `maxMs`. */
 export function backOffMs(failures: number, maxMs: number): number {
-  return Math.min(FIRST_PAUSE_MS * 2 ** (failures - 1), maxMs)
+  return doubledMs([FIRST_PAUSE_MS, maxMs], failures - 1)
 }
 
 /** Returns the time for which the provider has demanded a pause in all requests; 0 if it has not. */

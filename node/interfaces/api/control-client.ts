@@ -4,6 +4,7 @@ import { request, type IncomingMessage } from 'node:http'
 import { dirname } from 'node:path'
 import { isErrorCode, type ErrorCode } from '../../base/error-codes.ts'
 import { NodeError, errnoOf, type Problem } from '../../base/errors.ts'
+import { jsonOf } from '../../base/bounded-json.ts'
 
 /** Name of the control socket in the runtime directory. */
 export const CONTROL_SOCKET = 'control.sock'
@@ -101,7 +102,7 @@ export async function* controlLines(
       else rest = [...lines, rest].join('\n')
     }
     if (response.statusCode !== 200) {
-      throw responseError(socketPath, `GET ${path}`, response.statusCode ?? 0, parsed(rest))
+      throw responseError(socketPath, `GET ${path}`, response.statusCode ?? 0, jsonOf(rest))
     }
   } catch (error) {
     throw error instanceof NodeError ? error : fail(error)
@@ -109,14 +110,6 @@ export async function* controlLines(
     sent.destroy()
   }
   if (rest !== '') yield rest
-}
-
-function parsed(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined
-  }
 }
 
 const NO_ROUTE = 'the daemon has no such route'

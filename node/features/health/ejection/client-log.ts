@@ -5,6 +5,7 @@
  * The datapath reports clients as bitmaps, so a "client" here is one bit, which several addresses may share.
  */
 import type { HandshakeClients } from '../../../../datapath/datapath.ts'
+import { bitCount } from '../../../../system/ip/bytes.ts'
 import { MOST, ROUND_TRIP_MS } from './evidence.ts'
 import type { Counts } from './handshake-history.ts'
 
@@ -166,10 +167,4 @@ function isBlocked(client: Client, nowMs: number): boolean {
 
 function weightAt({ weight, completedMs }: Client, nowMs: number): number {
   return weight * 2 ** ((completedMs - nowMs) / HALF_LIFE_MS)
-}
-
-function bitCount(bits: number): number {
-  let count = 0
-  for (let rest = bits; rest !== 0; rest &= rest - 1) count++
-  return count
 }

@@ -12,6 +12,7 @@
  */
 import type { HandshakeClients } from '../../../../datapath/datapath.ts'
 import type { Restriction } from '../../../state/inputs.ts'
+import { doubledMs } from '../../../base/backoff.ts'
 import { ClientLog } from './client-log.ts'
 import {
   completesMost,
@@ -403,12 +404,8 @@ function restore(backend: Backend, { attempt }: Exclusion, reason: 'recovered' |
   return { type: 'restored', id: backend.candidate.id, reason }
 }
 
-function doubled([firstMs, longestMs]: readonly [number, number], attempt: number): number {
-  return Math.min(longestMs, firstMs * 2 ** attempt)
-}
-
 function backoff(range: readonly [number, number], attempt: number, nowMs: number): Phase {
-  return { name: 'backoff', sinceMs: nowMs, untilMs: nowMs + doubled(range, attempt) }
+  return { name: 'backoff', sinceMs: nowMs, untilMs: nowMs + doubledMs(range, attempt) }
 }
 
 /** Failures that are frequent enough to justify a comparison with the other nodes. */
@@ -451,7 +448,7 @@ function maySuspect(
   if (candidate.isSelf && !isConfirmed && isSlow) return false
   const reference = referenceOf(others, sinceMs, nowMs)
   if (reference.completed >= SAMPLE_MIN && completesMost(reference)) return true
-  const isImmune = immunity !== undefined && nowMs - immunity.sinceMs < doubled(IMMUNITY_MS, immunity.attempt)
+  const isImmune = immunity !== undefined && nowMs - immunity.sinceMs < doubledMs(IMMUNITY_MS, immunity.attempt)
   if (isConfirmed) return !(isImmune && immunity.coversConfirmed)
   return !isImmune && !isFlood(reference)
 }

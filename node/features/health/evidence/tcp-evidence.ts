@@ -5,6 +5,7 @@
  */
 import type { HandshakeCounts } from '../../../../datapath/datapath.ts'
 import type { FlowTuple } from '../../../../datapath/flows/flow.ts'
+import { bitCount } from '../../../../system/ip/bytes.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { shownAddress, type Vip } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
@@ -98,7 +99,7 @@ export class TcpEvidence {
     const pool = this.#pools.get(key)
     if (pool === undefined) return
     const { flow, vip } = pool.latest
-    const isOnlyClient = bitsIn(pool.clients | clients.completed | clients.failed) === 1
+    const isOnlyClient = bitCount(pool.clients | clients.completed | clients.failed) === 1
     if (isOnlyClient && isNode(flow.clientAddress)) return
     if (row.completed > 0) {
       // The counts do not name the address, so a completion counts for the latest sample if their clients match.
@@ -192,7 +193,7 @@ export class TcpEvidence {
   /** Looks for a cause outside the backend node. No probe can confirm one, so several clients must keep failing. */
   async #pathCause(finding: ServerFinding, streak: Streak, id: string, name: string): Promise<Cause | undefined> {
     const isCurrent = this.#options.nowMs() - streak.lastMs < INSPECTION_MS
-    if (!isCurrent || !areClientsWaiting(streak) || bitsIn(streak.failedClients) < FAILURES_MIN) return undefined
+    if (!isCurrent || !areClientsWaiting(streak) || bitCount(streak.failedClients) < FAILURES_MIN) return undefined
     const stage = await this.#options.diagnosis.stageOf(id, NO_COUNTS, streak.sample.flow)
     const code = 'service-unreachable'
     if (stage === 'reply-lost') return { code, why: `the replies of ${name} do not reach the clients` }
@@ -229,9 +230,9 @@ function hostCause(
     }
   // Rejected clients do not retransmit. Unlike scanners and spoofed sources, they come back.
   const isRejecting =
-    finding === 'rejected' && streak.started >= FAILURES_MIN * bitsIn(streak.clients) && bitsIn(streak.clients) < 16
+    finding === 'rejected' && streak.started >= FAILURES_MIN * bitCount(streak.clients) && bitCount(streak.clients) < 16
   const isDropping = finding === 'dropped' && areClientsWaiting(streak)
-  if (!(isRejecting || isDropping) || (mayAdmitOthers && bitsIn(streak.clients) < FAILURES_MIN)) return undefined
+  if (!(isRejecting || isDropping) || (mayAdmitOthers && bitCount(streak.clients) < FAILURES_MIN)) return undefined
   return {
     code: 'service-blocked',
     why: `the firewall of ${name} ${isDropping ? 'drops' : 'rejects'} them at port ${port}`,
@@ -241,10 +242,4 @@ function hostCause(
 /** Real clients retransmit their SYNs, and floods do not. */
 function areClientsWaiting({ started, retransmitted }: Streak): boolean {
   return started >= FAILURES_MIN && retransmitted >= Math.max(FAILURES_MIN, started / 2)
-}
-
-function bitsIn(bitmap: number): number {
-  let count = 0
-  for (let rest = bitmap; rest !== 0; rest &= rest - 1) count++
-  return count
 }

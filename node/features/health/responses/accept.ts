@@ -4,9 +4,9 @@ import { NodeError } from '../../../base/errors.ts'
 import { someOf } from '../../../base/format.ts'
 import type { AcceptJson } from '../../../base/schema/deploy-api.ts'
 import type { Service } from '../../../state/services/service.ts'
+import { present } from '../../../state/claims.ts'
 import { ACCEPTANCE_MS } from './baseline.ts'
 import { askInBatches, type Acceptance, type Request } from './messages.ts'
-import { isLiveNode } from './peer-reports.ts'
 import { responseText } from './response.ts'
 
 type Cluster = Pick<Membership, 'ask' | 'members'>
@@ -72,7 +72,7 @@ export function broadcast(cluster: Cluster, type: 'accept' | 'revoke', all: read
 function askAll<Item>(cluster: Cluster, items: readonly Item[], requestOf: (batch: Item[]) => Request) {
   const ask = async (member: Member) => ({
     node: member.record.name,
-    reports: isLiveNode(member) ? await askInBatches(cluster, member.record.id, items, requestOf) : undefined,
+    reports: present(member) ? await askInBatches(cluster, member.record.id, items, requestOf) : undefined,
   })
   return Promise.all(cluster.members().map(ask))
 }

@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Membership } from '../../../../gossip/types.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
+import { present } from '../../../state/claims.ts'
 import { askInBatches, type Report } from './messages.ts'
 
 /** Peers asked per service, besides the last witness. The sample moves through a larger cluster every `ROTATE_MS`. */
@@ -49,7 +50,7 @@ export class PeerReports {
     }
     await poll.done
     for (const [id, { atMs }] of poll.replies) {
-      const isLive = clusterState().known.some((node) => node.id === id && isLiveNode(node))
+      const isLive = clusterState().known.some((node) => node.id === id && present(node))
       if (!(isLive || this.#mayRestart(id)) || nowMs() - atMs > HOLD_MS + intervalMs) poll.replies.delete(id)
     }
     return [...poll.replies.values()].flatMap(({ reports }) => reports)
@@ -64,7 +65,7 @@ export class PeerReports {
     const { clusterState, nowMs } = this.#parts
     const { known, self } = clusterState()
     const first = (known.indexOf(self) + SAMPLE * Math.floor(nowMs() / ROTATE_MS)) % known.length
-    const peers = [...known.slice(first), ...known.slice(0, first)].filter((node) => node !== self && isLiveNode(node))
+    const peers = [...known.slice(first), ...known.slice(0, first)].filter((node) => node !== self && present(node))
     const wanted = [...this.#batch!.services].flatMap((service) =>
       this.#sample(service, peers).map((id) => ({ id, service })),
     )
@@ -104,8 +105,4 @@ export class PeerReports {
       this.#polls.get(service)?.replies.set(id, { reports, atMs: nowMs() })
     }
   }
-}
-
-export function isLiveNode({ status }: Pick<ClusterState['self'], 'status'>): boolean {
-  return status === 'alive' || status === 'suspect'
 }

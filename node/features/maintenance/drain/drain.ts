@@ -13,6 +13,7 @@ import type { FlowAccess } from '../../../../datapath/flows/access.ts'
 import { pagesOf } from '../../../../datapath/flows/pages.ts'
 import { ipNumber } from '../../../../system/ip/ip-text.ts'
 import { TCP_FIN_WAIT2, type LocalSockets } from '../../../../system/sockets/local-sockets.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../../system/ip/protocols.ts'
 import type { DrainJson } from '../../../base/schema/drain-api.ts'
 import { hasPort } from '../../../base/config/ports.ts'
 import { NodeError, errnoOf } from '../../../base/errors.ts'
@@ -31,8 +32,6 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 const QUIET_MS = 2_000
 /** Maximum number of services that an error message names. */
 const SERVICES_NAMED_MAX = 10
-const PROTOCOL_TCP = 6
-const PROTOCOL_UDP = 17
 
 const FILE = 'drained.json'
 const FILE_BYTES_MAX = 4_096

@@ -1,4 +1,5 @@
 /** Repeats a probe, and tells a target that has stopped answering from one that never did. */
+import { doubledMs } from '../../../base/backoff.ts'
 
 const MISSES_MIN = 3
 
@@ -21,7 +22,7 @@ export class RepeatedProbe {
   /** Sends a probe if one is due. A target that does not answer is probed ever less often, down to `pauseMaxMs`. */
   tick(intervalMs: number, pauseMaxMs: number, nowMs: number): void {
     const series = this.#series
-    const pauseMs = Math.min(pauseMaxMs, intervalMs * 2 ** Math.max(0, series.misses - MISSES_MIN))
+    const pauseMs = doubledMs([intervalMs, pauseMaxMs], Math.max(0, series.misses - MISSES_MIN))
     if (series.isRunning || nowMs - series.sentMs < pauseMs) return
     series.sentMs = nowMs
     void this.#probe(series)
