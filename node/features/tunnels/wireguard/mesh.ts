@@ -31,6 +31,7 @@ import type { RecordedEvent } from '../../../base/event-log.ts'
 import { Saver } from '../../../host/files/saver.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { Warnings } from '../../../base/warnings.ts'
+import { doubledMs } from '../../../base/backoff.ts'
 import { createWireguardKey, loadOrCreateWireguardKey, type WireguardKey } from './key-file.ts'
 import { Handshakes, KeyOrigins, peersOf, type MemberPeer } from './peers.ts'
 
@@ -298,7 +299,7 @@ export class WireguardMesh {
   #retryLater(): void {
     const nowMs = this.#options.now()
     if (nowMs - Math.max(this.#openedMs, this.#retryMs) > STABLE_AFTER_MS) this.#failures = 0
-    const pauseMs = this.#failures === 0 ? 0 : Math.min(RETRY_MS_MAX, RETRY_MS * 2 ** (this.#failures - 1))
+    const pauseMs = this.#failures === 0 ? 0 : doubledMs([RETRY_MS, RETRY_MS_MAX], this.#failures - 1)
     this.#failures++
     this.#retryMs = nowMs + pauseMs
   }
