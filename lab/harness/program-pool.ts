@@ -22,13 +22,16 @@ export interface ProgramsWanted {
   isAttached: boolean
 }
 
-const free = new Map<string, LoadedPrograms[]>()
+/** Unused programs, by the delivery maps that they share, and then by table size and hook. */
+const pools = new Map<ProgramsWanted['deliveryMaps'], Map<string, LoadedPrograms[]>>()
 const WALK_ENTRIES = 4_096
 
-/** Returns programs with empty maps. */
+/** Returns programs with empty maps. The caller resets the delivery maps. */
 export function loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached }: ProgramsWanted): LoadedPrograms {
   const key = `${flowTableEntries} ${hook}`
-  const pool = isAttached || deliveryMaps !== undefined ? undefined : (free.get(key) ?? [])
+  const free = pools.get(deliveryMaps) ?? new Map<string, LoadedPrograms[]>()
+  pools.set(deliveryMaps, free)
+  const pool = isAttached ? undefined : (free.get(key) ?? [])
   if (pool !== undefined) free.set(key, pool)
   const reused = pool?.pop()
   if (reused !== undefined) return reused

@@ -32,6 +32,8 @@ const SERVICES = [
 ] as const
 
 let delivery: Delivery
+/** One object for all tests, so that they reuse the loaded programs. */
+let deliveryMaps: Delivery['maps']
 let memory: Mapping
 let live: LiveChoice
 let startedMs: number
@@ -44,7 +46,8 @@ beforeAll(() => {
   delivery = new Delivery([], 0)
   expect(delivery.slots.assign(SERVICES)).toEqual([1, 2])
   delivery.attach({ device: 'dpr0', interfaces: [LOOPBACK], vips: [], clamps: [] })
-  memory = new Mapping(delivery.maps.meter, METER.bytes)
+  deliveryMaps = delivery.maps
+  memory = new Mapping(deliveryMaps.meter, METER.bytes)
   live = delivery.meter.sets[0]!
   delivery.meter.setMembers(SELF, C)
 })
@@ -412,7 +415,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       bases.forEach((base, member) => live.setTerms(member, { base, capacity: 1, penalty: 0 }))
       live.setLimits({ keepUpTo }, refuseAbove)
       live.setPlacing(true)
-      const options = { live: new LivePlacement(memory.words, monotonicMs), deliveryMaps: delivery.maps }
+      const options = { live: new LivePlacement(memory.words, monotonicMs), deliveryMaps }
       const harness = datapath === 'TUN' ? new Harness({}, 1_024, options) : new KernelHarness({}, 1_024, options)
       const services = SERVICES.map(({ protocol, port }, i) => ({
         protocol: protocol === 'tcp' ? (6 as const) : (17 as const),
