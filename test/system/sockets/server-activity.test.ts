@@ -6,7 +6,9 @@ import { expect, it, onTestFinished } from 'vitest'
 import { readActivity, type Activity } from '../../../system/sockets/server-activity.ts'
 import { untilPasses } from '../../patience.ts'
 
-const HOST = '127.0.0.1'
+/** An address that no other test uses, because their sockets may have the same port and stay in TIME_WAIT for 60 s. */
+const HOST = '127.0.0.61'
+const ADDRESS = 0x7f00_003d
 const AGE_MS = 30
 /** The kernel counts in jiffies. */
 const JIFFIES_MS = 20
@@ -21,8 +23,8 @@ function request(port: number, localAddress = '127.0.0.2'): Socket {
 async function expectAging(port: number, type: Activity['type'], sinceMs: number): Promise<void> {
   await untilPasses(async () => {
     const found: Activity[] = []
-    await readActivity([port], (one) => found.push(one))
-    expect(found).toMatchObject([{ address: 0x7f00_0001, port, type }])
+    await readActivity([port], (one) => one.address === ADDRESS && found.push(one))
+    expect(found).toMatchObject([{ port, type }])
     expect(found[0]!.ageMs).toBeGreaterThan(AGE_MS)
     expect(found[0]!.ageMs).toBeLessThan(performance.now() - sinceMs + JIFFIES_MS)
   })
