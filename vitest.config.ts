@@ -30,7 +30,7 @@ const NOT_UNIT = [
   ...SIMULATIONS,
 ]
 
-/** Unit test files that run in CI instead of `npm test`, which must finish in two minutes on two cores. */
+/** Unit test files that run in CI instead of `npm test`, which must finish in 100 s on two cores. */
 const SLOW_UNIT = [
   // Benchmarks, packaging and other development tools.
   'test/lab/**/*.test.ts',
@@ -49,17 +49,21 @@ const SLOW_UNIT = [
   'test/policy/three-hundred.test.ts',
   'test/datapath/paths/path-prober.test.ts',
   'test/node/features/flows/sync/flow-lookup.test.ts',
+  'test/node/interfaces/cluster-query/malicious-member.test.ts',
+  'test/gossip/members/broadcast-storms.test.ts',
+  'test/compliance/simulated-datapath.test.ts',
   // These open real libp2p connections.
   'test/compliance/libp2p-network.test.ts',
   'test/gossip/links/{key-rotation,loopback}.test.ts',
   // These load a cloud SDK, or start processes that load the whole program.
   'test/node/host/dns/cloudflare.test.ts',
-  'test/cli/{bench,called-as,daemon-flags,debugger,dpr,init,join,operator-key,top/terminal}.test.ts',
+  'test/cli/{bench,called-as,daemon-flags,debugger,dpr,floating-ips,init,join,operator-key,top/terminal}.test.ts',
   // These wait for real timers or child processes.
   'test/node/{host/process/exits,base/log-output}.test.ts',
   'test/datapath/host/guard.test.ts',
   'test/node/host/floating-ips/*.test.ts',
   'test/node/host/provider-api/aws-credentials.test.ts',
+  'test/node/features/{kubernetes/reflector,ownership/vips/address-hooks}.test.ts',
   'test/patience.test.ts',
 ]
 /** Only test/run.ts moves the slow files to the project `slow-unit`, so `vitest --project unit FILE` finds every file. */
@@ -182,8 +186,18 @@ export default defineConfig({
     projects: [
       { test: { ...UNPRIVILEGED, name: 'unit', include: ['test/**/*.test.ts'], exclude: [...NOT_UNIT, ...DEFERRED] } },
       { test: { ...UNPRIVILEGED, name: 'slow-unit', include: DEFERRED, exclude: NOT_UNIT } },
-      // Beside the kernel tests, a simulation can get under a tenth of a core.
-      { test: { ...UNPRIVILEGED, name: 'simulation', include: SIMULATIONS, testTimeout: 3_600_000 } },
+      {
+        test: {
+          ...UNPRIVILEGED,
+          name: 'simulation',
+          include: SIMULATIONS,
+          // Beside the kernel tests, a simulation can get under a tenth of a core.
+          testTimeout: 3_600_000,
+          // Simulations never wait, and each further worker compiles the daemon again.
+          maxWorkers: availableParallelism(),
+          sequence: { groupOrder: 4 },
+        },
+      },
       { test: { ...UNPRIVILEGED, name: 'simulated-clusters', include: [SIMULATED_CLUSTERS] } },
       { test: { ...KERNEL, name: 'cluster', include: [CLUSTER] } },
       {
@@ -199,7 +213,7 @@ export default defineConfig({
         test: {
           ...KERNEL,
           name: 'fault',
-          include: [IS_CI ? 'test/fault/suite-*.test.ts' : 'test/fault/*.test.ts'],
+          include: [IS_CI ? 'test/fault/suite-{hosts,network}.test.ts' : 'test/fault/*.test.ts'],
           // Runs last. One cluster under load needs more than a core, and an overloaded machine would turn planned restarts
           // into failovers.
           maxWorkers: availableParallelism() >= 4 ? Math.min(2, KERNEL_WORKERS) : 1,

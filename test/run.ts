@@ -74,17 +74,15 @@ const SHARED: readonly Part[] = [
   { name: 'unused', command: ['knip'] },
 ]
 const KERNEL: VitestPart = { name: 'kernel', projects: ['kernel', 'kernel-tun'], isBundled: true, isCrowded: true }
-const PLATFORMS: readonly Part[] = [
-  { name: 'kubernetes', projects: ['kubernetes'] },
-  // The emulated machines use all cores, so they run last.
-  { name: 'stock-kernels', projects: ['stock-kernels'], isBundled: true },
-]
-/** CI runs only some tests of each file, so its results must not count for the parts `kernel` and `fault`. */
+/** The emulated machines use all cores, so they run last. */
+const STOCK_KERNELS: Part = { name: 'stock-kernels', projects: ['stock-kernels'], isBundled: true }
+/** CI runs only some tests of each file, so its results must not count for `kernel`, `fault` and `kubernetes`. */
 const CI: readonly Part[] = [
   ...SHARED,
   { ...KERNEL, name: 'main-kernel', long: false },
   { name: 'main-faults', projects: ['fault'], isBundled: true },
-  ...PLATFORMS,
+  { name: 'main-kubernetes', projects: ['kubernetes'], long: false },
+  STOCK_KERNELS,
 ]
 const ALL: readonly Part[] = [
   ...SHARED,
@@ -93,7 +91,8 @@ const ALL: readonly Part[] = [
   { name: 'long-unit', projects: ['unit', 'slow-unit'], long: true, isBackground: true },
   { name: 'fault', projects: ['fault'], isBundled: true },
   { name: 'long-cluster', projects: ['cluster'], isBundled: true, long: true },
-  ...PLATFORMS,
+  { name: 'kubernetes', projects: ['kubernetes'] },
+  STOCK_KERNELS,
 ]
 const TIERS: Readonly<Record<string, readonly Part[]>> = { quick: QUICK, ci: CI, all: ALL }
 /** Length of the lists of slowest files. */
@@ -197,19 +196,12 @@ async function vitestCommand(part: VitestPart, paths: readonly string[], resultF
   ]
 }
 
-/**
- * Bundles the program for the labs, because a bundled daemon starts with a third less work. Node.js saves its compile
- * cache only on a normal exit, and tests kill most daemons, so one lab runs first to fill the cache.
- */
+/** Bundles the program for the labs, because a bundled daemon starts with a third less work. */
 async function installBundle(): Promise<string> {
   const directory = resolve('node_modules', '.cache', 'installed')
   rmSync(directory, { recursive: true, force: true })
   await (await import('../lab/package/bundle.ts')).bundle(directory)
   symlinkSync(resolve('node_modules'), join(directory, 'node_modules'))
-  const lab = (command: string, ...more: string[]): Promise<boolean> =>
-    run([join(directory, 'cli', 'dpr'), 'lab', command, '--name', `first${process.pid}`, ...more])
-  if (await lab('up')) await lab('exec', 'h1', 'dpr', 'node', 'stop')
-  await lab('down')
   return directory
 }
 

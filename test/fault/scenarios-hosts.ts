@@ -159,7 +159,6 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   {
     name: 'guard-late',
     title: 'a daemon is killed and its guard process is paused until after failover: the VIP has only its new owner',
-    ci: true,
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
@@ -217,7 +216,6 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   {
     name: 'daemon-frozen-5s',
     title: 'SIGSTOP of a daemon for 5 s: no loss, and no VIP conflict when it resumes',
-    ci: true,
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage

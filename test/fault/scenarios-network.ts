@@ -54,7 +54,6 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     name: 'one-way-from',
     // The cut is shorter than any proof of death: nobody may be reset.
     title: 'one-way loss: packets from h2 are dropped for 3.5 s',
-    ci: true,
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
       stage.mark('packets from h2 are dropped')
@@ -111,7 +110,6 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   {
     name: 'gossip-blocked',
     title: 'only the gossip port of h2 is blocked: its VIP does not fail over, and no client is reset',
-    ci: true,
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage

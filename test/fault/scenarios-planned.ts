@@ -46,7 +46,6 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   {
     name: 'restart',
     title: 'SIGTERM of a supervised daemon, followed by a restart',
-    ci: true,
     rows: ROWS,
     async run(stage) {
       const { cluster } = stage

@@ -3,10 +3,10 @@ import { SCENARIOS } from './scenarios.ts'
 import { testFaults } from './suite.ts'
 
 const NAMES = ['restart', 'daemon-crashes', 'worker-hangs', 'datapath-one-way', 'loss-15']
-/** CI runs the others only with eBPF. */
-const IN_CI = ['restart', 'daemon-crashes']
+/** The others run only in `npm run test:all`. */
+const MAIN = ['restart', 'daemon-crashes']
 
 testFaults(
   'tun',
-  SCENARIOS.filter(({ name }) => NAMES.includes(name)).map((one) => ({ ...one, ci: IN_CI.includes(one.name) })),
+  SCENARIOS.filter(({ name }) => NAMES.includes(name)).map((one) => ({ ...one, ci: MAIN.includes(one.name) })),
 )

@@ -119,7 +119,7 @@ it('allow admits only its own blocks and address families, and deny overrides al
   await expectEverywhere(OTHER_CLIENT, 'served')
 })
 
-it('IPv4 and IPv6 bans survive a crash of all daemons, and reach a node that was down', async () => {
+it('IPv4 and IPv6 bans survive a crash of all daemons, and reach a node that was down', { tags: 'long' }, async () => {
   await lab.killDaemon('h2')
   await dpr('h1', 'ban', CLIENT_ADDRESS, '2001:db8:0:9::/64')
   await lab.killDaemon('h1')

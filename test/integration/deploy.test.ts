@@ -151,22 +151,26 @@ test('a service without a health check must listen again', { tags: 'long' }, asy
   expect((await deploy('h2', release('h2', '200', 'v3'))).code).toBe(0)
 })
 
-test('a deploy survives a restart of the daemon during its command, and refuses a second deploy', async () => {
-  const proceed = join(directory, 'proceed')
-  const running = deploy('h1', ['sh', '-c', `until [ -e ${proceed} ]; do sleep 0.1; done`])
-  await eventually(
-    'phase',
-    () => phaseOf('h1'),
-    (phase) => phase === 'running',
-  )
-  expect((await deploy('h1', ['true'])).code).toBe(104)
-  await lab.killDaemon('h1', 'SIGKILL')
-  writeFileSync(proceed, '')
-  await lab.startDaemon('h1')
-  const { code, stderr } = await running
-  expect(code, stderr).toBe(0)
-  await untilAllEligible()
-})
+test(
+  'a deploy survives a restart of the daemon during its command, and refuses a second deploy',
+  { tags: 'long' },
+  async () => {
+    const proceed = join(directory, 'proceed')
+    const running = deploy('h1', ['sh', '-c', `until [ -e ${proceed} ]; do sleep 0.1; done`])
+    await eventually(
+      'phase',
+      () => phaseOf('h1'),
+      (phase) => phase === 'running',
+    )
+    expect((await deploy('h1', ['true'])).code).toBe(104)
+    await lab.killDaemon('h1', 'SIGKILL')
+    writeFileSync(proceed, '')
+    await lab.startDaemon('h1')
+    const { code, stderr } = await running
+    expect(code, stderr).toBe(0)
+    await untilAllEligible()
+  },
+)
 
 test('SIGTERM reaches the command, and the node stays drained', async () => {
   const child = lab.spawn('h1', ['dpr', 'node', 'deploy', '--', 'sh', '-c', 'echo started; exec sleep 600'])

@@ -92,7 +92,7 @@ describe('a restart', () => {
   })
 })
 
-describe('a restart while the peer is down', () => {
+describe('a restart while the peer is down', { tags: 'long' }, () => {
   it('keeps the VIP taken over from the peer, and the connections to it', async () => {
     const p2 = lab.host('h2').published[0]!
     const announcesIt = () => untilStatus(lab, 'h1', ({ announces }) => announces.includes(p2))
@@ -254,20 +254,24 @@ describe('a stop', () => {
     expect((await hostState(lab, 'h1')).addresses).toBe(before.addresses)
   })
 
-  it('by command during a restart after a crash stops the new daemon without cleaning up while it runs', async () => {
-    await stopNode(await started('h1'), 'SIGKILL')
-    const daemon = startNode(lab, 'h1', { wrapper: SUPERVISED })
-    const lockAndLookers = async () =>
-      (await lab.exec('h1', ['cat', '/proc/net/unix'])).stdout.split('@dpr-node').length
-    await eventually('its lock', lockAndLookers, (count) => count > 1)
-    // The daemon is held where it is, so that it cannot be faster than the command.
-    daemon.kill('SIGSTOP')
-    const stopping = lab.exec('h1', ['dpr', 'node', 'stop', '--no-drain', '--socket', socketOf('h1')])
-    await eventually('a look at the lock', lockAndLookers, (count) => count > 2)
-    daemon.kill('SIGCONT')
-    const stop = await stopping
-    expect(stop.stdout).toContain('daemon stopped; all changes to the host were reverted\n')
-    expect(await daemon.ended).toEqual({ code: 80, signal: null })
-    expect((await hostState(lab, 'h1')).addresses).toBe(before.addresses)
-  })
+  it(
+    'by command during a restart after a crash stops the new daemon without cleaning up while it runs',
+    { tags: 'long' },
+    async () => {
+      await stopNode(await started('h1'), 'SIGKILL')
+      const daemon = startNode(lab, 'h1', { wrapper: SUPERVISED })
+      const lockAndLookers = async () =>
+        (await lab.exec('h1', ['cat', '/proc/net/unix'])).stdout.split('@dpr-node').length
+      await eventually('its lock', lockAndLookers, (count) => count > 1)
+      // The daemon is held where it is, so that it cannot be faster than the command.
+      daemon.kill('SIGSTOP')
+      const stopping = lab.exec('h1', ['dpr', 'node', 'stop', '--no-drain', '--socket', socketOf('h1')])
+      await eventually('a look at the lock', lockAndLookers, (count) => count > 2)
+      daemon.kill('SIGCONT')
+      const stop = await stopping
+      expect(stop.stdout).toContain('daemon stopped; all changes to the host were reverted\n')
+      expect(await daemon.ended).toEqual({ code: 80, signal: null })
+      expect((await hostState(lab, 'h1')).addresses).toBe(before.addresses)
+    },
+  )
 })

@@ -1,10 +1,12 @@
-/** The short end-to-end test that CI runs: from `helm install` to `helm uninstall`, in both address modes. */
-import { test } from 'vitest'
+/** A short end-to-end test from `helm install` to `helm uninstall`. CI runs it in floating-VIP mode. */
+import { describe, test } from 'vitest'
 import { describeSite, expectCleanHosts, type Site } from './harness/site.ts'
 import { restartTests } from './suites/disruptions.ts'
 
 describeSite({ mode: 'floating-vip', podNetwork: 'bridge', proxy: 'nftables' }, installTests)
-describeSite({ mode: 'node-ip', podNetwork: 'bridge', proxy: 'iptables' }, installTests)
+describe('in node-IP mode', { tags: 'long' }, () => {
+  describeSite({ mode: 'node-ip', podNetwork: 'bridge', proxy: 'iptables' }, installTests)
+})
 
 function installTests(site: Site): void {
   restartTests(site)

@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import { type RequestSpec, type SimulatedHost, simulateRequests } from '../../lab/bench/balance/request-simulation.ts'
 import { median } from '../../lab/bench/statistics.ts'
-import { longIf } from '../long.ts'
+import { firstInCi, longIf } from '../long.ts'
 
 interface Shape {
   size?: number
@@ -100,7 +100,7 @@ describe('two of four hosts are 80 ms away', () => {
 })
 
 function manyHosts(size: number): void {
-  test.each([
+  firstInCi().each([
     ['even arrivals', {}],
     ['half of the arrivals at a tenth of the hosts', { hot: { hosts: size / 10, share: 0.5 } }],
     ['a quarter of the hosts three times slower', { odd: { slower: 3 }, utilisation: 0.75 }],

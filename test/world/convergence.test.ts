@@ -4,6 +4,7 @@ import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { hasPort } from '../../lab/world/network/frames.ts'
 import type { PeerJson } from '../../node/base/schema/control-api.ts'
 import type { ConvergenceJson } from '../../node/base/schema/convergence-api.ts'
+import { firstInCi } from '../long.ts'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
 
 const SETTLE_MS_MAX = 40_000
@@ -59,7 +60,7 @@ const SITES: [string, Setup][] = [
 describe.each(SITES)('with %s, nothing changes after the signal', (title, setup) => {
   const options = title === SITES[0]![0] ? {} : { tags: 'long' }
 
-  it.each(['powerOff', 'crash', 'terminate'] as const)('after %s and the return of a node', options, (fault) =>
+  firstInCi().each(['powerOff', 'crash', 'terminate'] as const)('after %s and the return of a node', options, (fault) =>
     inCluster(setup, async (cluster) => {
       const end = cluster[fault]('h1')
       await expectSettling(cluster, 2)
@@ -108,7 +109,7 @@ it('a health check is pending from its first failure, and then settles as unheal
   }))
 
 // A refutation changes only the incarnation, which causes no membership event on a node without the suspicion.
-it.each([400, 1_200])('a cluster that is polled settles after gossip was blocked for %i ms', (ms) =>
+firstInCi().each([400, 1_200])('a cluster that is polled settles after gossip was blocked for %i ms', (ms) =>
   inCluster({ nodes: 5 }, async (cluster) => {
     await ask(cluster)
     const heal = cluster.partition(['h2'], (frame) => hasPort(frame, GOSSIP_PORT))

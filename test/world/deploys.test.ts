@@ -6,7 +6,7 @@ import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { CLIENT_MS } from '../../node/features/maintenance/deploy/deploy.ts'
 import { GRANT_MS } from '../../node/features/maintenance/deploy/voter.ts'
 import { DeployClient } from '../../node/interfaces/api/deploy-client.ts'
-import { longIf } from '../long.ts'
+import { firstInCi, longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
 interface Options {
@@ -62,7 +62,7 @@ async function drained(c: Cluster): Promise<string> {
 }
 
 describe('turns', () => {
-  it.each([2, 4])('%i nodes that start at once deploy one after another', (nodes) =>
+  firstInCi().each([2, 4])('%i nodes that start at once deploy one after another', (nodes) =>
     inCluster({ nodes }, async (c) => {
       const outcomes = deployAll(c)
       expect((await c.watch(nodes * 6_000, () => drained(c))).join()).not.toContain(' ')
@@ -92,7 +92,7 @@ describe('turns', () => {
       expect([await deployAll(c), await first]).toEqual([['E_DEPLOY_BUSY', 'done'], 'done'])
     }))
 
-  it.each([
+  firstInCi().each([
     [2, ['h2'], 'E_DEPLOY_NO_MAJORITY'],
     [4, ['h3', 'h4'], 'E_DEPLOY_NO_MAJORITY'],
     [5, ['h4', 'h5'], 'done'],
@@ -136,7 +136,7 @@ describe('a failed deploy', () => {
       await script(c)
     })
 
-  it.each([
+  firstInCi().each([
     [{}, 'h1'],
     [{ services: ['web'] }, ''],
   ])('with %j blocks the others, even after all hosts have rebooted', (options, stays) =>

@@ -4,7 +4,7 @@ import { TCP_SYN } from '../../datapath/packet/ip-view.ts'
 import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { NAMES_HOOK } from '../../lab/world/host/providers.ts'
 import { hasPort, segmentOf } from '../../lab/world/network/frames.ts'
-import { longIf } from '../long.ts'
+import { firstInCi, longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
 const LONG = { tags: 'long' }
@@ -49,9 +49,9 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
   const started = using(kind)
   const repeat = longIf(kind === 'hook')
 
-  it.each([
-    [2, false],
+  firstInCi().each([
     [3, true],
+    [2, false],
     [3, false],
   ])('of %i nodes, a dead one leaves the record, and returns; it was the updater: %s', (nodes, isUpdater) =>
     started({ nodes }, async (c) => {
@@ -67,10 +67,10 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     }),
   )
 
-  it.each([
+  firstInCi(2).each([
     ['its address', 2, 'h1', 'missing', true],
-    ['its address', 2, 'h2', 'missing', true],
     ['its default route', 2, 'h2', 'unrouted', true],
+    ['its address', 2, 'h2', 'missing', true],
     ['its default route, but not its peers', 3, 'h3', 'unrouted', false],
   ] as const)(
     'a node that loses %s leaves the record, and returns (%i nodes, %s)',
@@ -96,7 +96,7 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     ),
   )
 
-  it.each([
+  firstInCi().each([
     ['h1', 'h2'],
     ['h2', 'h1'],
   ])('the last offline address stays, until %s is online again', repeat, (early, late) =>
@@ -111,7 +111,7 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     }),
   )
 
-  it.each([2, 3])('of %i nodes, one that its witnesses no longer reach leaves the record', repeat, (nodes) =>
+  firstInCi().each([2, 3])('of %i nodes, one that its witnesses no longer reach leaves the record', repeat, (nodes) =>
     started({ nodes }, async (c) => {
       filter(c, 'h2')
       expect(await contents(c, 45_000)).toEqual([allBut(c), allBut(c, 'h2')])
@@ -278,7 +278,7 @@ describe('with a provider that can be read', () => {
   const started = using('api')
   const config = { privateAddress: 'auto' }
 
-  it.each(['h1', 'h2', 'h3'])('the address of %s is not added if no witness can verify it', (name) =>
+  firstInCi().each(['h1', 'h2', 'h3'])('the address of %s is not added if no witness can verify it', (name) =>
     started({ prepare: (c) => [filter(c, name), (c.site.api.record = [])] }, async (c) => {
       expect(await contents(c, 40_000)).toEqual([allBut(c, name)])
       expect(await c.warnings([name])).toMatch(new RegExp(`^not added to DNS.*\\(${name}\\)`, 'mu'))

@@ -12,7 +12,7 @@ import { withScriptedPeer } from './scripted-peer.ts'
 
 const SEED = Number(process.env['DOCUMENT_SEED'] ?? 1)
 const COUNT = Number(process.env['DOCUMENT_COUNT'] ?? (process.env['DOCUMENT_SEED'] === undefined ? 20 : 1))
-const SEEDS_IN_CI = 2
+const SEEDS_IN_CI = 1
 const STEPS = 30
 
 for (let seed = SEED; seed < SEED + COUNT; seed++) {

@@ -7,7 +7,7 @@ import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import { parseIpv4, u32 } from '../../system/ip/bytes.ts'
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
-import { longIf } from '../long.ts'
+import { firstInCi, longIf } from '../long.ts'
 import { expectAgreement, inCloud, isMove, movers, moves, receiver, rowOf, untaken, VIP } from './cloud.ts'
 import type { Cluster } from './cluster.ts'
 
@@ -23,7 +23,7 @@ const SETTINGS = [2, 5].flatMap((nodes) =>
 
 describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $confirmsEarly', ({ moveMs, ...rest }) => {
   const setup = { ...rest, moves: { moveMs } }
-  const options = longIf(rest.nodes > 2 || moveMs !== 6_000)
+  const options = longIf(rest.nodes > 2 || moveMs !== 6_000 || !rest.confirmsEarly)
   // A slow move that was confirmed early looks like a lost one, so its node repeats the call every 7 s.
   const oneMove = (c: Cluster) => Array<string>(rest.confirmsEarly && moveMs === 45_000 ? 7 : 1).fill(receiver(c))
 
@@ -60,7 +60,7 @@ describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $co
     }),
   )
 
-  it.each([0, 2_000])('a daemon that stops with a drain of %i ms outlasts the move', options, (drainMs) =>
+  firstInCi().each([0, 2_000])('a daemon that stops with a drain of %i ms outlasts the move', options, (drainMs) =>
     inCloud(setup, (c) =>
       c.withTraffic(async () => {
         c.site.world.history.outage('h1', 'stop')
@@ -83,7 +83,7 @@ it('a node that reboots alone and still has the address claims it without the de
     expect(moves(c)).toEqual([])
   }))
 
-it.each([
+firstInCi().each([
   ['bpf', 'node-ip'],
   ['bpf', 'routed'],
   ['tun', 'routed'],
@@ -233,6 +233,7 @@ describe('a loss of contact', () => {
 })
 
 describe.each([false, true])('the new owner during its move; confirmed early: %s', (confirmsEarly) => {
+  const options = longIf(confirmsEarly)
   const moving = (script: (c: Cluster, next: string) => Promise<unknown>) =>
     inCloud({ nodes: 3, confirmsEarly }, async (c) => {
       await c.post('h1', 'drain')
@@ -242,21 +243,25 @@ describe.each([false, true])('the new owner during its move; confirmed early: %s
       await expectAgreement(c, next === 'h2' ? 'h3' : 'h2')
     })
 
-  it.each(['crash', 'powerOff'] as const)('may fail (%s): its restart lease is not awaited', (fault) =>
-    moving(async (c, next) => {
-      c[fault](next)
-      await c.pass(16_000)
-    }),
+  firstInCi().each(['crash', 'powerOff'] as const)(
+    'may fail (%s): its restart lease is not awaited',
+    options,
+    (fault) =>
+      moving(async (c, next) => {
+        c[fault](next)
+        await c.pass(16_000)
+      }),
   )
 
-  it('may drain: it cannot stop before the address has come and gone', () =>
+  it('may drain: it cannot stop before the address has come and gone', options, () =>
     moving(async (c, next) => {
       await c.post(next, 'drain')
       await c.within(15_000, async () => (await untaken(c, next)).length === 0)
       expect(c.site.world.history.moves.map(({ to }) => to)).toEqual(['h1', next, expect.anything()])
       await c.pass(1_000)
       expect(await c.events('move-failed')).toEqual([])
-    }))
+    }),
+  )
 })
 
 describe('a fault during the move of a drain', () => {
@@ -282,7 +287,7 @@ describe('a fault during the move of a drain', () => {
       expect(movers(c)).toEqual(['h2', 'h1'])
     }))
 
-  it.each([
+  firstInCi().each([
     ['terminate', 1],
     ['crash', 2],
   ] as const)('(%s) resets nothing at the new owner, and ends after %i moves', (fault, count) =>
@@ -298,15 +303,17 @@ describe('a fault during the move of a drain', () => {
   )
 })
 
-it.each(['node-ip', 'routed'] as const)('a receiver that reboots while the API is down serves again: %s', (delivery) =>
-  inCloud({ nodes: 3, delivery }, async (c) => {
-    c.site.api.faults.add({ kind: 'down' })
-    c.powerOff('h1')()
-    await c.pass(8_000)
-    for (const name of c.names) expect((await rowOf(c, name)).floatingIp!.receiver).toBe('h1')
-    await c.withTraffic(() => c.pass(2_000))
-    expect(new Set(c.site.world.history.connections.map(({ backend }) => backend))).toEqual(new Set(c.names))
-  }),
+firstInCi().each(['node-ip', 'routed'] as const)(
+  'a receiver that reboots while the API is down serves again: %s',
+  (delivery) =>
+    inCloud({ nodes: 3, delivery }, async (c) => {
+      c.site.api.faults.add({ kind: 'down' })
+      c.powerOff('h1')()
+      await c.pass(8_000)
+      for (const name of c.names) expect((await rowOf(c, name)).floatingIp!.receiver).toBe('h1')
+      await c.withTraffic(() => c.pass(2_000))
+      expect(new Set(c.site.world.history.connections.map(({ backend }) => backend))).toEqual(new Set(c.names))
+    }),
 )
 
 describe("somebody else's assignment", () => {
@@ -450,7 +457,7 @@ describe('an API fault', () => {
     }),
   )
 
-  it.each([
+  firstInCi(2).each([
     ['h2', false],
     ['h3', false],
     ['h2', true],

@@ -1,5 +1,6 @@
 /** What a daemon without traffic does in a minute, also while a fault lasts. */
 import { expect, it } from 'vitest'
+import { firstInCi } from '../long.ts'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
 import { failover, succession } from './vip-observer.ts'
 
@@ -21,7 +22,7 @@ async function minuteOf(cluster: Cluster, name: string): Promise<{ rounds: numbe
   return { events, rounds: (await cluster.status(name)).picture - before.picture }
 }
 
-it.each<[string, Setup, (cluster: Cluster) => unknown, number, number]>([
+firstInCi(3).each<[string, Setup, (cluster: Cluster) => unknown, number, number]>([
   ['no fault', NODE_IP, () => undefined, 70, 1_900],
   ['a dead host', NODE_IP, (cluster) => cluster.powerOff('h3'), 70, 1_900],
   ['a dead host, floating VIP', {}, (cluster) => cluster.powerOff('h3'), 70, 1_900],
@@ -64,7 +65,7 @@ it('a quiet daemon sees a lost carrier within 100 ms, and a stall of 0.85 s but 
     }
   }))
 
-it.each(['powerOff', 'isolate'] as const)(
+firstInCi().each(['powerOff', 'isolate'] as const)(
   '%s moves an idle VIP within 1.6 s, later than any unnoticed stall',
   (fault) =>
     inCluster({}, async (cluster) => {

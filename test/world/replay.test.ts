@@ -16,7 +16,7 @@ it('a seed gives the same trace after other runs, and in another process', async
   expect(simulate('--seed', '132').stdout).toContain(`; trace ${second}`)
 })
 
-it('a failure prints the command and the timeline', async () => {
+it('a failure prints the command and the timeline', { tags: 'long' }, async () => {
   const run = await runPlan(randomPlan(30))
   run.world.errors.push('h1 threw an error')
   expect(reportOf(run, '--seed 30')).toMatch(

@@ -1,12 +1,15 @@
+import { isDeepStrictEqual } from 'node:util'
 import { expect, it } from 'vitest'
+import { randomPlan } from '../../lab/world/plan.ts'
 import { runPlan } from '../../lab/world/run.ts'
+import { longIf } from '../long.ts'
 import { KNOWN_PROBLEMS } from './known-problems.ts'
 import { causeOf, failuresOf, reportOf } from './report.ts'
 import { SCENARIOS } from './scenarios.ts'
 
 const KNOWN = KNOWN_PROBLEMS.map(({ name }) => name)
 
-it.each(KNOWN)('%s still violates an invariant, for its known cause', async (name) => {
+it.each(KNOWN)('%s still violates an invariant, for its known cause', { tags: 'long' }, async (name) => {
   const run = await runPlan(SCENARIOS[name]!)
   if (failuresOf(run).length > 0) expect.fail(reportOf(run, `--scenario ${name}`))
   const advice = `remove the exemption if it is fixed, or find a seed: npm run simulate -- --scenario ${name} --seeds 1-50`
@@ -16,8 +19,12 @@ it.each(KNOWN)('%s still violates an invariant, for its known cause', async (nam
   ).toContain(name)
 })
 
-it.each(Object.keys(SCENARIOS).filter((name) => !KNOWN.includes(name)))('%s needs no exemption', async (name) => {
-  const run = await runPlan(SCENARIOS[name]!)
-  const problems = [...run.world.errors, ...run.violations.map(({ text }) => text)]
-  expect(problems, reportOf(run, `--scenario ${name}`)).toEqual([])
-})
+for (const [name, plan] of Object.entries(SCENARIOS)) {
+  if (KNOWN.includes(name)) continue
+  // CI has random plans of its own (seeds.ts).
+  it(`${name} needs no exemption`, longIf(isDeepStrictEqual(plan, randomPlan(plan.seed))), async () => {
+    const run = await runPlan(plan)
+    const problems = [...run.world.errors, ...run.violations.map(({ text }) => text)]
+    expect(problems, reportOf(run, `--scenario ${name}`)).toEqual([])
+  })
+}

@@ -1,7 +1,7 @@
 /** How `nopreempt`, enforced services and hooks affect the VIP owner, with whole daemons. */
 import { describe, expect, it } from 'vitest'
 import { ANNOUNCE_HOOK, PORTS, PRIMARY_PATH } from '../../lab/world/spec.ts'
-import { longIf } from '../long.ts'
+import { firstInCi, longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 import { failover, owners, routes, succession, vipOf } from './vip-observer.ts'
 
@@ -55,7 +55,7 @@ describe('a VIP with an enforced service', () => {
     prepare: (c) => c.site.nodes.map((node) => (node.isPrimary = node.name === primary)),
   })
 
-  it.each(['h2', 'h3'])('fails over to %s, the only other enforcing node, even if no check passes', (next) =>
+  firstInCi().each(['h2', 'h3'])('fails over to %s, the only other enforcing node, even if no check passes', (next) =>
     inCluster(enforcedOn(['h1', next]), async (c) => {
       c.powerOff('h1')
       // The other node does not know that it is excluded. It may claim at the same time, but must lose at once.
@@ -65,7 +65,7 @@ describe('a VIP with an enforced service', () => {
     }),
   )
 
-  it.each(['h2', 'h3'])('moves only to %s in a drain', (next) =>
+  firstInCi().each(['h2', 'h3'])('moves only to %s in a drain', (next) =>
     inCluster(enforcedOn(['h1', next], next), async (c) => {
       await c.post('h1', 'drain')
       expect(await succession(c, 10_000)).toEqual(['h1', next])

@@ -6,6 +6,7 @@ import { Stack } from '../../lab/world/machine/stack.ts'
 import { hasPort, isIpv4 } from '../../lab/world/network/frames.ts'
 import { ROUTER } from '../../lab/world/network/router.ts'
 import { parseIpv4 } from '../../system/ip/bytes.ts'
+import { firstInCi } from '../long.ts'
 import { type Cluster, inCluster } from './cluster.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
 import { allOwners, failover, owners, routes, succession, VIP, vipOf } from './vip-observer.ts'
@@ -29,7 +30,7 @@ function outsider(c: Cluster, address: string): Stack {
 }
 
 describe('failover', () => {
-  it.each([2, 3, 5])(
+  firstInCi().each([3, 2, 5])(
     'follows a power loss within 1.6 s in a cluster of %i, and failback never has two owners',
     (nodes) =>
       inCluster({ nodes }, async (c) => {
@@ -46,7 +47,7 @@ describe('failover', () => {
       }),
   )
 
-  it.each([
+  firstInCi(2).each([
     ['crash', 'bpf', 2_500],
     ['terminate', 'bpf', 8_000],
     ['terminate', 'tun', 8_000],
@@ -73,7 +74,7 @@ describe('failover', () => {
       expect(await allOwners(c)).toEqual(c.names.map(() => expect.toBeOneOf(['h4', 'h5'])))
     }))
 
-  it.each([
+  firstInCi().each([
     ['h2', 'h3'],
     ['h3', 'h2'],
   ])('is left by the isolated %s to %s, which serves alone', (isolated, other) =>
@@ -85,7 +86,7 @@ describe('failover', () => {
     }),
   )
 
-  it.each<[string, (c: Cluster) => () => void, number]>([
+  firstInCi(4).each<[string, (c: Cluster) => () => void, number]>([
     ['its daemon stalls briefly', (c) => c.stall('h1'), 1_300],
     ['its host is briefly unreachable', (c) => c.isolate('h1'), 800],
     ['its link flaps', (c) => c.unplug('h1'), 300],
@@ -108,15 +109,19 @@ describe('failover', () => {
       expect(await c.events('claim-refused')).toContain('h1 answers ARP for the VIP')
     }))
 
-  it.each([[['h2', 'h3']], [['h2']]])('after a power failure of all nodes gives the missing VIPs to %j', (returning) =>
-    inCluster({ vips: 3 }, async (c) => {
-      const boots = new Map(c.names.map((name) => [name, c.powerOff(name)]))
-      for (const name of returning) boots.get(name)!()
-      await c.within(10_000, async () => (await allOwners(c)).every((owner) => returning.includes(owner)))
-    }),
+  firstInCi().each([[['h2', 'h3']], [['h2']]])(
+    'after a power failure of all nodes gives the missing VIPs to %j',
+    (returning) =>
+      inCluster({ vips: 3 }, async (c) => {
+        const boots = new Map(c.names.map((name) => [name, c.powerOff(name)]))
+        for (const name of returning) boots.get(name)!()
+        await c.within(10_000, async () => (await allOwners(c)).every((owner) => returning.includes(owner)))
+      }),
   )
 
-  it.each([1, 6, 30].flatMap((seconds) => (['bpf', 'tun'] as const).map((datapath) => ({ seconds, datapath }))))(
+  firstInCi(2).each(
+    [6, 1, 30].flatMap((seconds) => (['bpf', 'tun'] as const).map((datapath) => ({ seconds, datapath }))),
+  )(
     'after a stall of $seconds s with $datapath never leaves two owners, and loses no connection',
     ({ seconds, datapath }) =>
       inCluster({ datapath }, (c) =>
@@ -195,7 +200,7 @@ describe('the preferred owner', () => {
       await untilAllAt('h2', 12_000)
     }))
 
-  it.each(['h2', 'h3'])('of a VIP that %s also publishes keeps it if it announced first', (second) =>
+  firstInCi().each(['h2', 'h3'])('of a VIP that %s also publishes keeps it if it announced first', (second) =>
     inCluster({}, async (c) => {
       await c.reload(second, { published: [VIP] })
       expect(await succession(c, 10_000)).toEqual(['h1'])
@@ -234,7 +239,7 @@ describe('failback', () => {
 })
 
 describe('an isolated host', () => {
-  it.each(['unplug', 'isolate'] as const)('takes over nothing when its port comes back (%s)', (fault) =>
+  firstInCi().each(['unplug', 'isolate'] as const)('takes over nothing when its port comes back (%s)', (fault) =>
     inCluster({ vips: 3 }, async (c) => {
       const undo = c[fault]('h1')
       await failover(c, 2_300)
@@ -247,7 +252,7 @@ describe('an isolated host', () => {
     }),
   )
 
-  it.each([false, true])(
+  firstInCi().each([false, true])(
     'that can still send stops its gratuitous ARP within 3 s; gossip failed before: %s',
     (isBlocked) =>
       inCluster({}, async (c) => {

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
+import { firstInCi } from '../../long.ts'
 import {
   createTestHost,
   DEVICE,
@@ -169,7 +170,7 @@ describe('when the daemon is killed', () => {
 })
 
 describe('while the daemon is running', () => {
-  it.each(['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGABRT', 'SIGPIPE', 'SIGUSR1', 'SIGTSTP'] as const)(
+  firstInCi(2).each(['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGABRT', 'SIGPIPE', 'SIGUSR1', 'SIGTSTP'] as const)(
     'the guard survives %s sent to it or its process group, and still fires',
     async (signal) => {
       const program = await steering()

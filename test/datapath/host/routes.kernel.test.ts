@@ -4,6 +4,7 @@ import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { hasIpv6 } from '../../../lab/spec.ts'
 import { eventually, untilPasses } from '../../patience.ts'
+import { firstInCi } from '../../long.ts'
 import { createTestHost, DEVICE, setUpSteering, type HostProgram, type TestHost } from './namespaces.ts'
 
 const A = '203.0.113.10'
@@ -94,33 +95,36 @@ describe('anycast routes', () => {
     },
   )
 
-  it.each(['kill -9', 'a restart'])('stay for a lease after %s, and the next daemon keeps them', async (how) => {
-    const permanent = plan(A, B)
-    // The lease is longer than a start takes on a busy machine.
-    program = await steer({ ...permanent, routes: { addresses: [A, B], leaseSeconds: 60 } })
-    const end = async (): Promise<void> => {
-      if (how === 'a restart') await program.must({ do: 'open', holdResets: true })
-      await program.kill()
-    }
-    await end()
-    expect(routes()).toEqual([A, B])
-    // The next daemon does not announce anything yet.
-    const { routes: _routes, ...starting } = plan()
-    program = await steer(starting)
-    expect(routes()).toEqual([A, B])
-    expect(host.run('ip address show dev lo')).toContain('dynamic')
-    await program.must({ do: 'update', plan: permanent })
-    expect(host.run('ip address show dev lo')).not.toContain('dynamic')
-    expect(routes()).toEqual([A, B])
-    await end()
-    await eventually(
-      'the kernel has removed them',
-      async () => routes(),
-      (left) => left.length === 0,
-    )
-    program = await steer(starting)
-    await program.must({ do: 'update', plan: plan() })
-  })
+  firstInCi().each(['kill -9', 'a restart'])(
+    'stay for a lease after %s, and the next daemon keeps them',
+    async (how) => {
+      const permanent = plan(A, B)
+      // The lease is longer than a start takes on a busy machine.
+      program = await steer({ ...permanent, routes: { addresses: [A, B], leaseSeconds: 60 } })
+      const end = async (): Promise<void> => {
+        if (how === 'a restart') await program.must({ do: 'open', holdResets: true })
+        await program.kill()
+      }
+      await end()
+      expect(routes()).toEqual([A, B])
+      // The next daemon does not announce anything yet.
+      const { routes: _routes, ...starting } = plan()
+      program = await steer(starting)
+      expect(routes()).toEqual([A, B])
+      expect(host.run('ip address show dev lo')).toContain('dynamic')
+      await program.must({ do: 'update', plan: permanent })
+      expect(host.run('ip address show dev lo')).not.toContain('dynamic')
+      expect(routes()).toEqual([A, B])
+      await end()
+      await eventually(
+        'the kernel has removed them',
+        async () => routes(),
+        (left) => left.length === 0,
+      )
+      program = await steer(starting)
+      await program.must({ do: 'update', plan: plan() })
+    },
+  )
 
   /** Adds devices like those of ours that outlive the daemon, with their addresses. */
   const otherDevices = () =>
@@ -172,7 +176,7 @@ describe('anycast routes', () => {
   it.each([
     ['are removed if already expired', ''],
     ['are removed when they expire', 'ip address add 169.254.77.78/32 dev lo scope host valid_lft 3 preferred_lft 3;'],
-  ])('left by a crashed daemon of the previous release %s', async (_what, lease) => {
+  ])('left by a crashed daemon of the previous release %s', { tags: 'long' }, async (_what, lease) => {
     otherDevices()
     program = await steer(plan(A, B))
     await program.kill()

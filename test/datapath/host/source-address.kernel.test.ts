@@ -3,6 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import { untilPasses } from '../../patience.ts'
+import { firstInCi } from '../../long.ts'
 import { createTestHost, DEVICE, HOST_ADDRESS, setUpSteering, type TestHost } from './namespaces.ts'
 
 const [VIP, ALIAS, VIP6] = ['10.77.0.101', '250.77.0.1', 'fd00:244::65']
@@ -35,7 +36,7 @@ it.each([
   expect([POD, POD6].map(sourceTo)).toEqual(before)
 })
 
-it.each([
+firstInCi().each([
   ['an upgrade', ''],
   ['an interrupted upgrade', `ip address add ${VIP} peer 127.68.80.82/32 dev lo scope host noprefixroute`],
 ])('is the node IP after %s, during which the VIPs stay local', async (_name, leftover) => {

@@ -2,6 +2,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { expect, test } from 'vitest'
 import { untilPasses } from '../../patience.ts'
+import { firstInCi } from '../../long.ts'
 import { expectSuccess, startDemo } from './run-demo.ts'
 
 test('passes its checks, and marks its figures', async () => {
@@ -25,7 +26,7 @@ test.for(['--provider', '--datapath=tun'])('passes its checks with %s', { tags: 
   expect(text.includes('back through h1')).toBe(flag === '--provider')
 })
 
-test.each<[string, (child: ChildProcess) => unknown]>([
+firstInCi().each<[string, (child: ChildProcess) => unknown]>([
   ['Ctrl-C', (child) => child.kill('SIGINT')],
   ['a closed pipe', (child) => child.stdout!.destroy()],
 ])('%s ends the simulation', async (_, interrupt) => {

@@ -105,7 +105,7 @@ it('reports every fault, and none after they are fixed', () => {
   expect(repaired.exitCode).toBe(0)
 })
 
-it('reports whether the host supports encryption, and why not', async () => {
+it('reports whether the host supports encryption, and why not', { tags: 'long' }, async () => {
   const stateDirectory = join(host.runtimeDirectory, 'state')
   const key = join(stateDirectory, 'wireguard.key')
   const device = `d${process.pid}`
@@ -167,7 +167,7 @@ it('detects outside changes while the daemon is steering traffic', async () => {
   await program.must({ do: 'undo' })
 })
 
-it('accepts what dpr init detects for a floating IP on a host with a private network', () => {
+it('accepts what dpr init detects for a floating IP on a host with a private network', { tags: 'long' }, () => {
   const own = createTestHost()
   try {
     const dir = own.runtimeDirectory
