@@ -129,7 +129,7 @@ it('the five commands of the quick start create a cluster that balances the conn
   ).catch(explain)
 })
 
-it('a stopped node returns at the next boot, and a removed node only by dpr join', async () => {
+it('a stopped node returns at the next boot, and a removed node only by dpr join', { tags: 'long' }, async () => {
   const [host] = OTHERS
   // Starting the target again starts the same units as a boot.
   const afterBoot = () => typed(host, 'systemctl start multi-user.target; systemctl is-active dpr || true')
@@ -151,7 +151,7 @@ it('a stopped node returns at the next boot, and a removed node only by dpr join
   expect(await typed(host, 'systemctl is-enabled dpr')).toBe('enabled\n')
 })
 
-it('dpr join reports why the unit does not start', async () => {
+it('dpr join reports why the unit does not start', { tags: 'long' }, async () => {
   const [host] = OTHERS
   await typed(host, 'dpr node stop; echo invalid >/var/lib/dpr/identity.key')
   const printed = await typed(host, 'dpr join --token-file token --timeout 5min || echo "exit code $?"')
