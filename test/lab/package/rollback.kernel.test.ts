@@ -21,21 +21,24 @@ let packages: string
 beforeAll(async () => {
   packages = mkdtempSync(join(tmpdir(), 'dpr-rollback-'))
   await packVersions(packages, [TODAY])
-  olderPackage(packages, 'e8f4c2e5')
+  for (const commit of ['158457e6', 'e8f4c2e5']) olderPackage(packages, commit)
 })
 afterAll(() => rmSync(packages, { recursive: true, force: true }))
 
 /** Edits that a configuration from `dpr init` needs: the manual's words, and the sed command that follows them. */
-const FOR_0_2_0 = {
-  '`load.countConnections`': '/countConnections:/d',
+const FOR_0_3_0 = {
   '`load.push`': '/^  push:/d',
   '`datapath.maglevTables`': '/^  maglevTables:/d',
-  '`keepStickyClients`': '/^keepStickyClients:/d',
   '`probeAddresses`': '/^probeAddresses:/d',
   '`localClients`': '/^localClients:/d',
   '`learn`': 's/, learn: true//',
   '`reuse`': 's/, reuse: true//',
   '`operatorKeys`': '/^operatorKeys:/d',
+}
+const FOR_0_2_0 = {
+  ...FOR_0_3_0,
+  '`load.countConnections`': '/countConnections:/d',
+  '`keepStickyClients`': '/^keepStickyClients:/d',
   '`check.halfOpen`': 's/, halfOpen: true//',
 }
 const FOR_501E46E = {
@@ -47,6 +50,14 @@ const FOR_501E46E = {
 }
 
 it.each([
+  {
+    what: '0.3.0 in node-IP mode',
+    edits: FOR_0_3_0,
+    init: `dpr init --node-address ${NODE_IP} --services tcp/80,tcp/25`,
+    address: NODE_IP,
+    steps: `dpr node stop\n${TO_PACKAGE.replace('./dpr_OLDER_amd64.deb', '/mnt/158457e6.deb')}`,
+    version: /\.158457e/u,
+  },
   {
     what: '0.2.0 in node-IP mode',
     edits: FOR_0_2_0,
