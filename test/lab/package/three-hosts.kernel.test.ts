@@ -22,11 +22,12 @@ const READY = /is in the cluster with (?=.*tcp\/80)(?=.*tcp\/443)/u
 const [FIRST, ...OTHERS] = [7, 8, 9] as const
 const HOSTS = [FIRST, ...OTHERS]
 const README = readFileSync(join(import.meta.dirname, '../../../README.md'), 'utf8')
+const INSTALL = /apt install \S+/u.exec(README)![0]
 const SECTION = /^## Quick start\n([^]*?)^## /mu.exec(README)![1]!
 /** The section's indented code blocks, one script each. */
-const [INSTALL, ON_FIRST, ON_OTHERS] = SECTION.split(/\n{2,}/u)
+const [ON_FIRST, ON_OTHERS] = SECTION.split(/\n{2,}/u)
   .filter((part) => part.startsWith('    '))
-  .map((part) => part.replaceAll(/^ {4}/gmu, '')) as [string, string, string]
+  .map((part) => part.replaceAll(/^ {4}/gmu, '')) as [string, string]
 const PLAYBOOK = readFileSync(join(import.meta.dirname, '../../../examples/ansible/site.yaml'), 'utf8')
 /** The command with which the Ansible example waits for a settled cluster. */
 const WAIT = /dpr status --wait.*/u.exec(PLAYBOOK)![0].replace('{{ groups.dpr | length }}', String(HOSTS.length))
