@@ -1,16 +1,18 @@
 /**
  * Fuzzes every parser of untrusted bytes or text with thousands of malformed inputs. A parser may throw only its
  * documented exception, and accepted values must be valid. Gossip messages and RPCs have additional fuzz tests
- * (gossip/members/fuzz.test.ts, gossip/links/rpc.test.ts), as do packets (datapath/rules/fuzz.test.ts). The seed is
- * fixed. To use another seed or more inputs:
+ * (gossip/members/fuzz.test.ts, gossip/links/rpc.test.ts), as do packets (datapath/rules/fuzz.test.ts). Files are in
+ * stored-files.test.ts. The seed is fixed. To use another seed or more inputs:
  *
  *     FUZZ_SEED=7 FUZZ_COUNT=1000000 npx vitest run --testTimeout 600000 test/parsers.test.ts
  */
+import { hash } from 'node:crypto'
 import { EventEmitter } from 'node:events'
 import { readdirSync, readFileSync } from 'node:fs'
 import { isIPv4 } from 'node:net'
 import { join } from 'node:path'
 import type { Socket } from 'node:dgram'
+import { deflateRawSync } from 'node:zlib'
 import makeMdns from 'multicast-dns'
 import { describe, expect, test } from 'vitest'
 import { ObjectSplitter, parseContainer, parseEvent, parseListed } from '../node/host/containers/messages.ts'
@@ -70,39 +72,19 @@ import { dnsVerdict } from '../node/host/checks/dns-check.ts'
 import { addressesIn, queryFor, readReply, sign } from '../node/host/dns/dns-messages.ts'
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/host/dns/replies.ts'
 import { hostJson } from '../node/interfaces/cluster-query/responder.ts'
-import { readRotationResponse, TOPIC_ROTATION } from '../node/features/configuration/rotation/messages.ts'
+import { readRotationResponse, readStep, TOPIC_ROTATION } from '../node/features/configuration/rotation/messages.ts'
 import * as evidence from '../node/features/health/evidence/messages.ts'
 import * as configuration from '../node/interfaces/configuration/messages.ts'
 import { readNodeReport } from '../node/interfaces/convergence/messages.ts'
 import * as clusterQuery from '../node/interfaces/cluster-query/messages.ts'
 import { status } from './node/interfaces/api/control-fixtures.ts'
-
-const SEED = Number(process.env['FUZZ_SEED'] ?? 20_261)
-const COUNT = Number(process.env['FUZZ_COUNT'] ?? 5_000)
-
-type Random = () => number
-const below = (random: Random, end: number): number => Math.floor(random() * end)
-const pick = <T>(random: Random, list: readonly T[]): T => list[below(random, list.length)]!
-
-/** Numbers at the edges of what one, two and four bytes can say. */
-const EDGES = ['00', '01', '7f', '80', 'ff', '0000', '00ff', 'ffff', 'c00c', '00000000', '7fffffff', 'ffffffff']
-const BYTES = EDGES.map((hex) => Buffer.from(hex, 'hex'))
-
-/** Copy of a message in which one thing is wrong, now and then some more. */
-function damaged(original: Uint8Array, random: Random): Uint8Array {
-  let bytes = Buffer.from(original)
-  do {
-    const at = below(random, bytes.length + 1)
-    const way = below(random, 6)
-    if (way === 0 && at < bytes.length) bytes[at]! ^= 1 << below(random, 8)
-    else if (way === 1) bytes = bytes.subarray(0, at)
-    else if (way === 2) bytes = Buffer.concat([bytes.subarray(0, at), bytes.subarray(at + 1 + below(random, 8))])
-    else if (way === 3)
-      bytes = Buffer.concat([bytes, Uint8Array.from({ length: below(random, 40) }, () => below(random, 256))])
-    else pick(random, BYTES).copy(bytes, at)
-  } while (random() < 0.4)
-  return bytes
-}
+import { decodeToken } from '../cli/join/token.ts'
+import { addressProbeReply } from '../datapath/packet/address-probe.ts'
+import { ADDRESS_PROBE_SEQUENCE, ARRIVAL_FIRST_PORT } from '../datapath/packet/probes-layout.generated.ts'
+import { below, pick } from '../lab/harness/mutations.ts'
+import { describeDocument, parseHeader, parseSignedDocument } from '../node/features/configuration/document.ts'
+import { COUNT, damaged, fromJson, fuzz, json, SEED, succeedsOr, textOf, type Parser } from './fuzzing.ts'
+import { signerOf } from './gossip/members/fixtures.ts'
 
 const SELF = parseIpv4('10.1.0.1')
 const PEER = parseIpv4('10.1.0.2')
@@ -111,13 +93,10 @@ const CLIENT = parseIpv4('10.9.0.9')
 const KEY = sipKey(new Uint8Array(16).fill(7))
 const FLOW = { client: CLIENT, clientPort: 40_000, servicePort: 80, state: 1 }
 const POLICY: PolicyValue = { name: 'ring', tolerance: 0.05, z: 2, minLoad: 0.1, slowStartMs: 10_000 }
-
-interface Parser {
-  /** Messages for which the parser is made. */
-  valid: readonly Uint8Array[]
-  /** Whether the parser took the bytes; expects of the result what must hold. */
-  parse: (bytes: Uint8Array) => boolean
-}
+const DOCUMENT = documentOf([{ protocol: 'tcp', port: 80 }], documentOf([]), { previous: [] })
+const SIGNED = DOCUMENT.signed.header
+const HEX = 'a'.repeat(64)
+const { id: ID } = await signerOf(0)
 
 function mdns(): Parser {
   const tag = '0123456789abcdef'
@@ -155,8 +134,14 @@ function answerAbout(subject: clusterQuery.Subject): string {
 }
 
 const NO_SERIES = { local: [1], redirected: [null], received: [0], packets: [2.5], dropped: [] }
+const VERDICTS = { digest: 1, verdicts: [{ state: 'failing', why: 'x' }], indices: '0-' }
+const CONDITION = { code: 'a', severity: 'warning', about: 'node', subject: 'h1', text: 'x', remedy: 'y', forMs: 1 }
 const TOLD: { readonly [About in clusterQuery.Subject]: unknown } = {
-  host: hostJson(status(), [], { packets: 1, lastEvent: 2 }),
+  host: {
+    ...hostJson(status(), [], { packets: 1, lastEvent: 2 }),
+    conditions: [{ ...CONDITION, reason: 'z', related: { node: ['h2'], address: ['10.1.0.101'], service: ['web'] } }],
+    evidence: { addresses: VERDICTS, services: VERDICTS },
+  },
   events: [{ seq: 1, at: 2, ageMs: 3, type: 'started', member: null, address: '10.1.0.101', epoch: 4, why: '"so"' }],
   flows: {
     flows: [
@@ -475,7 +460,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   ]),
   'a document report': {
     valid: [
-      Buffer.from(JSON.stringify({ header: null, operatorKeys: [], pending: 'x', needsApply: false, passing: 'a,b' })),
+      json({ header: SIGNED, operatorKeys: [SIGNED.signer], pending: 'x', needsApply: false, passing: 'a,b' }),
     ],
     parse: (bytes) => configuration.readDocumentReport(bytes) !== undefined,
   },
@@ -484,7 +469,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     parse: (bytes) => configuration.TOPIC_CONFIG_VALIDATE.read(bytes) !== undefined,
   },
   'a validation result': {
-    valid: [Buffer.from('{"problems":[{"message":"a","remedy":"b"}],"fileHash":"c","fileDifferences":["d"]}')],
+    valid: [json({ problems: [{ message: 'a', remedy: 'b' }], fileHash: 'c', isFileEdited: true, fileDifferences: ['d'] })],
     parse: (bytes) => configuration.readValidation(bytes) !== undefined,
   },
   'a convergence report': {
@@ -631,12 +616,59 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     },
   },
   'a key rotation request': {
-    valid: [Buffer.from(JSON.stringify({ secret: 'a'.repeat(64) }))],
+    valid: [json({ step: SIGNED, secret: HEX })],
     parse: (bytes) => TOPIC_ROTATION.read(bytes) !== undefined,
   },
   'a key rotation response': {
-    valid: [Buffer.from(JSON.stringify({ key: 'a'.repeat(64), nonce: 'n', operatorKeys: [], problem: 'disk full' }))],
+    valid: [json({ key: HEX, nonce: 'n', operatorKeys: [SIGNED.signer], pending: SIGNED, problem: 'x', secret: HEX })],
     parse: (bytes) => readRotationResponse(bytes) !== undefined,
+  },
+  'a key rotation step': {
+    valid: [json({ action: 'use', oldKey: HEX, newKey: HEX, nodes: [ID], from: ID, to: ID, nonce: 'n' })],
+    parse: (bytes) => readStep(textOf(bytes)) !== undefined,
+  },
+  'the signed text of a document header': {
+    valid: [Buffer.from(SIGNED.text)],
+    parse: (bytes) => {
+      const header = parseHeader({ ...SIGNED, text: textOf(bytes) })
+      if (header !== undefined) expect(describeDocument(header)).not.toMatch(/\p{Cc}/u)
+      return header !== undefined
+    },
+  },
+  'a document body with a correct hash': {
+    valid: [Buffer.from(DOCUMENT.signed.body)],
+    parse: (bytes) => {
+      const body = textOf(bytes)
+      const text = JSON.stringify({ ...DOCUMENT, bodyBytes: Buffer.byteLength(body), bodySha256: hash('sha256', body) })
+      return parseSignedDocument({ header: { ...SIGNED, text }, body }) !== undefined
+    },
+  },
+  'a list of services': {
+    valid: [
+      { name: 'web', protocol: 'TCP', port: '443', allow: ['::/0'], check: { type: 'web', learn: true, reuse: true } },
+      { protocol: 'udp', port: 53, targetPort: 53, nodes: ['role=dns'], check: { type: 'dns' } },
+      { protocol: 'tcp', port: 5_432, containers: ['app=db'], check: { use: 'primary' } },
+    ].map((service) => json([service])),
+    parse: (bytes) => {
+      const entries = fromJson(bytes)
+      return Array.isArray(entries) && readEntries(entries).findings.length === 0
+    },
+  },
+  'a join token with a correct checksum': {
+    valid: [json({ from: 'h1', key: HEX, seeds: ['h1'], settings: { operatorKeys: [SIGNED.signer] }, omitted: ['a'] })],
+    parse: (bytes) => {
+      const payload = deflateRawSync(bytes).toString('base64url')
+      return succeedsOr('E_TOKEN_INVALID', () => decodeToken(`dpr1.${payload}.${hash('sha256', payload).slice(0, 8)}`))
+    },
+  },
+  'a reply to an address probe': {
+    valid: ['SA', 'RA'].map((flags) =>
+      tcpPacket({ flags, destinationPort: ARRIVAL_FIRST_PORT, acknowledgement: ADDRESS_PROBE_SEQUENCE + 1 }),
+    ),
+    parse: (bytes) => {
+      const view = new IpView()
+      return view.parse(bytes, 0, bytes.length) === 0 && addressProbeReply(view) !== undefined
+    },
   },
   ...answersAboutAHost(),
   'a cluster-wide policy': {
@@ -676,22 +708,23 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_HANDSHAKE: ['a request about a failed handshake'],
   TOPIC_BANS_PUSH: ['a page of bans'],
   TOPIC_BANS_PULL: ['a request for bans', 'a page of bans'],
-  TOPIC_DOCUMENT_HEADER: ['a document header'],
-  TOPIC_DOCUMENT_PAGE: ['a request for a document page'],
+  TOPIC_DOCUMENT_HEADER: ['a document header', 'the signed text of a document header'],
+  TOPIC_DOCUMENT_PAGE: ['a request for a document page', 'a document body with a correct hash', 'a list of services'],
   TOPIC_DEPLOY: ['a deploy request', 'a deploy response'],
   TOPIC_RESPONSES: ['a request about web responses', 'a report of web responses'],
   TOPIC_HELD: ['a request for sticky clients', 'a list of sticky clients'],
   TOPIC_PORTS: ['a port report'],
   TOPIC_PATH_TEST: ['a path test request', 'a list of sent test probes', 'a list of arrived test probes'],
   TOPIC_CONFIG_REPORT: ['a document report'],
-  TOPIC_CONFIG_VALIDATE: ['a page of services to validate', 'a validation result'],
+  TOPIC_CONFIG_VALIDATE: ['a page of services to validate', 'a list of services', 'a validation result'],
   TOPIC_CONVERGENCE: ['a convergence report'],
   TRAFFIC_QUERY: ['a traffic query', 'a traffic report'],
   SERVER_QUERY: ['a server query', 'a server finding'],
   SERVICE_KEYS_QUERY: ['a request for service keys', 'a list of service keys'],
   PROBE_QUERY: ['a list of probe results'],
+  // The response is not parsed, only compared with its advertised hash.
   TOPIC_HASH_KEY: [],
-  TOPIC_ROTATION: ['a key rotation request', 'a key rotation response'],
+  TOPIC_ROTATION: ['a key rotation request', 'a key rotation step', 'a key rotation response'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],
 }
@@ -711,21 +744,7 @@ test('every RPC topic has a fuzzed parser', () => {
 })
 
 describe('untrusted bytes', () => {
-  test.each(Object.entries(PARSERS))('%s', (name, { valid, parse }) => {
-    const random = mulberry32(SEED)
-    expect(valid.length).toBeGreaterThan(0)
-    for (const bytes of valid) expect(parse(bytes), `${name}, as it should be`).toBe(true)
-    let refused = 0
-    for (let i = 0; i < COUNT; i++) {
-      const bytes = damaged(pick(random, valid), random)
-      try {
-        if (!parse(bytes)) refused++
-      } catch (error) {
-        throw new Error(`FUZZ_SEED=${SEED}, number ${i}: ${Buffer.from(bytes).toString('hex')}`, { cause: error })
-      }
-    }
-    expect(refused, 'refused').toBeGreaterThan(COUNT / 20)
-  })
+  test.each(Object.entries(PARSERS))('%s', (_, parser) => fuzz(parser))
 })
 
 /** Words of right questions, and some that are in nobody's interest. */

@@ -17,6 +17,7 @@ import {
   udpPacket,
   useFamily,
 } from '../../../lab/harness/packets.ts'
+import { PROBE_SEGMENTS } from '../rules/probe-segments.ts'
 
 /** This host's own address, and the inner ones that stand for it and for that of host c. */
 export const OWN = '10.1.0.1'
@@ -166,6 +167,8 @@ export class RandomPackets {
           : udpPacket({ ...quoted, sourcePort: 53 })
         return icmpError(ends, this.one([3, 3, 11, 12, 8]), this.below(6), packet.subarray(0, 60 - this.below(40)))
       }
+      case 5:
+        return this.#tcp({ ...fields, ...this.one(PROBE_SEGMENTS) })
       default:
         return this.#tcp(fields)
     }

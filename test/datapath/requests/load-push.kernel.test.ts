@@ -19,6 +19,7 @@ import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import { sipHashBytes, sipHashHigh, sipKey } from '../../../system/siphash.ts'
+import { fuzz } from '../../fuzzing.ts'
 import { eventually } from '../../patience.ts'
 import { enter } from '../../stock-kernels/guest/traffic.ts'
 
@@ -179,6 +180,19 @@ describe('load push', { tags: ['long'] }, () => {
     }
     expect(stored()).toBeUndefined()
   })
+
+  it('stores only valid counts from damaged pushes with a correct tag', () =>
+    fuzz({
+      valid: [message().subarray(4, 20)],
+      parse: (bytes) => {
+        const [service = 0, live = 0, open = 0, opened = 0] = new Uint32Array(Uint8Array.from(Buffer.concat([bytes], 16)).buffer)
+        const before = stored()
+        const isAccepted = push({ service, live, open, opened })
+        if (isAccepted) expect(Math.max(live, open)).toBeLessThanOrEqual(at.PUSH_COUNT_MAX)
+        expect(stored()).toEqual(isAccepted && service === SERVICE ? { live, open, underWay: 0 } : before)
+        return isAccepted
+      },
+    }))
 
   it('keeps the latest counts despite replays, reordering and other services', () => {
     const sequence = [{ sent: 5n }, { sent: 5n }, { sent: 4n, open: 0 }, { sent: 6n, open: 0, service: SERVICE + 1 }]

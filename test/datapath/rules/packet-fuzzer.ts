@@ -27,6 +27,7 @@ import { slowParse, slowSum, slowTransportValid, type SlowPacket } from '../pack
 import { FORWARDS_MAX, consumeHop } from '../../../datapath/rules/loop-guard.ts'
 import * as flow from '../../../datapath/rules/flow-table.ts'
 import * as segment from '../../../datapath/packet/segment.ts'
+import { PROBE_SEGMENTS } from './probe-segments.ts'
 
 const SELF_ADDRESS = '10.1.0.1'
 /** Inner addresses of this host, and of member 2. */
@@ -259,7 +260,8 @@ export class PacketFuzzer {
       this.#one([0, 0, 10, this.#below(100), this.#chance(0.02) ? 1_000 + this.#below(20_000) : 0]),
     )
     const destinationPort = this.#one([80, 80, 80, 443])
-    return tcpPacket({ ...this.#fields(), flags, sequence, tcpOptions, payload, destinationPort })
+    const probe = this.#chance(0.05) && this.#one(PROBE_SEGMENTS)
+    return tcpPacket({ ...this.#fields(), flags, sequence, tcpOptions, payload, destinationPort, ...probe })
   }
 
   /** Packet with changed fields, lengths and single bits; the checksums follow, or not. */
@@ -322,10 +324,11 @@ export class PacketFuzzer {
     must(counted === (verdict === core.VERDICT_WAIT ? 0 : 1), `${counted} verdicts were counted`)
     this.#note(verdict)
     const isRefused = verdict === core.VERDICT_RESET && this.#core.packet.isRefused
-    const index =
+    const usual =
       verdict === core.VERDICT_DROP || isRefused
         ? this.#core.packet.dropReason
         : VERDICTS.find(([code]) => code === verdict)?.[1]
+    const index = this.#core.packet.isAddressProbe ? COUNTER.probesReceived : usual
     if (index !== undefined) {
       const count = (this.#counts.get(index) ?? 0) + 1
       this.#counts.set(index, count)

@@ -1,5 +1,6 @@
 import { expect, it, vi } from 'vitest'
 import { udpPacket } from '../../../../../lab/harness/packets.ts'
+import { COUNT, fuzz } from '../../../../fuzzing.ts'
 import { flowOf, pageOf, SyncBench, VIP } from './sync-bench.ts'
 
 it.each([
@@ -50,4 +51,38 @@ it("restores a node IP's redirected session once its dead backend node answers a
   next.view.hasPathReply = () => true
   await next.pass()
   expect(await next.flows()).toEqual(['1 b confirmed'])
+})
+
+it('a daemon starts and runs with any damaged file', { tags: 'long' }, async () => {
+  let text = ''
+  const files = {
+    read: () => Buffer.from(text),
+    replace: async (_path: string, data: string) => void (text = data),
+    remove: () => undefined,
+  }
+  const start = () => SyncBench.start({ sessionFile: { files, directory: '/run/dpr', bootId: 'first' } })
+  const a = await start()
+  Object.assign(a.view, { entryNodes: new Map([[VIP, '']]), isOwn: () => true })
+  a.asks.prepare('id-b', 'pull', () => pageOf([{ ...flowOf(1, 'confirmed'), ages: { firstMs: 5_000, lastMs: 0 } }]))
+  a.handoff.begin(VIP, 1)
+  await a.pass(100)
+  const packet = udpPacket({ source: '10.9.0.9', sourcePort: 2, destination: VIP, destinationPort: 80 })
+  for (const ageMs of [2_500, 0]) a.datapath.core.decide(packet, 0, packet.length, true, true, a.now() - ageMs)
+  a.emit('sessions', a.datapath.core.sessions.drain()!, a.now())
+  await a.pass()
+  const parse = async (bytes: Uint8Array): Promise<boolean> => {
+    text = Buffer.from(bytes).toString('base64')
+    vi.useRealTimers()
+    const next = await start()
+    next.set('b', 'dead')
+    next.view.hasPathReply = () => true
+    await next.pass()
+    const flows = await next.flows()
+    await next.handoff.close()
+    await next.datapath.close()
+    expect(flows.join()).not.toContain('undefined')
+    return flows.length === 2
+  }
+  // Each input starts a flow sync, which takes milliseconds.
+  await fuzz({ valid: [Buffer.from(text, 'base64')], parse }, COUNT / 50)
 })

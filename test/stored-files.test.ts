@@ -1,0 +1,183 @@
+/** Fuzzes the readers of stored files. A damaged file is ignored or refused with its error code, or its content is usable. */
+import { readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, expect, test } from 'vitest'
+import { ensureOperatorKey } from '../cli/operator-key.ts'
+import { openJournal } from '../datapath/host/journal.ts'
+import type { Config } from '../node/base/config/keys.ts'
+import { createLogger } from '../node/base/log.ts'
+import { Warnings } from '../node/base/warnings.ts'
+import { ClientResets } from '../node/daemon/graceful-stop.ts'
+import { readAccessPlan } from '../node/features/access/access-file.ts'
+import { loadDocument } from '../node/features/configuration/document-file.ts'
+import { describeDocument } from '../node/features/configuration/document.ts'
+import { readSignedStep } from '../node/features/configuration/rotation/messages.ts'
+import { readLists } from '../node/features/flows/resets/list-file.ts'
+import { packConnections, unpackConnections } from '../node/features/flows/resets/list-messages.ts'
+import { BaselineFile } from '../node/features/health/responses/baseline-file.ts'
+import { hasChanged } from '../node/features/health/responses/baseline.ts'
+import { readHashKeyFile, readRotationFile } from '../node/features/members/key-state.ts'
+import { initialState } from '../node/features/ownership/floating-ips/saved-state.ts'
+import { advertisedOf, readVerdicts } from '../node/features/ownership/roles/verdict-file.ts'
+import { storedVips } from '../node/features/ownership/vips/kept-vips.ts'
+import type { Files } from '../node/host/files.ts'
+import { accessScript } from '../node/host/linux/access-rules.ts'
+import { ipBytes } from '../system/ip/ip-text.ts'
+import { COUNT, fuzz, json, succeedsOr } from './fuzzing.ts'
+import { temporaryDirectory } from './temporary.ts'
+import { documentOf, OPERATOR } from './world/documents.ts'
+
+const directory = temporaryDirectory('stored-files')
+const bootId = 'boot'
+const log = createLogger({ level: 'error', format: 'json' })
+const PLACE = { stateDirectory: directory, runtimeDirectory: directory, log, warnings: new Warnings() }
+const VIP = '10.1.0.101'
+const VIPS = [VIP, '2001:db8::101']
+const DOCUMENT = documentOf([{ protocol: 'tcp', port: 80 }])
+const PACKED = Buffer.from(packConnections([{ client: 1, published: 2, ports: 80 }])).toString('base64')
+const RESPONSE = { status: 200, defects: ['untrusted'] }
+const ACCEPTED = [{ response: RESPONSE, atMs: 1 }]
+const BASELINE = { normal: RESPONSE, sinceMs: 1, replaced: RESPONSE, isBorrowed: true, accepted: ACCEPTED }
+const HASHES = ['a'.repeat(64)]
+
+/** `use` reads the file, uses its content as the daemon does, and returns whether there was any. */
+const FILES: Record<string, { content: unknown; use: (files: Files) => boolean | Promise<boolean> }> = {
+  'access.json': {
+    content: {
+      interfaces: ['eth0'],
+      vips: VIPS,
+      nodeIps: ['10.1.0.1'],
+      anchors: [{ vip: VIP, anchor: '10.2.0.1', isNodeIp: true }],
+      elsewhere: [VIP],
+      members: ['10.1.0.2'],
+      lists: [{ allow: ['10.0.0.0/8'], deny: ['2001:db8::/32'] }],
+      services: [{ protocol: 'udp', ports: [{ first: 53, last: 54 }], vips: VIPS, list: 0 }],
+    },
+    use: (files) => {
+      const plan = readAccessPlan(files, directory)
+      if (plan === undefined) return false
+      const script = accessScript(plan, true)
+      expect(script).not.toMatch(/undefined|[^\n -~]/u)
+      expect(script.split('{')).toHaveLength(script.split('}').length)
+      return true
+    },
+  },
+  'connections.json': {
+    content: { own: PACKED, peers: [{ id: 'a', bootId, list: 1, packed: PACKED, previous: PACKED }] },
+    use: (files) => {
+      const lists = readLists(files, directory)
+      if (lists === undefined) return false
+      for (const bytes of [lists.own, ...lists.peers.flatMap(({ packed, previous }) => [packed, previous])])
+        for (const { ports } of unpackConnections(bytes, () => new Uint8Array(16))) expect(ports).toBe(ports >>> 0)
+      return true
+    },
+  },
+  'document.json': {
+    content: {
+      version: 1,
+      document: DOCUMENT.signed,
+      highest: { [DOCUMENT.signer]: 1 },
+      lost: { version: 1, by: 'h2', signedAtMs: 1, isReset: false, noticedAtMs: 2 },
+    },
+    use: (files) => {
+      const { stored } = loadDocument(files, directory)
+      if (stored) expect(stored.document.services).toEqual(DOCUMENT.services)
+      if (stored?.lost) expect(describeDocument(stored.lost)).not.toMatch(/\p{Cc}/u)
+      return stored !== undefined
+    },
+  },
+  'floating-ips.json': {
+    content: {
+      version: 1,
+      bootId,
+      provider: 'hook',
+      spentReads: { requests: 1, atMs: 2 },
+      record: { server: '7', addresses: [{ address: VIP, epoch: 1, isReady: true, isAssigned: true, isCutOff: true }] },
+      takeovers: { [VIP]: { takenFrom: ['a'], hasSeenOwner: true } },
+    },
+    use: (files) => {
+      const floatingIps = { provider: 'hook', addresses: [VIP] } as Config['floatingIps']
+      const { record, spentReads } = initialState(files, { ...PLACE, floatingIps }, bootId)!
+      expect(record.addresses).toMatchObject([{ address: VIP, isAssigned: false }])
+      return spentReads !== undefined
+    },
+  },
+  'hash-key.json': {
+    content: { key: 'a'.repeat(32), origin: 'b'.repeat(8), clusterKeys: ['c'.repeat(8)] },
+    use: (files) => {
+      const { key } = readHashKeyFile(files, directory)
+      expect([0, 16]).toContain(Buffer.from(key, 'hex').length)
+      return key !== ''
+    },
+  },
+  'key-rotation.json': {
+    content: { step: JSON.stringify(DOCUMENT.signed.header), during: HASHES, secrets: HASHES, retired: HASHES },
+    use: (files) => {
+      const { step, secrets } = readRotationFile(files, directory)
+      for (const secret of secrets) expect(Buffer.from(secret, 'hex')).toHaveLength(32)
+      return readSignedStep(step) !== undefined
+    },
+  },
+  'responses.json': {
+    content: { version: 1, services: [['web', 7, [[VIP, BASELINE]]]] },
+    use: (files) => {
+      const baseline = new BaselineFile({ ...PLACE, files }, () => true).get({ service: 'web', page: 7, place: VIP })
+      return baseline !== undefined && hasChanged(baseline, { status: 404, defects: [] }, 2)
+    },
+  },
+  'served.json': {
+    // The reader also takes `bootId` and `addresses` from host.json, which here has the same content.
+    content: { ports: [80], shared: VIPS, anycast: VIPS, local: VIPS, drainMs: 5, bootId, addresses: VIPS },
+    use: async (files) => {
+      const end = () => expect.unreachable()
+      const localClients = { list: async () => [], end }
+      const resets = new ClientResets({ ...PLACE, files, bootId, end, localClients, isHostEnding: async () => true })
+      await resets.localClients()
+      return (await resets.ending()) !== undefined
+    },
+  },
+  'verdicts.json': {
+    content: {
+      version: 1,
+      bootId,
+      verdicts: [{ service: 'db', ipv4: 'healthy', ipv6: 'refused', term: 1, isStandby: true }],
+    },
+    use: (files) => advertisedOf(readVerdicts(files, directory, bootId)).terms.size > 0,
+  },
+  'vips.json': {
+    content: { version: 1, value: VIPS },
+    use: (files) => {
+      const { value } = storedVips({ ...PLACE, files })
+      for (const vip of value ?? []) expect([4, 16]).toContain(ipBytes(vip).length)
+      return value !== undefined
+    },
+  },
+}
+
+/** Fuzzes a reader that opens the file itself. That is slower, so it gets fewer inputs. */
+function fuzzOnDisk(name: string, valid: Uint8Array, code: string, read: (path: string) => unknown): Promise<void> {
+  const path = join(directory, name)
+  const parse = (bytes: Uint8Array) => {
+    writeFileSync(path, bytes, { mode: 0o600 })
+    return succeedsOr(code, () => read(path))
+  }
+  return fuzz({ valid: [valid], parse }, COUNT / 10)
+}
+
+describe('a damaged file', { tags: 'long' }, () => {
+  test.each(Object.entries(FILES))('%s', (_, { content, use }) =>
+    fuzz({ valid: [json(content)], parse: (bytes) => use({ read: () => Buffer.from(bytes) } as unknown as Files) }),
+  )
+
+  test('operator.key', () => {
+    const pem = Buffer.from(OPERATOR.export({ type: 'pkcs8', format: 'pem' }))
+    return fuzzOnDisk('operator.key', pem, 'E_OPERATOR_KEY', ensureOperatorKey)
+  })
+
+  test('host.json', async () => {
+    const open = () => openJournal(directory, 'dpr0', () => undefined)
+    const entries = { addresses: VIPS, hasRoutedClients: true, loopback: { ownsQdisc: true, acceptLocal: 0 } }
+    await (await open()).record((draft) => void Object.assign(draft, entries))
+    await fuzzOnDisk('host.json', readFileSync(join(directory, 'host.json')), 'E_JOURNAL', open)
+  })
+})
