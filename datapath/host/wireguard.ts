@@ -21,6 +21,7 @@ import { WG_INGRESS_SETTINGS } from '../kernel/filters-layout.generated.ts'
 import { loadObject } from '../kernel/loader/libbpf.ts'
 import { interfacesWithoutQdisc } from './steering.ts'
 import { QUIET_IPV6, writeSysctl } from '../../system/linux/sysctl.ts'
+import { startInScope } from '../../system/linux/systemd-scope.ts'
 import { OUR_ALIAS } from './interfaces.ts'
 import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
 
@@ -151,6 +152,7 @@ async function makeDevice(commands: Commands, name: string): Promise<Found> {
 
 /** Starts wireguard-go, which daemonizes once its device exists. On failure it prints only a banner, not the reason. */
 async function startWireguardGo(commands: Commands, name: string): Promise<void> {
+  if (await startInScope(`dpr-${name}`, ['wireguard-go', name], commands.path)) return
   try {
     await commands.run('wireguard-go', [name])
   } catch (error) {
