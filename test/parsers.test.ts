@@ -459,9 +459,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     { address: '10.1.0.101', isAnswering: true, why: 'x', services: ['web'] },
   ]),
   'a document report': {
-    valid: [
-      json({ header: SIGNED, operatorKeys: [SIGNED.signer], pending: 'x', needsApply: false, passing: 'a,b' }),
-    ],
+    valid: [json({ header: SIGNED, operatorKeys: [SIGNED.signer], pending: 'x', needsApply: false, passing: 'a,b' })],
     parse: (bytes) => configuration.readDocumentReport(bytes) !== undefined,
   },
   'a page of services to validate': {
@@ -469,7 +467,9 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     parse: (bytes) => configuration.TOPIC_CONFIG_VALIDATE.read(bytes) !== undefined,
   },
   'a validation result': {
-    valid: [json({ problems: [{ message: 'a', remedy: 'b' }], fileHash: 'c', isFileEdited: true, fileDifferences: ['d'] })],
+    valid: [
+      json({ problems: [{ message: 'a', remedy: 'b' }], fileHash: 'c', isFileEdited: true, fileDifferences: ['d'] }),
+    ],
     parse: (bytes) => configuration.readValidation(bytes) !== undefined,
   },
   'a convergence report': {

@@ -185,7 +185,9 @@ describe('load push', { tags: ['long'] }, () => {
     fuzz({
       valid: [message().subarray(4, 20)],
       parse: (bytes) => {
-        const [service = 0, live = 0, open = 0, opened = 0] = new Uint32Array(Uint8Array.from(Buffer.concat([bytes], 16)).buffer)
+        const [service = 0, live = 0, open = 0, opened = 0] = new Uint32Array(
+          Uint8Array.from(Buffer.concat([bytes], 16)).buffer,
+        )
         const before = stored()
         const isAccepted = push({ service, live, open, opened })
         if (isAccepted) expect(Math.max(live, open)).toBeLessThanOrEqual(at.PUSH_COUNT_MAX)

@@ -45,5 +45,9 @@ it('tunnels work between two daemons, a hung wireguard-go is replaced, and a sto
 
   await h2.runAside(`systemctl kill --signal STOP 'dpr-*.scope'; systemctl restart dpr; wg show dprwg0`)
   await h2.runAside('dpr node stop --no-drain')
-  await eventually('the scopes', () => h2.runAside(SCOPES), (listed) => listed === '')
+  await eventually(
+    'the scopes',
+    () => h2.runAside(SCOPES),
+    (listed) => listed === '',
+  )
 })
