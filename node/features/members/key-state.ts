@@ -43,7 +43,8 @@ export function readHashKeyFile(files: Files, directory: string | undefined): Ke
 
 export function readRotationFile(files: Files, directory: string | undefined): KeyState['key-rotation.json'] {
   const { step, during, secrets, retired } = read(files, directory, 'key-rotation.json')
-  return { step: String(step), during: hex(during, 64), secrets: hex(secrets, 64), retired: hex(retired, 64) }
+  const text = typeof step === 'string' ? step : ''
+  return { step: text, during: hex(during, 64), secrets: hex(secrets, 64), retired: hex(retired, 64) }
 }
 
 /** @throws NodeError E_FILE_UNWRITABLE */

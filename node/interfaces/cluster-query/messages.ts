@@ -189,6 +189,8 @@ const name = z.string().max(128)
 const serviceName = z.string().max(160)
 /** Maximum number in a response, low enough that sums and rates stay finite. */
 const NUMBER_MAX = 2 ** 53
+/** The latest time that a `Date` can hold. */
+const DATE_MS_MAX = 8.64e15
 const count = z.number().min(0).max(NUMBER_MAX)
 /** An age of at most about 30 years, so that it always converts to a valid date. */
 const age = z.number().min(0).max(1e12)
@@ -305,7 +307,7 @@ const host = z.object({
 
 const event = z.object({
   seq: count,
-  at: z.number(),
+  at: z.number().min(0).max(DATE_MS_MAX),
   ageMs: age,
   type: name,
   member: text.nullable(),

@@ -5,6 +5,7 @@
  * The file also has the sessions that are redirected from the node IP, in case gossip with their backend node is blocked.
  * They are imported only once that node answers a path probe, because it may have died in the meantime.
  */
+import { hash } from 'node:crypto'
 import { join } from 'node:path'
 import { deserialize, serialize } from 'node:v8'
 import { SESSION_IDLE_MS } from '../../../../datapath/flows/limits.ts'
@@ -41,6 +42,21 @@ interface Stored {
   redirected?: Map<string, Session[]>
 }
 
+const CHECKSUM_BYTES = 32
+
+/** The packet thread trusts the pages, so they are preceded by their SHA-256. */
+function encode(stored: Stored): string {
+  const body = serialize(stored)
+  return Buffer.concat([hash('sha256', body, 'buffer'), body]).toString('base64')
+}
+
+function decode(text: string): Stored {
+  const bytes = Buffer.from(text, 'base64')
+  const body = bytes.subarray(CHECKSUM_BYTES)
+  if (!hash('sha256', body, 'buffer').equals(bytes.subarray(0, CHECKSUM_BYTES))) throw new Error(`${FILE} is damaged`)
+  return deserialize(body) as Stored
+}
+
 export function removeSessionFile(files: Pick<Files, 'remove'>, directory: string): void {
   files.remove(join(directory, FILE))
 }
@@ -68,7 +84,7 @@ export class SessionFile {
       const bytes = files.read(join(directory, FILE), BYTES_MAX)
       // A file that crashes the daemon must not be used twice.
       removeSessionFile(files, directory)
-      const stored = deserialize(Buffer.from(bytes.toString(), 'base64')) as Stored
+      const stored = decode(bytes.toString())
       if (stored.format !== FORMAT || stored.bootId !== bootId) return
       for (const flows of stored.pages) {
         flows.destination.fill(view().self.index)
@@ -157,6 +173,6 @@ export class SessionFile {
     }
     stored.redirected = await this.#listRedirected()
     if (count + stored.redirected.size > 0) this.#dueMs = Math.min(this.#dueMs, this.#savedMs + REFRESH_MS)
-    await files.replace(join(directory, FILE), serialize(stored).toString('base64'), 0o600)
+    await files.replace(join(directory, FILE), encode(stored), 0o600)
   }
 }
