@@ -25,6 +25,8 @@ it('tunnels work between two daemons, a hung wireguard-go is replaced, and a sto
   const [h1, h2] = hosts as [DebianHost, DebianHost]
   const printed = await h1.runAside('dpr init --services tcp/80; systemctl start dpr; dpr policy set ring; dpr token')
   await h2.runAside(`echo ${/^dpr1\..*$/mu.exec(printed)![0]} | dpr join --timeout 5min`)
+  // A slow restart must not count as a failure.
+  await h2.runAside(`echo 'exits: { restartLeaseMs: 300000 }' >>/etc/dpr/config.yaml; dpr node reload`)
   await h1.runAside('dpr status --wait --nodes 2 --timeout 5min')
   const addresses = lab.hosts.map(({ address }) => address)
   const held = new SteadyClient(lab, addresses, { counts: { echo: 32 }, intervalMs: 200, timeoutMs: TIMEOUT_MS }, 1)
@@ -42,9 +44,10 @@ it('tunnels work between two daemons, a hung wireguard-go is replaced, and a sto
   await expectMoving()
   await h2.runAside('systemctl start dpr')
   await expectMoving()
+  await held.end(TIMEOUT_MS)
 
   await h2.runAside(`systemctl kill --signal STOP 'dpr-*.scope'; systemctl restart dpr; wg show dprwg0`)
-  await h2.runAside('dpr node stop --no-drain')
+  await h2.runAside('dpr node stop')
   await eventually(
     'the scopes',
     () => h2.runAside(SCOPES),
