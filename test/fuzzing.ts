@@ -49,16 +49,16 @@ export function damaged(original: Uint8Array, random: Random): Uint8Array {
   return bytes
 }
 
-const ODD_VALUES: readonly unknown[] = [
+const ODD_VALUES: readonly (readonly unknown[])[] = [
   [null, true, false, 0, -1, 0.5, 256, 65_536, 2 ** 32, 2 ** 53, 1e308],
   ['', '1', '__proto__', 'constructor', '\u001B[2J\n', '"; }', '\uD800', '::', '10.0.0.0/33', 'x'.repeat(2_000)],
   [[], [[]], [null], {}, { toString: 0 }, { length: 2 ** 32 }],
-].flat()
+]
 
 /** Returns a copy with one field removed, repeated or replaced. Damaged bytes rarely get past the syntax check. */
 function reshaped(value: unknown, random: Random): unknown {
   const entries = typeof value === 'object' && value !== null ? Object.entries(value) : []
-  if (entries.length === 0 || random() < 0.15) return pick(random, ODD_VALUES)
+  if (entries.length === 0 || random() < 0.15) return pick(random, pick(random, ODD_VALUES))
   if (value instanceof Uint8Array) return damaged(value, random)
   const at = below(random, entries.length)
   const entry = entries[at]!

@@ -4,7 +4,6 @@ import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { ensureOperatorKey } from '../cli/operator-key.ts'
 import { openJournal } from '../datapath/host/journal.ts'
-import type { Config } from '../node/base/config/keys.ts'
 import { createLogger } from '../node/base/log.ts'
 import { Warnings } from '../node/base/warnings.ts'
 import { ClientResets } from '../node/daemon/graceful-stop.ts'
@@ -34,7 +33,7 @@ const PLACE = { stateDirectory: directory, runtimeDirectory: directory, log, war
 const VIP = '10.1.0.101'
 const VIPS = [VIP, '2001:db8::101']
 const DOCUMENT = documentOf([{ protocol: 'tcp', port: 80 }])
-const PACKED = Buffer.from(packConnections([{ client: 1, published: 2, ports: 80 }])).toString('base64')
+const PACKED = Buffer.from(packConnections([{ client: 1, vip: 2, ports: 80 }])).toString('base64')
 const RESPONSE = { status: 200, defects: ['untrusted'] }
 const ACCEPTED = [{ response: RESPONSE, atMs: 1 }]
 const BASELINE = { normal: RESPONSE, sinceMs: 1, replaced: RESPONSE, isBorrowed: true, accepted: ACCEPTED }
@@ -96,7 +95,7 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       takeovers: { [VIP]: { takenFrom: ['a'], hasSeenOwner: true } },
     },
     use: (files) => {
-      const floatingIps = { provider: 'hook', addresses: [VIP] } as Config['floatingIps']
+      const floatingIps = { provider: 'hook', addresses: [VIP], keyFile: '', moveTimeoutMs: 1 } as const
       const { record, spentReads } = initialState(files, { ...PLACE, floatingIps }, bootId)!
       expect(record.addresses).toMatchObject([{ address: VIP, isAssigned: false }])
       return spentReads !== undefined

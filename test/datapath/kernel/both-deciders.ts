@@ -7,7 +7,8 @@
  *
  * The programs verify only tunnel checksums and leave the rest to the receiver, so the core treats checksums as valid.
  */
-import { DROP, DROP_REASONS } from '../../../datapath/counters.ts'
+import { COUNTER, DROP, DROP_REASONS } from '../../../datapath/counters.ts'
+import { addressProbeReply } from '../../../datapath/packet/address-probe.ts'
 import {
   KNOWN,
   LAYOUT,
@@ -343,11 +344,18 @@ export class BothDeciders {
     }
     if (isLate) return
     const expected = this.#decided(this.#alone, packet, fromMember, isLeaving)
+    if (outcome.verdict === 'drop uncounted' && this.#isMartianReply()) return
     const difference = differenceBetween(outcome, expected) ?? this.#differenceOfFlows(keys)
     if (difference === undefined) return
     const how = `${fromMember ? ', from a member’s MAC' : ''}${isLeaving ? ', leaving' : ''}`
     const hex = Buffer.from(packet).toString('hex')
     throw new Error(`seed ${this.seed}, packet ${this.packets}${how}: program and core differ: ${difference}: ${hex}`)
+  }
+
+  /** Whether the last packet is a VIP's reply to an address probe. It is for no service, so it is never steered to the core. */
+  #isMartianReply(): boolean {
+    const { packet, routing } = this.#alone.core
+    return addressProbeReply(packet) !== undefined && routing.flowMissPolicyOf(packet.source) !== undefined
   }
 
   /** Keys of the flows that the packet may be of: a client's, or a reply to one. */
@@ -469,6 +477,7 @@ export class BothDeciders {
     if (packet.length < (isOfIpv6 ? IPV6_BYTES : IPV4_BYTES)) return undefined
     const name = isLeaving ? 'dpr_egress' : 'dpr_tc'
     const before = DROP_REASONS.map((reason) => behind.shared.values[DROP[reason]]!)
+    const probes = behind.shared.values[COUNTER.probesReceived]!
     const { verdict, frame } = runBpfProgram(behind.programs.fd(name)!, frameOf(packet, fromMember))
     behind.keepUp()
     const left = frame.subarray(ETHERNET_BYTES)
@@ -479,8 +488,10 @@ export class BothDeciders {
     if (verdict === TC_ACT_OK) return { verdict: 'local', packet: left }
     if (verdict === TC_ACT_REDIRECT) return { verdict: 'sent', packet: left, macs: frame.toString('hex', 0, 12) }
     if (verdict !== TC_ACT_SHOT) return { verdict: `verdict ${verdict}` }
+    // An address probe is counted as a probe, and under no drop reason.
+    if (behind.shared.values[COUNTER.probesReceived]! > probes) return { verdict: 'drop probe' }
     const reason = DROP_REASONS.find((one, i) => behind.shared.values[DROP[one]]! > before[i]!)
-    return { verdict: `drop ${reason}` }
+    return { verdict: `drop ${reason ?? 'uncounted'}` }
   }
 
   /** Outcome of the packet by a core, with the packet as the engine's thread would send it. */
@@ -494,6 +505,7 @@ export class BothDeciders {
     const left = () => buffer.subarray(view.offset, view.offset + view.totalBytes)
     switch (verdict) {
       case core.VERDICT_DROP:
+        if (view.isAddressProbe) return { verdict: 'drop probe' }
         return { verdict: `drop ${DROP_REASONS.find((reason) => DROP[reason] === view.dropReason)}` }
       case core.VERDICT_LOCAL:
         return { verdict: 'local', packet: left(), isSumWrong }

@@ -152,7 +152,7 @@ describe('without a daemon', () => {
       expect(isTunnel(packet), name).toBe(true)
       // The host's stack checks the inner header itself, so its checksum is made right for the core.
       const inner = packet.slice()
-      if (inner[OUTER_BYTES] === 0x45) setIpv4Checksum(inner, OUTER_BYTES, 20)
+      if (inner[OUTER_BYTES]! >> 4 === 4) setIpv4Checksum(inner, OUTER_BYTES, 4 * (inner[OUTER_BYTES]! & 15))
       expect(h.send(inner, { checksumKnown: true }), name).not.toMatch(REFUSED)
       const innerBytes = packet[9] === 4 ? u16(packet, OUTER_BYTES + 2) : 40 + u16(packet, OUTER_BYTES + 4)
       expect(innerBytes, name).toBeLessThanOrEqual(u16(packet, 2) - OUTER_BYTES)
