@@ -130,7 +130,7 @@ interface Peer {
   /** Time of the last change of `status` or the last probe reply, whichever is later. */
   activeMs: number
   /** Health of each path; undefined if the path does not exist. */
-  readonly ways: [PathHealth | undefined, PathHealth | undefined, PathHealth | undefined]
+  readonly paths: [PathHealth | undefined, PathHealth | undefined, PathHealth | undefined]
   readonly mtu: TunnelMtu
   /** Sequence number of the latest MTU probe. */
   sizeSequence: number
@@ -222,9 +222,9 @@ export class PathProber {
     // Probes that are sent together share one jitter value, so that they stay batched.
     const jitter = 1 + JITTER * (2 * this.#options.random() - 1)
     for (const peer of this.#peers.values()) {
-      const mac = peer.ways[BY_MAC]
+      const mac = peer.paths[BY_MAC]
       for (const pathType of PATH_TYPES) {
-        const health = peer.ways[pathType]
+        const health = peer.paths[pathType]
         if (health === undefined) continue
         health.giveUp(nowMs)
         // Probe the standby path as soon as the primary path is suspect.
@@ -266,7 +266,7 @@ export class PathProber {
     }
     if (read.nonce !== nonce) return this.#refuse()
     const pathType = pathTypeOf(read.flags)
-    const health = peer.ways[pathType]
+    const health = peer.paths[pathType]
     if ((read.flags & PROBE_SIZE) !== 0) {
       const age = peer.sizeSequence - read.sequence
       if (age < 0 || age >= ANSWERS_BURST) return this.#refuse()
@@ -299,7 +299,7 @@ export class PathProber {
       silent.acknowledged(peer.index)
       peer.hintedMs = nowMs
       this.#values[COUNTER.pathHints]!++
-      for (const health of peer.ways) health?.hurry(nowMs)
+      for (const health of peer.paths) health?.hurry(nowMs)
       this.#dueMs = nowMs
     }
     if (this.#isUsed && !wasUsed) this.#hastenAll(nowMs + INTERVAL_MS * this.#options.random())
@@ -320,8 +320,8 @@ export class PathProber {
 
   /** Sends an idle node's next probes with a reply. Idle nodes thus fall into step, and wake once per interval. */
   #joinPeer(nowMs: number): void {
-    for (const { ways } of this.#peers.values()) {
-      for (const health of ways) {
+    for (const { paths } of this.#peers.values()) {
+      for (const health of paths) {
         if (health?.isSuspect !== false || health.nextMs - nowMs > IDLE_INTERVAL_MS / 2) continue
         health.hasten(nowMs)
         this.#dueMs = nowMs
@@ -331,8 +331,8 @@ export class PathProber {
 
   /** Reschedules all paths except standby paths to be probed by `soonMs`. */
   #hastenAll(soonMs: number): void {
-    for (const { ways } of this.#peers.values()) {
-      for (const pathType of PATH_TYPES) if (!this.#isSpare(ways, pathType)) ways[pathType]?.hasten(soonMs)
+    for (const { paths } of this.#peers.values()) {
+      for (const pathType of PATH_TYPES) if (!this.#isSpare(paths, pathType)) paths[pathType]?.hasten(soonMs)
     }
     this.#dueMs = Math.min(this.#dueMs, soonMs)
   }
@@ -345,7 +345,7 @@ export class PathProber {
   tooBig(address: number, mtu: number, nowMs: number, port?: number): void {
     const peer = this.#byAddress.get(address)
     if (port !== undefined && port !== peer?.tunnelPort) return
-    if (peer?.ways[BY_IPIP] === undefined && peer?.ways[BY_NAT] === undefined) return
+    if (peer?.paths[BY_IPIP] === undefined && peer?.paths[BY_NAT] === undefined) return
     this.#values[COUNTER.pathTooBig]!++
     peer.mtu.tooBig(mtu, nowMs)
     this.#noteMtu(peer)
@@ -354,7 +354,7 @@ export class PathProber {
   /** Returns the packets for a peer's test probes, or none if one of the paths is not probed. */
   test(run: number, { address, probes }: TestTarget): readonly OutgoingProbe[] {
     const peer = this.#byAddress.get(address)
-    if (peer === undefined || probes.some(({ pathType }) => peer.ways[pathType] === undefined)) return NOTHING
+    if (peer === undefined || probes.some(({ pathType }) => peer.paths[pathType] === undefined)) return NOTHING
     return probes.map((test, position) => {
       const flags = FLAG_BY_PATH[test.pathType] | PROBE_SIZE | PROBE_TEST
       return { ...this.#probe(peer, test.pathType, flags, position, test.bytes, run), test }
@@ -380,7 +380,7 @@ export class PathProber {
       tunnelPort: undefined,
       status: undefined,
       activeMs: nowMs,
-      ways: [undefined, undefined, undefined],
+      paths: [undefined, undefined, undefined],
       mtu: new TunnelMtu(linkMtu),
       sizeSequence: 0,
       replyLimit: new TokenBucket(ANSWERS_PER_SECOND, ANSWERS_BURST),
@@ -404,20 +404,20 @@ export class PathProber {
     peer.mac = member.mac
     peer.vip = vip
     peer.tunnelPort = member.tunnelPort
-    peer.ways[BY_MAC] = byMac ? ((sameMac ? peer.ways[BY_MAC] : undefined) ?? new PathHealth(nowMs)) : undefined
-    peer.ways[BY_IPIP] = byIpip ? ((moved ? undefined : peer.ways[BY_IPIP]) ?? new PathHealth(nowMs)) : undefined
-    peer.ways[BY_NAT] =
-      byNat === true ? ((sameMac ? peer.ways[BY_NAT] : undefined) ?? new PathHealth(nowMs)) : undefined
+    peer.paths[BY_MAC] = byMac ? ((sameMac ? peer.paths[BY_MAC] : undefined) ?? new PathHealth(nowMs)) : undefined
+    peer.paths[BY_IPIP] = byIpip ? ((moved ? undefined : peer.paths[BY_IPIP]) ?? new PathHealth(nowMs)) : undefined
+    peer.paths[BY_NAT] =
+      byNat === true ? ((sameMac ? peer.paths[BY_NAT] : undefined) ?? new PathHealth(nowMs)) : undefined
     peer.mtu.setLink(linkMtu)
-    for (const pathType of PATH_TYPES) this.#note(peer, pathType, peer.ways[pathType])
+    for (const pathType of PATH_TYPES) this.#note(peer, pathType, peer.paths[pathType])
     this.#noteMtu(peer)
   }
 
   #changeStatus(peer: Peer, status: Peer['status'], nowMs: number): void {
     for (const pathType of PATH_TYPES) {
-      if (status !== undefined) peer.ways[pathType]?.hurry(nowMs)
+      if (status !== undefined) peer.paths[pathType]?.hurry(nowMs)
       // A path that was down because its peer was dead is not flapping, so the first reply may open it again.
-      else if (peer.status === 'dead' && peer.ways[pathType]?.isSuspect === true) peer.ways[pathType] = undefined
+      else if (peer.status === 'dead' && peer.paths[pathType]?.isSuspect === true) peer.paths[pathType] = undefined
     }
     peer.status = status
     peer.activeMs = nowMs
@@ -432,7 +432,7 @@ export class PathProber {
   // ── probes and replies ─────────────────────────────────────────────────────────────────────────────────────────
 
   #ask(peer: Peer, pathType: PathType, health: PathHealth, jitter: number, nowMs: number): OutgoingProbe {
-    const isSpare = this.#isSpare(peer.ways, pathType)
+    const isSpare = this.#isSpare(peer.paths, pathType)
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
     const flags = FLAG_BY_PATH[pathType] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
     const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#intervalMs(peer, nowMs)
@@ -441,14 +441,14 @@ export class PathProber {
     return this.#probe(peer, pathType, flags, sequence, pathType === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
   }
 
-  #isSpare(ways: Peer['ways'], pathType: PathType): boolean {
-    return pathType === BY_IPIP && ways[BY_MAC]?.isSuspect === false && ways[BY_IPIP]?.isSuspect === false
+  #isSpare(paths: Peer['paths'], pathType: PathType): boolean {
+    return pathType === BY_IPIP && paths[BY_MAC]?.isSuspect === false && paths[BY_IPIP]?.isSuspect === false
   }
 
-  #intervalMs({ status, activeMs, ways }: Peer, nowMs: number): number {
+  #intervalMs({ status, activeMs, paths }: Peer, nowMs: number): number {
     if (status === 'dead' && nowMs - activeMs >= DEAD_QUIET_MS) return UNUSED_INTERVAL_MAX_MS
     if (this.#isUsed || status !== undefined) return INTERVAL_MS
-    const isIdle = nowMs >= this.#idleFromMs && !ways.some((health) => health?.isSuspect)
+    const isIdle = nowMs >= this.#idleFromMs && !paths.some((health) => health?.isSuspect)
     return Math.max(this.#unusedIntervalMs, isIdle ? IDLE_INTERVAL_MS : 0)
   }
 
@@ -466,9 +466,9 @@ export class PathProber {
    * original size.
    */
   #askSizes(peer: Peer, departures: OutgoingProbe[], nowMs: number): void {
-    const pathType = peer.ways[BY_NAT] === undefined ? BY_IPIP : BY_NAT
-    if (peer.ways[pathType]?.state !== PATH_UP || (pathType === BY_NAT && peer.ifindex !== 0)) return
-    const inUse = this.#hasFlows(peer) && peer.ways[BY_MAC]?.state !== PATH_UP
+    const pathType = peer.paths[BY_NAT] === undefined ? BY_IPIP : BY_NAT
+    if (peer.paths[pathType]?.state !== PATH_UP || (pathType === BY_NAT && peer.ifindex !== 0)) return
+    const inUse = this.#hasFlows(peer) && peer.paths[BY_MAC]?.state !== PATH_UP
     for (const wireBytes of peer.mtu.due(nowMs, inUse)) {
       departures.push(this.#probe(peer, pathType, FLAG_BY_PATH[pathType] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
     }
@@ -509,21 +509,23 @@ export class PathProber {
       packet: pathType === BY_NAT ? direct : writePathProbe(key, fields, routing.ownAddress, peer.address, vip),
     })
     // The peer has just reached us, so probe again any path to it that is not up.
-    for (const health of peer.ways) {
+    for (const health of peer.paths) {
       if (health === undefined || health.state === PATH_UP) continue
       health.hurry(nowMs)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
     if (this.#isSlowed(nowMs)) this.#joinPeer(nowMs)
-    const best = PATH_TYPES.find((pathType) => peer.ways[pathType]?.isSuspect === false)
+    const best = PATH_TYPES.find((pathType) => peer.paths[pathType]?.isSuspect === false)
     if (best !== undefined && (flags & PROBE_ALL_PATHS) === 0) {
       this.#values[COUNTER.pathAnswersSent]!++
       return [replyByPath(best)]
     }
-    const answers: OutgoingProbe[] = PATH_TYPES.filter((pathType) => peer.ways[pathType] !== undefined).map(replyByPath)
+    const answers: OutgoingProbe[] = PATH_TYPES.filter((pathType) => peer.paths[pathType] !== undefined).map(
+      replyByPath,
+    )
     // Also reply by normal routing, with two exceptions: a routed `nat` path already uses normal routing, and a peer
     // without IPv4 (address in 0.0.0.0/8) cannot be reached by it.
-    if ((peer.ways[BY_NAT] === undefined || peer.ifindex !== 0) && peer.address > 0x00ff_ffff) {
+    if ((peer.paths[BY_NAT] === undefined || peer.ifindex !== 0) && peer.address > 0x00ff_ffff) {
       answers.push({ member: peer.index, way: DIRECT, packet: direct })
     }
     this.#values[COUNTER.pathAnswersSent]! += answers.length

@@ -151,7 +151,7 @@ async function started(machine: Machine): Promise<Stage> {
   return stage
 }
 
-/** Makes a transfer each way through the engine of `home`, which must have sent it by `mode`. */
+/** Makes a transfer each way through the engine of `entryNode`, which must have sent it by `mode`. */
 export async function exchange(
   stage: Stage,
   entryNode: string,

@@ -149,7 +149,7 @@ export class Stage {
     }
   }
 
-  /** Opens a connection to an address of `home` that `host` serves; a daemon that has just started may need a moment for it. */
+  /** Opens a connection to an address of `entryNode` that `host` serves; a daemon that has just started may need a moment for it. */
   connection(entryNode: string, host: string, kind: AddressKind = 'published'): Promise<Connection> {
     const { address: own, published6 } = this.lab.host(entryNode)
     const published = this.#vips.get(entryNode)!
