@@ -16,7 +16,7 @@
  *
  * Each step records its changes in the journal first, is idempotent, and can resume after a crash. Steps are
  * serialized, and a lock excludes other daemons. This file defines the order; the changes themselves are in
- * interfaces.ts, steering.ts, nft.ts and port-filter.ts.
+ * interfaces.ts, tun-device.ts, steering.ts, nft.ts and port-filter.ts.
  */
 import { join } from 'node:path'
 import type { Delivery } from '../delivery/delivery.ts'
@@ -53,20 +53,13 @@ import { RoutedClients } from './routed-clients.ts'
 import type { RoutedPlan } from './routed-rules.ts'
 import { RouteWatchdog } from './route-watchdog.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
-import { QUIET_IPV6, readSettings, writeSysctl } from '../../system/linux/sysctl.ts'
+import { readSettings } from '../../system/linux/sysctl.ts'
 import { nftGeneration } from '../../system/linux/nft-generation.ts'
 import { readIpv6Addresses } from '../../system/linux/links.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { configureDevice, keepDeviceOpen, keepWgIngressesOpen, raiseDeviceMtu } from './tun-device.ts'
 
-/**
- * Placeholder address for the TUN device. With rp_filter=2, the kernel drops all packets from a device that has no IPv4
- * address. As a link-scope /32, the address routes nothing and is never selected as a source.
- */
-export const DEVICE_ADDRESS = '169.254.77.77'
-const RP_FILTER_LOOSE = 2
-/** Maximum MTU that the TUN driver accepts: 65,535 minus the Ethernet header. */
-const DEVICE_MTU_MAX = 65_521
 /**
  * How long the kernel answers ARP for the VIPs after a daemon crash. If a supervisor restarts the daemon within this
  * time, no failover is needed.
@@ -205,12 +198,6 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     return result
   }
 
-  /** MTU for the TUN device: the largest MTU of all interfaces. */
-  function deviceMtu(links: ReadonlyMap<string, AddressedInterface>): number {
-    const mtus = [device, ...interfaceNames].map((name) => links.get(name)?.mtu ?? 0)
-    return Math.min(Math.max(...mtus), DEVICE_MTU_MAX)
-  }
-
   async function armGuard(): Promise<void> {
     const journal = await context.journal()
     const { entries } = journal
@@ -285,29 +272,6 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     return links
   }
 
-  /**
-   * Sets the TUN device's sysctls so that the kernel does not drop its packets. @returns false if the device does not
-   * exist
-   */
-  async function keepDeviceOpen(): Promise<boolean> {
-    for (const [name, value] of Object.entries(hasIpv6 ? QUIET_IPV6 : { disable_ipv6: 1 })) {
-      await writeSysctl(`net/ipv6/conf/${device}/${name}`, value)
-    }
-    // Use rp_filter=2 (loose), not 0. The kernel applies the maximum of this value and `all`, so with 0 here, `all`=1
-    // (strict) would take effect and drop client packets.
-    return writeSysctl(`net/ipv4/conf/${device}/rp_filter`, RP_FILTER_LOOSE)
-  }
-
-  /**
-   * Resets rp_filter on the WireGuard ingress device, as `openWgIngress` does. A sysctl reload may have set it to 1
-   * (strict).
-   */
-  async function keepWgIngressesOpen({ interfaces }: HostPlan): Promise<void> {
-    for (const { name, isWgIngress } of interfaces) {
-      if (isWgIngress === true) await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
-    }
-  }
-
   /** Attaches the tc filters for transparent delivery. If that fails, the daemon continues without them. */
   function attachDelivery(plan: HostPlan): void {
     try {
@@ -348,7 +312,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (routes !== undefined || plan.routes !== undefined) await releaseRoutes(context, plan)
     const uplink = plan.interfaces.find(({ isWgIngress }) => isWgIngress !== true)?.name
     routes = plan.routes === undefined ? undefined : { ...plan.routes, device: uplink }
-    if (steering && (await keepDeviceOpen())) await attachDeliveryToDevice()
+    if (steering && (await keepDeviceOpen(device, hasIpv6))) await attachDeliveryToDevice()
     await keepWgIngressesOpen(plan)
     const addresses = await prepareInterfaces(context, plan, links)
     const clampedInEbpf = clampsInEbpf
@@ -373,9 +337,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       addresses.filter((address) => !awaitsHook && plan.routes?.addresses.includes(address) !== true),
     )
     if (!awaitsHook) await acceptAnycast(context, plan, links)
-    const mtu = deviceMtu(links)
-    if (steering && mtu > (links.get(device)?.mtu ?? mtu))
-      await commands.run('ip', ['link', 'set', 'dev', device, 'mtu', `${mtu}`])
+    if (steering) await raiseDeviceMtu(context, interfaceNames, links)
 
     // Remove the stale filters only if every interface still has the MAC in the plan. If an interface has changed back
     // to its previous MAC, the stale filters are the ones that match.
@@ -480,19 +442,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
     prepare: (plan) => inTurn(() => goTo(plan)),
 
-    deviceReady: () =>
-      inTurn(async () => {
-        const links = await readInterfaces(commands)
-        if (!links.has(device)) throw interfaceGone(device)
-        // Disabling IPv6 removes the addresses that the kernel has autoconfigured on the device.
-        await writeSysctl(`net/ipv6/conf/${device}/disable_ipv6`, 1)
-        if (!(await keepDeviceOpen())) throw interfaceGone(device)
-        const lines = [
-          `address replace ${DEVICE_ADDRESS}/32 dev ${device} scope link`,
-          `link set dev ${device} mtu ${deviceMtu(links)}`,
-        ]
-        await runBatch(commands, 'ip', lines)
-      }),
+    deviceReady: () => inTurn(() => configureDevice(context, interfaceNames, hasIpv6)),
 
     steer: (plan) =>
       inTurn(async () => {

@@ -224,7 +224,7 @@ export async function readWireguard(commands: Commands, name: string): Promise<W
 
 // ── WireGuard ingress device ─────────────────────────────────────────────────────────────────────────────────────────
 
-/** Placeholder address that rp_filter requires on the ingress device; see `DEVICE_ADDRESS` in host-setup.ts. */
+/** Placeholder address that rp_filter requires on the ingress device; see `DEVICE_ADDRESS` in tun-device.ts. */
 const WG_INGRESS_ADDRESS = '169.254.77.78'
 const RP_FILTER_STRICT = 1
 const RP_FILTER_LOOSE = 2

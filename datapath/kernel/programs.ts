@@ -13,7 +13,7 @@ import { UNPROVEN_SHARE } from '../rules/flow-table.ts'
 import { Classifier, type ClassifierLog, programPosition } from './loader/classifier.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../../system/linux/libc.ts'
-import type { KernelMaps } from './state/kernel-channel.ts'
+import type { KernelMaps } from './state/kernel-memory.ts'
 import {
   BUCKET,
   BUCKET_HALF_OPEN_FLOWS,

@@ -29,17 +29,8 @@ import * as vnet from '../linux/vnet-header.ts'
 import { EARLY_PACKETS_MAX, FragmentQueue } from '../rules/fragments.ts'
 import { HeldPackets, PER_FLOW } from '../rules/flow-misses.ts'
 import type { KernelChannel } from '../kernel/state/kernel-channel.ts'
-import {
-  Transmitter,
-  type TransmitterOptions,
-  ETHERNET_BYTES,
-  FRAME_AT,
-  IP_AT,
-  READ_BYTES_MAX,
-  SLOT_BYTES,
-  slotsOf,
-  VNET_AT,
-} from './transmit.ts'
+import { Transmitter, type TransmitterOptions } from './transmit.ts'
+import { ETHERNET_BYTES, FRAME_AT, IP_AT, READ_BYTES_MAX, SLOT_BYTES, slotsOf, VNET_AT } from './slot.ts'
 
 export const BATCH_FRAMES = 64
 const ETHERTYPE_IPV4 = 0x0800

@@ -24,7 +24,7 @@ import type { TestTarget } from '../paths/path-states.ts'
 import type { DatapathLink, HandshakeCounts } from '../datapath.ts'
 import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
 import type { SnapshotDelta } from './snapshot-delta.ts'
-import type { KernelMaps } from '../kernel/state/kernel-channel.ts'
+import type { KernelMaps } from '../kernel/state/kernel-memory.ts'
 import type { BypassMaps } from '../kernel/bypass.ts'
 
 export interface WorkerSetup {

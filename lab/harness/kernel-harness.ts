@@ -18,7 +18,8 @@ import type { Snapshot, SnapshotTable } from '../../datapath/snapshot.ts'
 import { runBpfProgram } from './bpf-calls.ts'
 import { Harness, type HarnessOptions, asRedirected, type SendOptions } from './core-harness.ts'
 import { type LoadedPrograms, loadPrograms } from './program-pool.ts'
-import { KernelMemory, KernelChannel } from '../../datapath/kernel/state/kernel-channel.ts'
+import { KernelChannel } from '../../datapath/kernel/state/kernel-channel.ts'
+import { KernelMemory } from '../../datapath/kernel/state/kernel-memory.ts'
 import { HostLoad, UnansweredSyns } from '../../datapath/rules/active-flows.ts'
 
 const TC_ACT_OK = 0

@@ -4,7 +4,7 @@
  */
 import { Entries, HashMap } from '../../datapath/kernel/loader/bpf-maps.ts'
 import { Programs, type XdpHook } from '../../datapath/kernel/programs.ts'
-import type { KernelMaps, KernelMemory } from '../../datapath/kernel/state/kernel-channel.ts'
+import type { KernelMaps, KernelMemory } from '../../datapath/kernel/state/kernel-memory.ts'
 import { KEY, KNOWN } from '../../datapath/kernel/state/layout.ts'
 
 export interface LoadedPrograms {

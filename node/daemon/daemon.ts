@@ -9,7 +9,7 @@
  * If the datapath or the control plane fails later, the process exits immediately and the node fails open: the guard
  * process removes the steering filters, and the kernel serves connections locally.
  */
-import { DEVICE_ADDRESS } from '../../datapath/host/host-setup.ts'
+import { DEVICE_ADDRESS } from '../../datapath/host/tun-device.ts'
 import type { KernelLink } from '../../system/linux/links.ts'
 import { parseIpv4 } from '../../system/ip/bytes.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'

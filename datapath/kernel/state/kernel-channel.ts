@@ -7,54 +7,26 @@
  * Pending events are applied before each packet, so a punted packet is always processed after the events that preceded
  * it.
  */
-import { randomBytes } from 'node:crypto'
-import { PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 import type { ForwardingCore } from '../../rules/core.ts'
-import { COUNTER, type CounterName, DROP, type DropReason } from '../../counters.ts'
+import { COUNTER } from '../../counters.ts'
 import type { DatapathLink } from '../../datapath.ts'
 import { MODE_IPIP } from '../../rules/routing.ts'
 import type { Snapshot } from '../../snapshot.ts'
 import { ConfigWriter, uplinkOf } from './config-writer.ts'
 import { EarlyExit } from './early-exit.ts'
 import type { LastFilters } from './last-filters.ts'
-import { wholeGeneration } from './known.ts'
 import { CLOCK_LAG } from './half-open.ts'
+import { KernelCounters } from './kernel-counters.ts'
+import { KernelEvents } from './kernel-events.ts'
+import type { KernelMemory } from './kernel-memory.ts'
 import type { KernelFlows } from './kernel-flows.ts'
-import {
-  ADDRESS_VIP,
-  EARLY_EXIT,
-  EVENT,
-  EVENTS,
-  KERNEL_COUNTERS,
-  type KernelCounter,
-  KEY,
-  KNOWN,
-  PER_CPU,
-  LAYOUT,
-  EVENT_TYPES,
-  PLACES,
-  SHARED,
-  SPAN,
-  SPANS,
-  TABLES,
-  SPAN_SHIFT,
-  QUIC_SHIFT,
-  ticksToMs,
-  timeOf,
-  LAYOUTS,
-  ticksOf,
-  BUCKET,
-  CELL,
-} from './layout.ts'
-import { Mapping } from '../loader/bpf-maps.ts'
-import { type InheritedConfig, readActiveConfig, Predecessor, type PredecessorMaps } from './predecessor.ts'
+import { ADDRESS_VIP, LAYOUT, SHARED, SPAN, SPANS, TABLES, SPAN_SHIFT, QUIC_SHIFT, LAYOUTS, ticksOf } from './layout.ts'
+import type { Mapping } from '../loader/bpf-maps.ts'
+import { type InheritedConfig, readActiveConfig } from './predecessor.ts'
 import { NextHops, type NextHop } from '../../../system/linux/routes.ts'
 import { offloadsTunnels } from '../../../system/linux/ethtool.ts'
-import { affinitySeeds } from '../../packet/affinity-hash.ts'
 import type { SipKey } from '../../../system/siphash.ts'
 import type { HostLoad } from '../../rules/active-flows.ts'
-import { ROWS_BYTES } from '../../rules/handshake-counters.ts'
-import type { KernelFlowEvent } from '../../rules/kernel-flow-table.ts'
 import * as libc from '../../../system/linux/libc.ts'
 
 /** Next hop refresh interval. Routes and neighbor entries change without notification. */
@@ -79,129 +51,6 @@ const QUIC_EVERY_MS = 1_000
 const CLOCKS_MS_MAX = 2
 const CLOCK_TRIES = 16
 
-/** Maps each eBPF counter to the datapath counters that it is added to. */
-const COUNTED: Readonly<Record<KernelCounter, readonly (CounterName | DropReason)[]>> = {
-  here: ['packetsLocal', 'packetsBypassed'],
-  mac: ['packetsMac', 'packetsBypassed'],
-  ipip: ['packetsIpip', 'packetsBypassed'],
-  stripped: ['packetsDecapsulated'],
-  flowsHere: ['flowsLocal'],
-  flowsSent: ['flowsRedirected'],
-  flowsReceived: ['flowsReceived'],
-  leaseExpired: ['leaseExpired'],
-  crowded: ['tablePressure'],
-  toSuccessor: ['toNewAnnouncer'],
-  passOptions: ['passedOptions'],
-  passFragment: ['passedFragment'],
-  passProtocol: ['passedProtocol'],
-  passUnknown: ['passedUnknown'],
-  passDestination: ['passedDestination'],
-  passSize: ['passedSize'],
-  passNews: ['passedNews'],
-  passStale: ['passedStale'],
-  passTunnel: ['passedTunnel'],
-  passOdd: ['passedOdd'],
-  passWatched: ['passedWatched'],
-  passQuic: ['passedQuic'],
-  changeFailed: ['change-failed', 'packetsBypassed'],
-  innerOutside: ['inner-outside', 'packetsBypassed'],
-  loop: ['loop', 'packetsBypassed'],
-  innerReply: ['inner-reply', 'packetsBypassed'],
-  returned: ['packetsNat', 'packetsBypassed'],
-  tunnelBytes: ['tunnelBytes'],
-  denied: ['denied', 'packetsBypassed'],
-  banned: ['banned', 'packetsBypassed'],
-  probe: ['probesReceived', 'packetsBypassed'],
-  noBackend: ['no-backend', 'packetsBypassed'],
-  notBackend: ['not-backend', 'packetsBypassed'],
-}
-const COUNTER_AT: Readonly<Record<CounterName | DropReason, number>> = { ...COUNTER, ...DROP }
-const COUNTERS = KERNEL_COUNTERS.map((name) => COUNTED[name].map((counter) => COUNTER_AT[counter]))
-
-/** Map file descriptors for the worker thread, which shares the process's descriptor table. */
-export interface KernelMaps {
-  flows: number
-  known: number
-  openings: number
-  lanes: number
-  shared: number
-  handshakes: number
-  exits: number
-  cells: number
-  /** Size of the `cells` map. */
-  cellCount: number
-  /** Number of possible CPUs. Each has its own counters in the `lanes` map. */
-  processors: number
-  /** Bucket counts of the `openings` and `known` maps. Both are powers of two. */
-  buckets: number
-  knownBuckets: number
-  /** How long after startup the previous daemon's peers are kept while gossip rediscovers them. */
-  awaitsMembersMs: number
-  /** Maps of the previous daemon's programs, if their layout or size differs from the new maps. */
-  predecessor?: PredecessorMaps
-}
-
-const FACTORS = 3
-
-/** The worker's memory mappings of the maps that it shares with the eBPF programs. */
-export class KernelMemory {
-  readonly maps: KernelMaps
-  readonly shared: Mapping
-  readonly perCpu: Mapping
-  readonly halfOpenFlows: Mapping
-  readonly known: Mapping
-  readonly handshakes: Mapping
-  readonly exits: Mapping
-  readonly cells: Mapping
-  /** True if these maps were inherited from the previous daemon and may already contain flows. */
-  readonly isContinued: boolean
-  /** The previous daemon's maps, until their flows have been migrated. */
-  predecessor: Predecessor | undefined
-
-  /** @throws HostError E_NO_BPF */
-  constructor(maps: KernelMaps, key: SipKey, nowMs: number) {
-    this.maps = maps
-    this.shared = new Mapping(maps.shared, SHARED.bytes)
-    this.perCpu = new Mapping(maps.lanes, PER_CPU.bytes * maps.processors)
-    this.halfOpenFlows = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
-    this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
-    this.handshakes = new Mapping(maps.handshakes, ROWS_BYTES)
-    this.exits = new Mapping(maps.exits, EARLY_EXIT.bytes)
-    this.cells = new Mapping(maps.cells, CELL.bytes * maps.cellCount)
-    const { view } = this.shared
-    this.setKey(key)
-    this.isContinued = view.getUint32(SHARED.layout, true) === LAYOUT
-    this.predecessor = maps.predecessor && new Predecessor(maps.predecessor)
-    if (this.isContinued) return
-    for (let i = 0; i < FACTORS; i++) {
-      view.setBigUint64(SHARED.factors + i * 8, randomBytes(8).readBigUInt64LE() | 1n, true)
-    }
-    view.setUint32(SHARED.buckets, maps.buckets, true)
-    view.setUint32(SHARED.placesShift, 64 - Math.log2(maps.knownBuckets), true)
-    view.setUint32(SHARED.crowded, ticksOf(-Infinity, nowMs), true)
-    view.setUint32(SHARED.layout, LAYOUT, true)
-  }
-
-  /** Sets the key of the hashes that select a node. */
-  setKey(key: SipKey): void {
-    const { view } = this.shared
-    for (const [i, word] of key.entries()) view.setInt32(SHARED.key + i * 4, word, true)
-    for (const [i, seed] of affinitySeeds(key).entries()) view.setInt32(SHARED.affinitySeeds + i * 4, seed, true)
-  }
-
-  /** Unmaps the memory. Any later access crashes the process, so call this last. */
-  close(): void {
-    this.forgetPredecessor()
-    const { shared, perCpu, halfOpenFlows, known, handshakes, exits, cells } = this
-    for (const mapping of [shared, perCpu, halfOpenFlows, known, handshakes, exits, cells]) mapping.close()
-  }
-
-  forgetPredecessor(): void {
-    this.predecessor?.close()
-    this.predecessor = undefined
-  }
-}
-
 export interface KernelChannelOptions {
   memory: KernelMemory
   core: ForwardingCore
@@ -225,27 +74,11 @@ export interface KernelChannelOptions {
 export class KernelChannel {
   readonly #options: KernelChannelOptions
   readonly #shared: Mapping
-  readonly #perCpu: Mapping
   readonly #earlyExit: EarlyExit
   readonly #configWriter: ConfigWriter
   readonly #hops: Pick<NextHops, 'follow' | 'to'>
-  readonly #counted: Float64Array
-  readonly #event: KernelFlowEvent = {
-    kind: 'packet',
-    client: 0,
-    vip: 0,
-    ports: 0,
-    protocol: 0,
-    ageMs: 0,
-    delayMs: 0,
-    flags: 0,
-    sequence: 0,
-    acknowledgement: 0,
-    payloadBytes: 0,
-    initialSequence: 0,
-    destination: 0,
-    generation: 0,
-  }
+  readonly #counters: KernelCounters
+  readonly #events: KernelEvents
   #links: readonly DatapathLink[]
   #snapshot: Snapshot | undefined
   /** Until this time, the previous daemon's peers stay in the serialized snapshot. */
@@ -268,17 +101,16 @@ export class KernelChannel {
     this.#options = options
     this.#links = options.links
     this.#shared = memory.shared
-    this.#perCpu = memory.perCpu
+    this.#events = new KernelEvents(memory.shared, core, options.flows)
     this.#earlyExit = new EarlyExit(memory.exits)
     this.#configWriter = new ConfigWriter(memory.shared, memory.cells, memory.maps.cellCount)
     this.#hops = options.hops ?? new NextHops(options.nodeAddress)
-    this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
     const { view } = memory.shared
     // The worker and the eBPF programs share the ring cursors, because both place new flows.
     core.routing.shareCursors(new Uint32Array(view.buffer, SHARED.cursors, 2 * TABLES))
     this.#crowded = view.getUint32(SHARED.crowded, true)
     for (let isSet = false; !isSet;) isSet = this.setClock()
-    this.#readCounters((index, count) => (this.#counted[index] = count))
+    this.#counters = new KernelCounters(memory)
   }
 
   setLinks(links: readonly DatapathLink[], nowMs: number): void {
@@ -316,19 +148,7 @@ export class KernelChannel {
    * if its backend node is known.
    */
   drain(nowMs: number): void {
-    if (this.#snapshot === undefined) return
-    const { words, view } = this.#shared
-    let read = words[SHARED.read / 4]!
-    if (read === words[SHARED.written / 4]!) return
-    for (;;) {
-      const at = SHARED.events + (read & (EVENTS - 1)) * EVENT.bytes
-      const next = (read + 1) | 0
-      // Another CPU may still be writing this event. Later events must wait for it.
-      if (Atomics.load(words, (at + EVENT.stamp) / 4) !== next) break
-      this.#follow(view, at, nowMs)
-      read = next
-    }
-    Atomics.store(words, SHARED.read / 4, read)
+    if (this.#snapshot !== undefined) this.#events.drain(nowMs)
   }
 
   /**
@@ -355,11 +175,7 @@ export class KernelChannel {
     // `tidy` may have cleared the presence bits of flows that were just opened. Applying their events sets the bits
     // again.
     this.drain(nowMs)
-    this.#readCounters((index, count) => {
-      const grown = count - this.#counted[index]!
-      this.#counted[index] = count
-      if (grown > 0) for (const counter of COUNTERS[index % COUNTERS.length]!) values[counter]! += grown
-    })
+    this.#counters.addTo(values)
     const crowded = view.getUint32(SHARED.crowded, true)
     if (crowded !== this.#crowded) core.flows.crowdedMs = nowMs
     // While the flow table is full, new flows must be placed by Maglev hash so that they need no entry.
@@ -381,38 +197,6 @@ export class KernelChannel {
     const { view } = this.#shared
     view.setUint32(SHARED.lease, ticksOf(this.#options.values[COUNTER.leaseUntilMs]!, nowMs), true)
     view.setUint32(SHARED.heartbeat, ticksOf(nowMs, nowMs), true)
-  }
-
-  #follow(view: DataView, at: number, nowMs: number): void {
-    const event = this.#event
-    const { flows, core } = this.#options
-    const kind = EVENT_TYPES[view.getUint8(at + EVENT.kind)]!
-    if (kind === 'client') {
-      core.addresses.remember(view.getUint32(at + EVENT.key + KEY.client), this.#shared.bytes, at + EVENT.sequence)
-      return
-    }
-    event.kind = kind
-    event.client = view.getUint32(at + EVENT.key + KEY.client)
-    event.vip = view.getUint32(at + EVENT.key + KEY.vip)
-    event.ports = view.getUint32(at + EVENT.key + KEY.clientPort)
-    event.protocol = view.getUint32(at + EVENT.key + KEY.protocol, true)
-    event.flags = view.getUint8(at + EVENT.tcpFlags)
-    event.sequence = view.getUint32(at + EVENT.sequence, true)
-    event.acknowledgement = view.getUint32(at + EVENT.acknowledged, true)
-    event.payloadBytes = view.getUint16(at + EVENT.payload, true)
-    event.initialSequence = view.getUint32(at + EVENT.initial, true)
-    // For a new UDP flow, these two fields hold its age and the time of its first packet.
-    const isNewUdp = event.protocol === PROTOCOL_UDP && kind === 'opened'
-    event.ageMs = isNewUdp ? ticksToMs(event.sequence + CLOCK_LAG) : 0
-    event.delayMs = isNewUdp ? nowMs - timeOf(event.initialSequence + event.sequence + CLOCK_LAG, nowMs) : 0
-    event.destination = view.getUint16(at + EVENT.destination, true)
-    const generation = core.routing.generation[event.destination] ?? 0
-    event.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
-    const isApart = view.getUint16(at + EVENT.isApart, true) === 1
-    if (!isApart && flows.absorb(event, view.getInt32(at + EVENT.hash, true), core, nowMs)) return
-    flows.beginEvent(event.client, event.vip, event.ports, event.protocol, isApart)
-    core.follow(event, nowMs)
-    flows.endEvent()
   }
 
   /**
@@ -452,17 +236,6 @@ export class KernelChannel {
       if (age < SPANS) count += view.getInt32(at + field, true)
     }
     return Math.max(0, count)
-  }
-
-  #readCounters(each: (index: number, count: number) => void): void {
-    const { view } = this.#perCpu
-    for (let cpu = 0; cpu < this.#options.memory.maps.processors; cpu++) {
-      for (let counter = 0; counter < KERNEL_COUNTERS.length; counter++) {
-        const at = cpu * PER_CPU.bytes + PER_CPU.counters + counter * 8
-        const count = view.getUint32(at, true) + view.getUint32(at + 4, true) * 0x1_0000_0000
-        each(cpu * KERNEL_COUNTERS.length + counter, count)
-      }
-    }
   }
 
   #write(nowMs: number): void {

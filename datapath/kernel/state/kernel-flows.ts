@@ -1,7 +1,7 @@
 /**
  * Keeps the eBPF flow maps in sync with the flow table. Flows that the worker opened or imported are written at the
  * next flush, and flows removed from the table are deleted. Flows that the eBPF programs opened arrive as events
- * (kernel-channel.ts) and need no write-back.
+ * (kernel-events.ts) and need no write-back.
  *
  *   entry ──flush──▶ its bucket in the `known` map (known.ts) ──bucket full──▶ overflow map `flows` (flow-mirror.ts)
  */
@@ -39,7 +39,7 @@ import {
   writeKnown,
 } from './known.ts'
 import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
-import type { KernelMemory } from './kernel-channel.ts'
+import type { KernelMemory } from './kernel-memory.ts'
 import type { HandshakeMemory } from '../../rules/handshakes.ts'
 import { FlowHash, HalfOpenFlows } from './half-open.ts'
 import { ShortFlows } from './short-flows.ts'

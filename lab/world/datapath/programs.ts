@@ -19,7 +19,8 @@ import { isBehindPeer } from '../../../datapath/rules/loop-guard.ts'
 import { EXISTING_FORWARD, macKey, MODE_IPIP } from '../../../datapath/rules/routing.ts'
 import type { Snapshot, SnapshotTable } from '../../../datapath/snapshot.ts'
 import type { Channel, ChannelParts } from '../../../datapath/tun/packet-worker.ts'
-import * as transmit from '../../../datapath/tun/transmit.ts'
+import * as slots from '../../../datapath/tun/slot.ts'
+import { Transmitter } from '../../../datapath/tun/transmit.ts'
 import { u32 } from '../../../system/ip/bytes.ts'
 import { PROTOCOL_IPIP } from '../../../system/ip/protocols.ts'
 import type { NativeMemory } from '../../../system/linux/libc.ts'
@@ -36,7 +37,7 @@ const SOURCE_MAC_AT = 6
 const OWN_DROPS = new Set([DROP.denied, DROP.banned, DROP['not-backend'], DROP['inner-reply'], DROP['inner-outside']])
 
 interface Rules extends Pick<ChannelParts, 'core' | 'values'> {
-  transmitter: transmit.Transmitter
+  transmitter: Transmitter
   slot: NativeMemory
 }
 
@@ -59,8 +60,8 @@ export class SimulatedPrograms {
     const { core, values } = parts
     const calls = new SimulatedCalls(this.#kernel, () => undefined)
     const unused = { tapFd: TAP_FD, tapMac: new Uint8Array(6), share: 0, icmpPerSecond: 1 }
-    const transmitter = new transmit.Transmitter({ ...parts, ...SOCKETS, ...unused, framesMax: 1 }, calls)
-    const rules = { core, values, transmitter, slot: calls.allocate(transmit.SLOT_BYTES) }
+    const transmitter = new Transmitter({ ...parts, ...SOCKETS, ...unused, framesMax: 1 }, calls)
+    const rules = { core, values, transmitter, slot: calls.allocate(slots.SLOT_BYTES) }
     const tick = (nowMs: number): void => {
       if (this.#rules !== rules) return
       this.#leaseUntilMs = values[COUNTER.leaseUntilMs]!
@@ -130,11 +131,11 @@ export class SimulatedPrograms {
     const { core, values, transmitter, slot } = this.#rules!
     const { bytes, address } = slot
     const nowMs = this.#kernel.now()
-    bytes.fill(0, transmit.VNET_AT, transmit.FRAME_AT).set(frame, transmit.FRAME_AT)
+    bytes.fill(0, slots.VNET_AT, slots.FRAME_AT).set(frame, slots.FRAME_AT)
     core.packet.sourceMac = u32(frame, SOURCE_MAC_AT + 2)
     const isFromPeer = core.routing.isMemberMac(frame, SOURCE_MAC_AT, nowMs)
     core.packet.destinationMac = macKey(frame, 0)
-    const verdict = core.verdictOn(bytes, transmit.IP_AT, frame.length - IP_AT, isFromPeer, true, nowMs)
+    const verdict = core.verdictOn(bytes, slots.IP_AT, frame.length - IP_AT, isFromPeer, true, nowMs)
     if (verdict === VERDICT_LOCAL) return 'local'
     if (verdict === VERDICT_MAC) transmitter.mac(bytes, address, frame.length)
     else if (verdict === VERDICT_IPIP) transmitter.ipip(bytes, address, nowMs)

@@ -1,5 +1,5 @@
 /** Shows a simulated machine's interfaces and routes as netlink does. The machine has no IPv6. */
-import { DEVICE_ADDRESS } from '../../../datapath/host/host-setup.ts'
+import { DEVICE_ADDRESS } from '../../../datapath/host/tun-device.ts'
 import { ANYCAST_DEVICE } from '../../../datapath/host/interfaces.ts'
 import type { HostInterfaces } from '../../../node/host/interfaces.ts'
 import { formatIpv4, formatMac, parseIpv4 } from '../../../system/ip/bytes.ts'

@@ -24,7 +24,7 @@ import {
   STATE_RESET,
   timeOf,
 } from '../../../datapath/kernel/state/layout.ts'
-import type { KernelMemory } from '../../../datapath/kernel/state/kernel-channel.ts'
+import type { KernelMemory } from '../../../datapath/kernel/state/kernel-memory.ts'
 import { KnownFlows, readKnown } from '../../../datapath/kernel/state/known.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
