@@ -9,32 +9,22 @@
  * If the datapath or the control plane fails later, the process exits immediately and the node fails open: the guard
  * process removes the steering filters, and the kernel serves connections locally.
  */
-import { DEVICE_ADDRESS } from '../../datapath/host/tun-device.ts'
-import type { KernelLink } from '../../system/linux/links.ts'
-import { parseIpv4 } from '../../system/ip/bytes.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
 import { AccessFollower } from '../features/access/access-follower.ts'
 import type { Host } from '../host/host.ts'
-import { AttachmentFollower } from '../host/links/attachment-follower.ts'
 import type { ConfigSource, DaemonContext } from './context.ts'
 import { chooseDatapath } from './datapath-settings.ts'
 import type { EarlyStart } from './early-start.ts'
 import { EventLog } from '../base/event-log.ts'
 import type { HostFollower } from '../control/host-follower.ts'
-import { redirectedFlows } from '../state/successors.ts'
 import { joinCluster, type Joined } from './join.ts'
-import { ResourceWatch } from './resources.ts'
 import { Rounds } from './rounds.ts'
 import type { Supervisor } from '../host/process/supervisor.ts'
 import { UndoList } from './undo-list.ts'
 import { VERSION } from '../base/version.ts'
 import { Warnings } from '../base/warnings.ts'
 import type { ConfigFile } from '../base/config/keys.ts'
-import type { Metrics } from '../interfaces/api/metrics.ts'
-import { HELLO_INTERVAL_MS, OtherClusters } from '../features/ownership/vips/other-clusters.ts'
 import { BringUp } from './bring-up.ts'
-import { UNANNOUNCED } from '../host/links/routing-daemon.ts'
-import { DeviceWatch } from './datapath-watch.ts'
 import {
   STOPPED_EXIT_CODE,
   type Exit,
@@ -43,12 +33,13 @@ import {
   catchStopSignals,
   onReload,
 } from '../host/process/exits.ts'
-import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS, servedOf } from './graceful-stop.ts'
+import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS } from './graceful-stop.ts'
 import { OwnersWatch } from './owners-watch.ts'
 import { makeParts, type DaemonParts } from './parts.ts'
 import { Reloader } from './reload.ts'
 import { startServers } from './servers.ts'
 import { createServiceSource } from './service-source.ts'
+import { startTasks } from './tasks.ts'
 import { LOAD_SAMPLE_MS } from '../base/constants.ts'
 
 /** Extra shutdown time requested from the supervisor for cleanup, on top of the time that the drain used. */
@@ -58,14 +49,6 @@ const UNDO_MS = 30_000
  * then.
  */
 const SETTLED_MS = 10_000
-/** Interval between checks that a routing daemon is running to announce the anycast VIPs. */
-const ANNOUNCED_MS = 30_000
-/** Interval between ownership and permission checks of the daemon's files. */
-const OWNERS_MS = 10_000
-/** Minimum interval between queries to peers for this node's public IP. */
-const REACH_MS = 1_000
-/** Interval between checks for changes in the served ports and VIPs. */
-const NOTE_SERVED_MS = 1_000
 
 /**
  * Runs the daemon until shutdown, and resolves with the exit code. A signal during startup aborts the startup after the
@@ -152,7 +135,7 @@ class Daemon {
   }
 
   async #start(): Promise<void> {
-    const { exits, reloader, host, warnings, eventLog, log } = this.#context
+    const { exits, reloader, host, eventLog, log } = this.#context
     await this.#lock()
     await this.#openSource()
     const joined = await joinCluster(this.#context, this.#owners, this.#supervised)
@@ -162,16 +145,10 @@ class Daemon {
     await parts.hashKey.start()
     parts.keptVips.tick()
     this.#follower = await bringUp.run()
-    this.#follow(joined, parts, metrics, this.#follower)
-    this.#rounds.every(NOTE_SERVED_MS, () => clients.note(servedOf(parts.control.clusterState)))
-    this.#rounds.every(ANNOUNCED_MS, () => {
-      if (reloader.config.anycast.length === 0 || host.interfaces.hasRoutingDaemon())
-        warnings.clear('anycast-unannounced')
-      else warnings.raise('anycast-unannounced', UNANNOUNCED)
-    })
-    this.#rounds.every(OWNERS_MS, () => this.#owners.check(reloader.config))
-    this.#rounds.every(REACH_MS, () => joined.reach.poll(() => redirectedFlows(parts.control.clusterState)))
-    this.#detectOtherClusters(joined)
+    this.#access = this.#createAccessFollower()
+    const followers = { follower: this.#follower, access: this.#access, owners: this.#owners }
+    const datapathFailed = (error: unknown) => this.die('engine-failed', error)
+    startTasks(this.#rounds, { ...this.#context, ...followers, joined, parts, metrics, clients, datapathFailed })
     this.#followSource(joined, parts)
     const { aliveEveryMs } = this.#supervisor
     if (aliveEveryMs !== undefined) this.#rounds.every(aliveEveryMs, () => this.#supervisor.alive())
@@ -213,22 +190,6 @@ class Daemon {
     const [changed, reload] = [() => reloader.followSource(), () => reloader.reloadQuietly()]
     source.follow({ membership, control, forgetting, changed, reload })
     this.#rounds.every(LOAD_SAMPLE_MS, () => source.tick())
-  }
-
-  /** Periodically probes the anycast VIPs, to detect another cluster that uses the same addresses. */
-  #detectOtherClusters({ cluster }: Joined): void {
-    const { host, reloader, undo, warnings, log } = this.#context
-    const beacons = host.probes.beacons(parseIpv4(reloader.config.nodeAddress))
-    const close = (): void => beacons.close()
-    undo.add('greetings', close, close)
-    const others = new OtherClusters({
-      greetings: beacons,
-      anycast: () => reloader.config.anycast,
-      keys: () => cluster.keys.probeKeys,
-      warnings,
-      log,
-    })
-    this.#rounds.every(HELLO_INTERVAL_MS, () => others.tick(host.clock.boottimeMs()))
   }
 
   /** Makes sure that the host can run a daemon, and that this daemon is its only one. */
@@ -276,23 +237,12 @@ class Daemon {
     return { bringUp, parts, metrics, clients }
   }
 
-  /** Starts the periodic tasks that track changes in the cluster, the host and the configuration. */
-  #follow({ table, attachments, mesh, cluster }: Joined, parts: DaemonParts, metrics: Metrics, follower: HostFollower) {
-    const { host, reloader, eventLog, warnings, log } = this.#context
+  #createAccessFollower(): AccessFollower | undefined {
+    const { host, reloader, warnings, log } = this.#context
     const { config } = reloader
-    const made = { name: config.datapath.device, mac: () => parts.datapath.deviceMac(), address: DEVICE_ADDRESS }
-    const device = new DeviceWatch(made, (error) => this.die('engine-failed', error))
-    const known = (interfaces: KernelLink[]) => mesh?.checkDevices(interfaces) ?? interfaces
-    const watched = { changed: () => table.changed(), read: () => known(device.check(table.read())) }
-    const hasLocalClients = () => parts.control.clusterState.self.member.record.localClients === true
-    const interfaces = new AttachmentFollower({ config, hasLocalClients, table: watched, attachments, log, warnings })
-    const directories = [config.stateDirectory, config.runtimeDirectory]
-    const resources = new ResourceWatch(directories, warnings, eventLog, host.resources.read)
     const lists = config.kubernetes ? undefined : host.forwarding.accessTable?.(config.runtimeDirectory)
     const { stateDirectory } = config
-    this.#access = lists && new AccessFollower({ table: lists, files: host.files, stateDirectory, log, warnings })
-    const rest = { access: this.#access, host, reloader, resources, warnings, eventLog, log }
-    this.#rounds.start({ ...parts, cluster, metrics, follower, interfaces, table, ...rest })
+    return lists && new AccessFollower({ table: lists, files: host.files, stateDirectory, log, warnings })
   }
 
   reload(): void {

@@ -1,23 +1,15 @@
 /**
- * Holds the active configuration and reloads it on SIGHUP or `dpr node reload`. A reload first reads and validates the
- * whole configuration. It then updates the components that can still reject it (the member record has size limits), and
- * finally all other components. A reload is atomic: on any error the old configuration stays active.
+ * Holds the active configuration and puts each change in force: a reload, a shared document, a learned public IP or the
+ * end of a withdrawal. All of them go through `#adopt`, which updates the components that can still reject a change
+ * (the member record has size limits). A reload is atomic: on any error the old configuration stays active.
  *
  * The services of a shared document replace those of the file (docs/configuration.md).
  */
-import { isDeepStrictEqual } from 'node:util'
-import {
-  breaksServices,
-  NEEDS_RESTART,
-  recordProblems,
-  resolveOnHost,
-} from '../features/configuration/host-services.ts'
+import { NEEDS_RESTART, recordProblems, resolveOnHost } from '../features/configuration/host-services.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
 import { reachOf, withReach } from '../features/members/reached-at.ts'
 import type { ConfigFile, Config } from '../base/config/keys.ts'
 import type { FailoverRunner } from '../features/ownership/vips/failover-runner.ts'
-import { SERVICES_NOT_IN_FORCE } from '../base/constants.ts'
-import { shareableServices } from '../base/config/shared-services.ts'
 import { Transition } from '../features/configuration/transition.ts'
 import { stagedServices } from '../state/services/staged.ts'
 import { Memo } from '../base/memo.ts'
@@ -38,7 +30,8 @@ import type { DnsUpdates } from '../features/ownership/dns/dns-updates.ts'
 import type { Drain } from '../features/maintenance/drain/drain.ts'
 import type { Supervisor } from '../host/process/supervisor.ts'
 import type { Warnings } from '../base/warnings.ts'
-import { reread } from './reread.ts'
+import { partialText, reloadedTexts, withNotInForce } from './reload-texts.ts'
+import { reread, underDocument } from './reread.ts'
 import { type Expired, Withdrawals } from './withdrawals.ts'
 
 export interface ReloaderParts {
@@ -267,7 +260,7 @@ export class Reloader {
       for (const listener of this.#listeners) listener(error)
       throw error
     }
-    const partial = result.needRestart.length === 0 ? undefined : partialText(result)
+    const partial = partialText(result)
     if (partial === undefined) parts.warnings.clear('restart-needed')
     else parts.warnings.raise('restart-needed', partial)
     parts.supervisor.status(withNotInForce(partial, result))
@@ -290,39 +283,21 @@ export class Reloader {
     return this.#reread(next, this.#shared?.replaced).result
   }
 
-  /** @param unreported services that the file may have besides those in force */
   #reread(next: ConfigFile, unreported: ConfigFile['services'] = []) {
     const { keptVips } = this.config
     const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }) }
     const shared = this.#shared
     const { config, keys, ...result } = reread(this.#host.files, this.file, () => file)
     if (shared === undefined) return { config, keys, problems: [], result }
-    const { services, problems } = this.#resolve(shared.services, { ...config, services: file.services })
-    const isNew = ({ message }: Problem): boolean => !this.#problems.some((known) => known.message === message)
-    // Keys that need a restart must not break a service then.
-    const found =
-      problems.some(isNew) || result.needRestart.length === 0 ? problems : this.#resolve(shared.services, file).problems
-    if (found.some(isNew)) throw breaksServices(found.filter(isNew))
-    const [changed, needRestart] = [result.changed.filter(isHostKey), result.needRestart.filter(isHostKey)]
-    const active = { ...config, services: problems.includes(NEEDS_RESTART) ? this.#config.services : services }
-    // The document can refer to the check of a service in the file.
-    if (changed.length === 0 && !isDeepStrictEqual(active.services, this.#config.services)) changed.push('checks')
-    const shareable = (some: ConfigFile['services']) => shareableServices({ ...file, services: some })
-    const isIgnored = [[], unreported, services].every(
-      (some) => !isDeepStrictEqual(shareable(some), shareable(file.services)),
-    )
-    return {
-      config: active,
-      keys,
-      problems,
-      result: { changed, needRestart, ...(isIgnored && { notInForce: ['services'] }) },
-    }
+    const resolve = (on: ConfigFile) => this.#resolve(shared.services, on)
+    const document = { resolve, services: this.#config.services, problems: this.#problems, unreported }
+    return { keys, ...underDocument({ config, ...result }, file, document) }
   }
 
   #reload(parts: ReloaderParts): ReloadJson {
     const next = this.#read()
     const { config, keys, problems, result: merged } = this.#reread(next)
-    const { changed: reloaded, needRestart } = merged
+    const reloaded = merged.changed
     const retired = retiredVips(parts.control.clusterState, this.#config, config)
     const withdrawals = this.#withdrawals.copy()
     withdrawals.note(this.#config, config, this.#host.clock.boottimeMs())
@@ -348,14 +323,9 @@ export class Reloader {
     const withdrawn = this.#withdrawals.names()
     const allowed = config.gossip.allow?.length ?? null
     const facts = { keys: keys.fingerprints, allowed, ...result, ...(withdrawn.length > 0 && { withdrawn }) }
-    const message =
-      needRestart.length === 0 ? 'configuration reloaded' : 'configuration reloaded, but some keys need a restart'
+    const { message, why } = reloadedTexts(result)
     this.#log.info({ event: 'reloaded', ...facts }, message)
-    const whole = changed.length === 0 ? message : `${message}: ${changed.join(', ')}`
-    parts.note({
-      type: 'reloaded',
-      why: withNotInForce(needRestart.length === 0 ? whole : partialText(result), result),
-    })
+    parts.note({ type: 'reloaded', why })
     return result
   }
 
@@ -435,17 +405,4 @@ export class Reloader {
 function servicesAt(transition: Transition | undefined, config: ConfigFile, withdrawals: Withdrawals) {
   const services = withdrawals.servicesOver(config)
   return transition === undefined ? services : stagedServices(transition, new ServiceTable(services), config)
-}
-
-function isHostKey(key: string): boolean {
-  return key !== 'services'
-}
-
-function withNotInForce(text: string | undefined, { notInForce }: ReloadJson): string {
-  return [text ?? [], notInForce ? SERVICES_NOT_IN_FORCE : []].flat().join('; ')
-}
-
-function partialText({ changed, needRestart }: ReloadJson): string {
-  const applied = changed.length === 0 ? '' : ` (applied: ${changed.join(', ')})`
-  return `configuration only partly reloaded${applied}; restart the daemon to apply ${needRestart.join(', ')}`
 }

@@ -2,11 +2,15 @@
  * Merges a reread configuration into the active one. A changed key that needs a restart is reported and keeps its old
  * value. A reloadable key also keeps its old value if its new value depends on a key that needs a restart.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { KEYS, type ConfigFile } from '../base/config/keys.ts'
 import type { Sections } from '../base/config/rule.ts'
 import { checkRules } from '../base/config/rules.ts'
 import { rereadClusterKeys, type ClusterKeys } from '../features/members/cluster-keys.ts'
 import type { Files } from '../host/files.ts'
+import { shareableServices } from '../base/config/shared-services.ts'
+import type { Problem } from '../base/errors.ts'
+import { breaksServices, NEEDS_RESTART } from '../features/configuration/host-services.ts'
 
 export interface Reloaded {
   /** The configuration to apply: new values for reloadable keys, old values for all other keys. */
@@ -83,4 +87,47 @@ function mergedOf(current: ConfigFile, next: ConfigFile, waiting: ReadonlySet<st
 
 function isSection(value: unknown): value is Tree {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
+}
+
+/** The shared document in force: its services on this node, and what this node cannot honor of it. */
+interface DocumentInForce {
+  services: ConfigFile['services']
+  problems: readonly Problem[]
+  /** Returns both for another file. */
+  resolve: (file: ConfigFile) => { services: ConfigFile['services']; problems: Problem[] }
+  /** Services that the file may have besides those in force. */
+  unreported: ConfigFile['services']
+}
+
+/**
+ * Replaces the services of a merged configuration with those of the shared document.
+ * @throws NodeError if the file would break one of them, now or after a restart
+ */
+export function underDocument(
+  { config, ...result }: Omit<Reloaded, 'keys'>,
+  file: ConfigFile,
+  document: DocumentInForce,
+) {
+  const { services, problems } = document.resolve({ ...config, services: file.services })
+  const isNew = ({ message }: Problem): boolean => !document.problems.some((known) => known.message === message)
+  // Keys that need a restart must not break a service then.
+  const found = problems.some(isNew) || result.needRestart.length === 0 ? problems : document.resolve(file).problems
+  if (found.some(isNew)) throw breaksServices(found.filter(isNew))
+  const [changed, needRestart] = [result.changed.filter(isHostKey), result.needRestart.filter(isHostKey)]
+  const active = { ...config, services: problems.includes(NEEDS_RESTART) ? document.services : services }
+  // The document can refer to the check of a service in the file.
+  if (changed.length === 0 && !isDeepStrictEqual(active.services, document.services)) changed.push('checks')
+  const shareable = (some: ConfigFile['services']) => shareableServices({ ...file, services: some })
+  const isIgnored = [[], document.unreported, services].every(
+    (some) => !isDeepStrictEqual(shareable(some), shareable(file.services)),
+  )
+  return {
+    config: active,
+    problems,
+    result: { changed, needRestart, ...(isIgnored && { notInForce: ['services'] }) },
+  }
+}
+
+function isHostKey(key: string): boolean {
+  return key !== 'services'
 }
