@@ -12,7 +12,7 @@ export async function checkRestart(pid: number): Promise<FileVerdict> {
   const { words, env } = enterProcess(pid)
   const { flags } = await Parser.parse(words, { flags: NodeStart.flags })
   const file = flags.config ?? configFileOf(env)
-  const { checkStart } = await import('../node/daemon/start-check.ts')
+  const { checkStart } = await import('../node/daemon/start/start-check.ts')
   try {
     await checkStart(loadConfig({ file, env, flags: overrideValues('start', flags) }))
     return { file, valid: true, problems: [], notes: [] }

@@ -70,9 +70,9 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/table-size': ['linux'],
   'delivery/translation-table': ['daemon', 'linux', 'wiring'],
   'host/dry-run': ['doctor'],
-  'host/host-context': ['daemon', 'files'],
-  'host/host-setup': ['control', 'daemon', 'host', 'linux'],
-  'host/interfaces': ['daemon', 'doctor', 'host', 'links', 'linux'],
+  'host/host-context': ['daemon', 'files', 'watches'],
+  'host/host-setup': ['control', 'daemon', 'host', 'linux', 'start'],
+  'host/interfaces': ['doctor', 'host', 'links', 'linux', 'start'],
   'host/loopback-hook': ['linux'],
   'host/routed-rules': ['control', 'routing'],
   'host/tun-device': ['daemon'],
@@ -287,7 +287,7 @@ function importsFrom(entries: readonly string[], isFollowed: (entry: Import) => 
 describe('the Host', () => {
   it("is the daemon's only access to I/O", () => {
     const imports = importsFrom(
-      ['node/daemon/daemon.ts', 'node/daemon/early-start.ts'],
+      ['node/daemon/daemon.ts', 'node/daemon/start/early-start.ts'],
       ({ from, names }) =>
         roomOf(from) === 'node' &&
         !BYPASSES_HOST.some((path) => from.startsWith(path)) &&
@@ -311,7 +311,7 @@ describe('the Host', () => {
   })
 
   it('loads neither the gossip transport nor the servers for the early start', () => {
-    const imports = importsFrom(['node/daemon/early-start.ts', 'node/host/linux/early-host.ts'], () => true)
+    const imports = importsFrom(['node/daemon/start/early-start.ts', 'node/host/linux/early-host.ts'], () => true)
     expect(imports.length).toBeGreaterThan(100)
     expect(
       imports.filter(({ to }) => /^(?:@?libp2p|fastify|prom-client|multicast-dns|@aws-sdk|@smithy)/u.test(to)),

@@ -5,8 +5,8 @@ import type { Logger } from '../base/log.ts'
 import type { Warnings } from '../base/warnings.ts'
 import type { Host } from '../host/host.ts'
 import type { ExitRequests } from '../host/process/exits.ts'
-import type { EarlyStart } from './early-start.ts'
-import type { Reloader } from './reload.ts'
+import type { EarlyStart } from './start/early-start.ts'
+import type { Reloader } from './reload/reload.ts'
 import type { UndoList } from './undo-list.ts'
 
 export interface ConfigSource {

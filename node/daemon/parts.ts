@@ -6,7 +6,7 @@ import type { RecordedEvent } from '../base/event-log.ts'
 import { Weights } from '../features/maintenance/deploy/weights.ts'
 import { RoleWatch } from '../features/ownership/roles/role-watch.ts'
 import { PrivateNetwork } from '../features/tunnels/wireguard/private-network.ts'
-import { ConfigWatch } from './config-watch.ts'
+import { ConfigWatch } from './watches/config-watch.ts'
 import { wireAccess } from './wiring/access.ts'
 import { wireCore } from './wiring/core.ts'
 import { wireDocuments } from './wiring/documents.ts'
@@ -17,7 +17,7 @@ import { wireDrains, wireDeploys } from './wiring/maintenance.ts'
 import { wireOwnership } from './wiring/ownership.ts'
 import { wireResets } from './wiring/resets.ts'
 import type { Wiring } from './wiring/wiring.ts'
-import { endWithdrawn, type Expired } from './withdrawals.ts'
+import { endWithdrawn, type Expired } from './reload/withdrawals.ts'
 
 export type DaemonParts = ReturnType<typeof makeParts>
 

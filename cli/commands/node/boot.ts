@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs'
 import { Command, Flags } from '@oclif/core'
 import { configFileOf, loadConfig, loadValidSections } from '../../../node/base/config/config.ts'
-import { installAccessLists } from '../../../node/daemon/early-access.ts'
+import { installAccessLists } from '../../../node/daemon/start/early-access.ts'
 import { setNonlocalBind, vipFamilies } from '../../../node/host/boot/nonlocal-bind.ts'
 import { accessTable } from '../../../node/host/linux/access-table.ts'
 import { configFlags } from '../../socket-flags.ts'

@@ -2,7 +2,7 @@
 import { flushCompileCache } from 'node:module'
 import { Command, Flags } from '@oclif/core'
 import type { ConfigFile } from '../../../node/base/config/keys.ts'
-import type { EarlyStart } from '../../../node/daemon/early-start.ts'
+import type { EarlyStart } from '../../../node/daemon/start/early-start.ts'
 import type { EarlyHost } from '../../../node/host/host.ts'
 import { overrideFlags, overrideValues } from '../../override-flags.ts'
 
@@ -53,12 +53,12 @@ export default class NodeStart extends Command {
     try {
       config = read()
       // Start forwarding packets before the rest of the daemon is loaded. The previous daemon's lists still hold.
-      const { startEarly } = await import('../../../node/daemon/early-start.ts')
+      const { startEarly } = await import('../../../node/daemon/start/early-start.ts')
       const { earlyLinuxHost } = await import('../../../node/host/linux/early-host.ts')
       host = earlyLinuxHost()
       early = await startEarly(host, config)
     } finally {
-      const { installAccessLists } = await import('../../../node/daemon/early-access.ts')
+      const { installAccessLists } = await import('../../../node/daemon/start/early-access.ts')
       const found = config ? { valid: config } : { broken: loadValidSections(file, process.env, overrides) }
       this.#hasLists = await installAccessLists(found, (text) => this.logToStderr(`dpr: ${text}`), early !== undefined)
     }

@@ -13,7 +13,7 @@ import { initialState, removeState } from '../../features/ownership/floating-ips
 import { advertisedOf, readVerdicts } from '../../features/ownership/roles/verdict-file.ts'
 import { MemberIndexFile } from '../../state/member-index.ts'
 import { RestartLeases } from '../../state/restart-leases.ts'
-import { createDatapath } from '../datapath-settings.ts'
+import { createDatapath } from '../start/datapath-settings.ts'
 import { wireEnder } from './ender.ts'
 import type { Wiring } from './wiring.ts'
 

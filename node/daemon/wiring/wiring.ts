@@ -3,7 +3,7 @@ import type { Membership } from '../../../gossip/types.ts'
 import type { Config } from '../../base/config/keys.ts'
 import type { DatapathChoice } from '../../host/forwarding.ts'
 import type { DaemonContext } from '../context.ts'
-import type { Joined } from '../join.ts'
+import type { Joined } from '../start/join.ts'
 
 export interface Wiring extends DaemonContext, Joined {
   /** The configuration at startup. `reloader` has the active one. */

@@ -13,7 +13,7 @@ it('the daemon and the CLI import the folder in one place only, on demand', () =
     const found = text.match(/(?:from |import ?\(?)'(?:\.[^']*\/kubernetes\/|kubernetes-models)[^']*'/gu) ?? []
     return found.map((statement) => `${file}: ${statement}`)
   })
-  expect(imports).toEqual(["node/daemon/service-source.ts: import('../features/kubernetes/source.ts'"])
+  expect(imports).toEqual(["node/daemon/start/service-source.ts: import('../../features/kubernetes/source.ts'"])
 })
 
 it('only a configuration with the kubernetes section triggers that import', async () => {
@@ -25,9 +25,9 @@ it('only a configuration with the kubernetes section triggers that import', asyn
         return next(specifier, context)
       },
     })
-    const { createServiceSource } = await import('./node/daemon/service-source.ts')
+    const { createServiceSource } = await import('./node/daemon/start/service-source.ts')
     for (const config of [{}, { kubernetes: {} }])
       console.log(await createServiceSource({ config }).catch(({ message }) => message))`
   const { stdout } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', script], { cwd: ROOT })
-  expect(stdout).toBe('undefined\n../features/kubernetes/source.ts\n')
+  expect(stdout).toBe('undefined\n../../features/kubernetes/source.ts\n')
 })

@@ -1,12 +1,12 @@
 /** Reads the interfaces at startup, before the host is changed: waits for a late node IP, and refuses what cannot work. */
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { KernelLink } from '../../system/linux/links.ts'
-import { hostAddress } from '../base/config/placeholder.ts'
-import { IDENTITY_FILE } from '../features/members/identity-file.ts'
-import type { InterfaceTable } from '../host/interfaces.ts'
-import { unsupportedInterface } from '../host/links/interface-support.ts'
-import type { DaemonContext } from './context.ts'
+import type { KernelLink } from '../../../system/linux/links.ts'
+import { hostAddress } from '../../base/config/placeholder.ts'
+import { IDENTITY_FILE } from '../../features/members/identity-file.ts'
+import type { InterfaceTable } from '../../host/interfaces.ts'
+import { unsupportedInterface } from '../../host/links/interface-support.ts'
+import type { DaemonContext } from '../context.ts'
 
 /** A VPN often comes up after network-online.target. The wait ends well before systemd's start timeout of 90 s. */
 const NODE_IP_WAIT_MS = 60_000

@@ -5,9 +5,9 @@
  *
  *     every second: read usage ─▶ shortage? ─▶ warning ──30 s without a shortage──▶ warning cleared
  */
-import type { EventLog } from '../base/event-log.ts'
-import type { Warnings } from '../base/warnings.ts'
-import type { HostResources } from '../host/process.ts'
+import type { EventLog } from '../../base/event-log.ts'
+import type { Warnings } from '../../base/warnings.ts'
+import type { HostResources } from '../../host/process.ts'
 
 /**
  * Fraction of the file descriptor limit that triggers a warning. The remainder is headroom for new gossip connections

@@ -4,12 +4,12 @@
  * second node joins. Periodic queries detect a changed address.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Membership, ObservedAddress } from '../../gossip/types.ts'
-import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
-import type { EventLog } from '../base/event-log.ts'
-import type { Files } from '../host/files.ts'
-import { Saver } from '../host/files/saver.ts'
-import type { Logger } from '../base/log.ts'
+import type { Membership, ObservedAddress } from '../../../gossip/types.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../../base/config/ipv4.ts'
+import type { EventLog } from '../../base/event-log.ts'
+import type { Files } from '../../host/files.ts'
+import { Saver } from '../../host/files/saver.ts'
+import type { Logger } from '../../base/log.ts'
 import {
   agreedPublicAddress,
   dialPublicAddresses,
@@ -18,9 +18,9 @@ import {
   keepReach,
   membersToAsk,
   reachOf,
-} from '../features/members/reached-at.ts'
-import type { Warnings } from '../base/warnings.ts'
-import type { Reloader } from './reload.ts'
+} from '../../features/members/reached-at.ts'
+import type { Warnings } from '../../base/warnings.ts'
+import type { Reloader } from '../reload/reload.ts'
 
 /** Maximum time that startup waits for peers and their responses. */
 const FIRST_MS = 3_000

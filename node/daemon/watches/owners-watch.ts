@@ -1,8 +1,8 @@
 /** Raises a warning while other users can modify the daemon's files (see files/owners.ts). */
-import type { HostLog } from '../../datapath/host/host-context.ts'
-import type { Config } from '../base/config/keys.ts'
-import type { StateDirectories } from '../host/files.ts'
-import type { Warnings } from '../base/warnings.ts'
+import type { HostLog } from '../../../datapath/host/host-context.ts'
+import type { Config } from '../../base/config/keys.ts'
+import type { StateDirectories } from '../../host/files.ts'
+import type { Warnings } from '../../base/warnings.ts'
 
 export class OwnersWatch {
   readonly #directories: StateDirectories

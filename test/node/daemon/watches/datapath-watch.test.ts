@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { DatapathWatch, DeviceWatch } from '../../../node/daemon/datapath-watch.ts'
-import type { KernelLink } from '../../../system/linux/links.ts'
+import { DatapathWatch, DeviceWatch } from '../../../../node/daemon/watches/datapath-watch.ts'
+import type { KernelLink } from '../../../../system/linux/links.ts'
 
 /** Runs checks at the given times, each with the datapath's last heartbeat. */
 function checks(rows: readonly (readonly [nowMs: number, heartbeatMs: number])[]): (number | undefined)[] {

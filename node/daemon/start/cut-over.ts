@@ -3,13 +3,13 @@
  * proxy serves the clients until steering begins, whereas DPR could only let them wait until it knows a backend node.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { lanConfig, wanConfig } from '../../gossip/config.ts'
-import { hasGate } from '../base/config/gates.ts'
-import { LOAD_SAMPLE_MS } from '../base/constants.ts'
-import type { LeftoverAddresses } from '../host/links/host-facts.ts'
-import { healthyNodesOf, servicesAt } from '../routing/backends.ts'
-import type { ClusterState } from '../state/cluster-state.ts'
-import { groupAt } from '../state/service-state.ts'
+import { lanConfig, wanConfig } from '../../../gossip/config.ts'
+import { hasGate } from '../../base/config/gates.ts'
+import { LOAD_SAMPLE_MS } from '../../base/constants.ts'
+import type { LeftoverAddresses } from '../../host/links/host-facts.ts'
+import { healthyNodesOf, servicesAt } from '../../routing/backends.ts'
+import type { ClusterState } from '../../state/cluster-state.ts'
+import { groupAt } from '../../state/service-state.ts'
 
 /** Time for a peer that has connected to set up the VIP. The wait is limited, because only this node may be healthy. */
 const ACCEPT_MS = 3_000

@@ -2,8 +2,8 @@
  * Warns before the flow table or the translation table is full. Only protected entries count: a busy node's tables are
  * always full of closed flows, which new flows evict. The eBPF flow maps mirror the flow table, and need no warning.
  */
-import type { Condition } from '../base/conditions/condition.ts'
-import { TABLE_ENTRIES_MAX } from '../base/constants.ts'
+import type { Condition } from '../../base/conditions/condition.ts'
+import { TABLE_ENTRIES_MAX } from '../../base/constants.ts'
 
 const TABLES = {
   /** The last quarter is for half-open flows. */

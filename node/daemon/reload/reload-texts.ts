@@ -1,6 +1,6 @@
 /** Describes the result of a reload for the log, the event log and the supervisor's status line. */
-import { SERVICES_NOT_IN_FORCE } from '../base/constants.ts'
-import type { ReloadJson } from '../base/schema/control-api.ts'
+import { SERVICES_NOT_IN_FORCE } from '../../base/constants.ts'
+import type { ReloadJson } from '../../base/schema/control-api.ts'
 
 export function reloadedTexts(result: ReloadJson): { message: string; why: string } {
   const { changed, needRestart } = result

@@ -1,11 +1,11 @@
 /** Resource shortages on the host. Each shortage is reported once. */
 import { describe, expect, it } from 'vitest'
-import { FREE_BYTES_MIN, ResourceWatch, CLEAR_AFTER_MS } from '../../../node/daemon/resources.ts'
-import type { RecordedEvent } from '../../../node/base/event-log.ts'
-import { Warnings } from '../../../node/base/warnings.ts'
-import { readResources } from '../../../node/host/linux/resources.ts'
-import type { ResourceReading } from '../../../node/host/process.ts'
-import { scratchDirectory } from '../../scratch.ts'
+import { FREE_BYTES_MIN, ResourceWatch, CLEAR_AFTER_MS } from '../../../../node/daemon/watches/resources.ts'
+import type { RecordedEvent } from '../../../../node/base/event-log.ts'
+import { Warnings } from '../../../../node/base/warnings.ts'
+import { readResources } from '../../../../node/host/linux/resources.ts'
+import type { ResourceReading } from '../../../../node/host/process.ts'
+import { scratchDirectory } from '../../../scratch.ts'
 
 const CHECK_EVERY_MS = 1_000
 const WELL: ResourceReading = { descriptors: { open: 50, max: 1_000 }, free: [{ path: '/s', bytes: 1e9, files: 1e6 }] }

@@ -1,12 +1,12 @@
 /** Derives the datapath's settings from the configuration, for both the early and the normal start. */
-import type { Config } from '../base/config/keys.ts'
-import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../base/constants.ts'
-import type { Logger } from '../base/log.ts'
-import type { ClusterKeys } from '../features/members/cluster-keys.ts'
-import { awaitsMembersMs } from '../features/members/members-file.ts'
-import type { Forwarding, DatapathChoice, HostDatapath } from '../host/forwarding.ts'
-import { type HostAttachment, datapathLink } from '../host/links/host-facts.ts'
-import { vpnWithoutBpf } from '../host/links/interface-support.ts'
+import type { Config } from '../../base/config/keys.ts'
+import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../../base/constants.ts'
+import type { Logger } from '../../base/log.ts'
+import type { ClusterKeys } from '../../features/members/cluster-keys.ts'
+import { awaitsMembersMs } from '../../features/members/members-file.ts'
+import type { Forwarding, DatapathChoice, HostDatapath } from '../../host/forwarding.ts'
+import { type HostAttachment, datapathLink } from '../../host/links/host-facts.ts'
+import { vpnWithoutBpf } from '../../host/links/interface-support.ts'
 
 /** See `Forwarding.choose`. @throws NodeError E_INTERFACE_UNKNOWN */
 export function chooseDatapath(

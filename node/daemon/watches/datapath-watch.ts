@@ -2,8 +2,8 @@
  * Datapath watchdogs: check that the packet loop is running and that the TUN device is unchanged. If either check
  * fails, the daemon exits and the node fails open. The next daemon starts a new packet loop and re-creates the device.
  */
-import { HostError } from '../../system/errors.ts'
-import type { KernelLink } from '../../system/linux/links.ts'
+import { HostError } from '../../../system/errors.ts'
+import type { KernelLink } from '../../../system/linux/links.ts'
 
 /** Time without a heartbeat after which the datapath counts as hung. Its longest regular sleep is 250 ms. */
 const HUNG_MS = 2_000

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { type TableUsage, TableWatch } from '../../../node/daemon/table-watch.ts'
+import { type TableUsage, TableWatch } from '../../../../node/daemon/watches/table-watch.ts'
 
 const NONE: TableUsage = { flow: { used: 0, max: 0 }, translation: undefined }
 

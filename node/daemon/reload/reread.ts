@@ -3,14 +3,14 @@
  * value. A reloadable key also keeps its old value if its new value depends on a key that needs a restart.
  */
 import { isDeepStrictEqual } from 'node:util'
-import { KEYS, type ConfigFile } from '../base/config/keys.ts'
-import type { Sections } from '../base/config/rule.ts'
-import { checkRules } from '../base/config/rules.ts'
-import { rereadClusterKeys, type ClusterKeys } from '../features/members/cluster-keys.ts'
-import type { Files } from '../host/files.ts'
-import { shareableServices } from '../base/config/shared-services.ts'
-import type { Problem } from '../base/errors.ts'
-import { breaksServices, NEEDS_RESTART } from '../features/configuration/host-services.ts'
+import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
+import type { Sections } from '../../base/config/rule.ts'
+import { checkRules } from '../../base/config/rules.ts'
+import { rereadClusterKeys, type ClusterKeys } from '../../features/members/cluster-keys.ts'
+import type { Files } from '../../host/files.ts'
+import { shareableServices } from '../../base/config/shared-services.ts'
+import type { Problem } from '../../base/errors.ts'
+import { breaksServices, NEEDS_RESTART } from '../../features/configuration/host-services.ts'
 
 export interface Reloaded {
   /** The configuration to apply: new values for reloadable keys, old values for all other keys. */

@@ -1,16 +1,16 @@
 /** Runs the steps of a start that depend on the configuration and change nothing. */
-import { hostOf } from '../../gossip/endpoint.ts'
-import { probeSeeds } from '../../gossip/links/seeds.ts'
-import type { ConfigFile } from '../base/config/keys.ts'
-import { hostAddress } from '../base/config/placeholder.ts'
-import { readDocument } from '../features/configuration/document-file.ts'
-import { checkStartFiles } from '../features/configuration/start-files.ts'
+import { hostOf } from '../../../gossip/endpoint.ts'
+import { probeSeeds } from '../../../gossip/links/seeds.ts'
+import type { ConfigFile } from '../../base/config/keys.ts'
+import { hostAddress } from '../../base/config/placeholder.ts'
+import { readDocument } from '../../features/configuration/document-file.ts'
+import { checkStartFiles } from '../../features/configuration/start-files.ts'
 import { checkSeeds } from './join.ts'
-import { resolveSeeds } from '../features/members/seed-names.ts'
-import { attachmentsAtStart } from '../host/links/host-facts.ts'
-import { HostTable } from '../host/links/host-table.ts'
-import { linuxFiles } from '../host/linux/files.ts'
-import { lookupName } from '../host/linux/name-lookup.ts'
+import { resolveSeeds } from '../../features/members/seed-names.ts'
+import { attachmentsAtStart } from '../../host/links/host-facts.ts'
+import { HostTable } from '../../host/links/host-table.ts'
+import { linuxFiles } from '../../host/linux/files.ts'
+import { lookupName } from '../../host/linux/name-lookup.ts'
 
 /** @throws the error that the start would throw */
 export async function checkStart(config: ConfigFile): Promise<void> {

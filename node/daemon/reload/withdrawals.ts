@@ -1,16 +1,16 @@
 /** Keeps what a reload has removed in service until its connections have finished, and resets those that do not. */
-import { ipNumber } from '../../system/ip/ip-text.ts'
-import { SocketScope } from '../../system/sockets/local-sockets.ts'
-import { eachPort } from '../base/config/ports.ts'
-import type { FlowSelection } from '../features/flows/resets/connections.ts'
-import type { EndConnections } from '../features/flows/resets/end-connections.ts'
-import type { ClusterState } from '../state/cluster-state.ts'
-import { aliasNumbersByNodeIp } from '../state/own-record.ts'
-import type { Config, ConfigFile } from '../base/config/keys.ts'
-import type { Service } from '../state/services/service.ts'
-import { serviceTableOf } from '../state/services/table.ts'
-import { uncovered, withWithdrawn } from '../state/services/withdrawn.ts'
-import type { LiveFlows } from '../features/maintenance/drain/drain.ts'
+import { ipNumber } from '../../../system/ip/ip-text.ts'
+import { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { eachPort } from '../../base/config/ports.ts'
+import type { FlowSelection } from '../../features/flows/resets/connections.ts'
+import type { EndConnections } from '../../features/flows/resets/end-connections.ts'
+import type { ClusterState } from '../../state/cluster-state.ts'
+import { aliasNumbersByNodeIp } from '../../state/own-record.ts'
+import type { Config, ConfigFile } from '../../base/config/keys.ts'
+import type { Service } from '../../state/services/service.ts'
+import { serviceTableOf } from '../../state/services/table.ts'
+import { uncovered, withWithdrawn } from '../../state/services/withdrawn.ts'
+import type { LiveFlows } from '../../features/maintenance/drain/drain.ts'
 
 /** The VIPs and services whose drain has timed out. */
 export interface Expired {

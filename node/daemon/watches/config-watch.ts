@@ -2,17 +2,17 @@
  * Reports configuration and key files that are broken, or that differ from what the daemon runs with. It polls only
  * their metadata. Peers see the conditions, so the texts name keys and locations, but no values.
  */
-import type { Condition } from '../base/conditions/condition.ts'
-import type { ConfigFile } from '../base/config/keys.ts'
-import { SERVICES_NOT_IN_FORCE } from '../base/constants.ts'
-import { errnoOf, problemsOf } from '../base/errors.ts'
-import { someOf } from '../base/format.ts'
-import { Memo } from '../base/memo.ts'
-import { escapeInvisible } from '../base/text.ts'
-import { checkStartFiles } from '../features/configuration/start-files.ts'
-import type { Cluster } from '../features/members/cluster.ts'
-import type { Files } from '../host/files.ts'
-import type { DaemonContext } from './context.ts'
+import type { Condition } from '../../base/conditions/condition.ts'
+import type { ConfigFile } from '../../base/config/keys.ts'
+import { SERVICES_NOT_IN_FORCE } from '../../base/constants.ts'
+import { errnoOf, problemsOf } from '../../base/errors.ts'
+import { someOf } from '../../base/format.ts'
+import { Memo } from '../../base/memo.ts'
+import { escapeInvisible } from '../../base/text.ts'
+import { checkStartFiles } from '../../features/configuration/start-files.ts'
+import type { Cluster } from '../../features/members/cluster.ts'
+import type { Files } from '../../host/files.ts'
+import type { DaemonContext } from '../context.ts'
 
 /** Time for a tool to finish writing and to reload, before a change is reported. */
 const SETTLE_MS = 3_000
