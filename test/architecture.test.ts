@@ -221,7 +221,7 @@ describe('files', () => {
     expect(circles(imports)).toEqual({})
   })
 
-  it.each(['policy', 'gossip', 'system', 'node', 'cli'])('of %s have no import cycles, types included', (root) => {
+  it.each(ROOMS.filter((root) => root !== 'lab'))('of %s have no import cycles, types included', (root) => {
     const imports = filesOf(root).flatMap(importsOf)
     expect(circles(imports.map((one) => ({ ...one, typeOnly: false })))).toEqual({})
   })
