@@ -159,7 +159,7 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     load: () => import('./control/world.ts'),
   },
   idle: {
-    measures: 'resource usage of an idle daemon in clusters of 4, 16 and 100 nodes',
+    measures: 'resource usage of an idle daemon among 4, 16 and 100 nodes, and beside keepalived with HAProxy',
     load: () => import('./members/idle.ts'),
   },
   console: {

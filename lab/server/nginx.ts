@@ -42,3 +42,14 @@ export const NGINX_SERVER = [
   `cat > "$DPR_DIR/nginx.conf" <<END${CONFIG}\nEND`,
   'exec nginx -c "$DPR_DIR/nginx.conf" -g "daemon off; user root;"',
 ].join('\n')
+
+/** The same server, also on port 443 with a self-signed certificate. */
+export const NGINX_TLS_SERVER = [
+  'mkdir -p "$DPR_DIR"',
+  'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 90 -subj /CN=dpr.test ' +
+    '-addext subjectAltName=DNS:dpr.test -keyout "$DPR_DIR/key.pem" -out "$DPR_DIR/site.pem"',
+  NGINX_SERVER.replace(
+    'server {',
+    'server { listen 443 ssl; ssl_protocols TLSv1.2 TLSv1.3; ssl_certificate site.pem; ssl_certificate_key key.pem;',
+  ),
+].join('\n')

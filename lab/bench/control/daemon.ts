@@ -4,7 +4,7 @@
  */
 import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
-import { OWN_DPR, unpack } from '../datapath/path-labs.ts'
+import { OWN_DPR, unpack, WITHOUT_LATER_KEYS } from '../datapath/path-labs.ts'
 import { percentOfCore } from '../format.ts'
 import { ADDRESS_MODES, type AddressMode, NODE_IP, startDaemons } from '../hosts/init-labs.ts'
 import { processSeconds, programSeconds } from '../kernel-counts.ts'
@@ -59,7 +59,7 @@ async function start(context: RunContext, mode: AddressMode, name: string, dpr: 
     ...SHAPE,
     name: `${context.options.lab}-${name}`,
     ...(isNodeIp && { encryption: 'all' }),
-    overrides: onEveryHost(SHAPE, { ...INIT_SECTIONS, ...(isNodeIp && NODE_IP) }),
+    overrides: onEveryHost(SHAPE, { ...INIT_SECTIONS, ...(dpr !== OWN_DPR && WITHOUT_LATER_KEYS), ...(isNodeIp && NODE_IP) }),
   })
   await startDaemons(context, lab, addressesOf(lab, mode)[0]!, dpr)
   return lab

@@ -19,7 +19,7 @@ export const BATCH = 40
 const CLIENTS = { first: '10.64.0.0', bits: 22 }
 
 /** The release refuses the keys that `dpr init` has gained since. */
-const WITHOUT_LATER_KEYS = {
+export const WITHOUT_LATER_KEYS = {
   services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', timeoutMs: 2_000 } }],
   load: { source: 'requests' },
   keepStickyClients: undefined,

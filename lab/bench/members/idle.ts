@@ -1,8 +1,10 @@
 /**
  * Measures an idle daemon's CPU time, traffic and memory in clusters of 4 and 16 nodes with the configuration of
  * `dpr init`, and of 100 nodes. If DPR_BENCH_BASELINE names another release's `dpr`, it runs beside the 4 nodes.
+ * The last table is that of node-cost.ts, and the only one with `--members 3`.
  */
 import { startGossipOnlyMembers, withGossipOnlyMembers } from './gossip-only-members.ts'
+import { nodeCostTable } from './node-cost.ts'
 import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { count, percentOfCore, ratio } from '../format.ts'
@@ -40,9 +42,10 @@ const CLUSTERS: readonly Cluster[] = [
 type IdleCost = Awaited<ReturnType<typeof readUsage>> & { host: string; rssMiB: number }
 
 export async function bench(context: RunContext): Promise<BenchResult> {
+  const release = process.env['DPR_BENCH_BASELINE']
   const raw = []
   for (const cluster of CLUSTERS.filter(({ members }) => members <= context.options.members)) {
-    const other = cluster === CLUSTERS[0] ? process.env['DPR_BENCH_BASELINE'] : undefined
+    const other = cluster === CLUSTERS[0] ? release : undefined
     const [costs, baseline] = await scoped(context, async (scope) => {
       const labs = [await start(scope, cluster), ...(other ? [await start(scope, cluster, other)] : [])]
       await pauseRun(scope, SETTLE_MS)
@@ -52,7 +55,9 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     })
     raw.push({ cluster, costs: costs!, baseline })
   }
-  return { sections: raw.map(({ cluster, costs, baseline }) => idleTable(cluster, costs, baseline)), raw }
+  const plan = { settleMs: SETTLE_MS, seconds: context.options.seconds * RUNS, baseline: release }
+  const nodeCost = await scoped(context, (scope) => nodeCostTable(scope, plan))
+  return { sections: [...raw.map(({ cluster, costs, baseline }) => idleTable(cluster, costs, baseline)), nodeCost], raw }
 }
 
 async function start(context: RunContext, { members, far = 0 }: Cluster, other?: string): Promise<Lab> {
