@@ -16,6 +16,8 @@ const LIGHT_ROUND_MS = 10 * LOAD_SAMPLE_MS
 const LIGHT_REPORT_MS = 1.5 * LOAD_SAMPLE_MS
 /** After a membership change, flow syncs and slow starts have steps that should not wait for a second. */
 const AFTERMATH_MS = 15_000
+/** With load source `requests`, such a step may be late by this share of the time since the change. */
+const AFTERMATH_SLACK = 0.1
 
 export class RoundPace {
   #roundMs = -Infinity
@@ -79,7 +81,8 @@ export class RoundPace {
   /** Returns the work that the loads need now. */
   due(nowMs: number): 'round' | 'report' | undefined {
     if (nowMs - this.#roundMs >= LIGHT_ROUND_MS) return 'round'
-    if (!this.isLight(nowMs)) return this.#hasRequests && this.isStable(nowMs) ? 'report' : 'round'
-    return nowMs - this.#reportMs >= LIGHT_REPORT_MS ? 'report' : undefined
+    if (this.isLight(nowMs)) return nowMs - this.#reportMs >= LIGHT_REPORT_MS ? 'report' : undefined
+    const mayWait = nowMs - this.#roundMs < AFTERMATH_SLACK * (nowMs - this.#changedMs)
+    return this.#hasRequests && mayWait ? 'report' : 'round'
   }
 }
