@@ -59,7 +59,11 @@ async function start(context: RunContext, mode: AddressMode, name: string, dpr: 
     ...SHAPE,
     name: `${context.options.lab}-${name}`,
     ...(isNodeIp && { encryption: 'all' }),
-    overrides: onEveryHost(SHAPE, { ...INIT_SECTIONS, ...(dpr !== OWN_DPR && WITHOUT_LATER_KEYS), ...(isNodeIp && NODE_IP) }),
+    overrides: onEveryHost(SHAPE, {
+      ...INIT_SECTIONS,
+      ...(dpr !== OWN_DPR && WITHOUT_LATER_KEYS),
+      ...(isNodeIp && NODE_IP),
+    }),
   })
   await startDaemons(context, lab, addressesOf(lab, mode)[0]!, dpr)
   return lab

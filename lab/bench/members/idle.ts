@@ -57,7 +57,10 @@ export async function bench(context: RunContext): Promise<BenchResult> {
   }
   const plan = { settleMs: SETTLE_MS, seconds: context.options.seconds * RUNS, baseline: release }
   const nodeCost = await scoped(context, (scope) => nodeCostTable(scope, plan))
-  return { sections: [...raw.map(({ cluster, costs, baseline }) => idleTable(cluster, costs, baseline)), nodeCost], raw }
+  return {
+    sections: [...raw.map(({ cluster, costs, baseline }) => idleTable(cluster, costs, baseline)), nodeCost],
+    raw,
+  }
 }
 
 async function start(context: RunContext, { members, far = 0 }: Cluster, other?: string): Promise<Lab> {
