@@ -114,8 +114,8 @@ export const QUICK: Pace = { rates: [120, 220], users: [50], sizes: [2, 5], seco
 
 /** Time before each point in which queues fill. */
 export const WARM_UP_SECONDS = 1.5
-/** Times to build a lab and to remove it, and that each point takes beyond its own seconds. */
-export const LAB_SECONDS = 9
+/** Times to build, warm up and remove a lab, and that each point takes beyond its own seconds. */
+export const LAB_SECONDS = 14
 const CELL_OVERHEAD_SECONDS = 1.2
 
 /** Plan in which no cluster is built twice: one lab after the other, and in each all points that need a lab like it. */

@@ -31,6 +31,8 @@ async function measureLab({ engine: datapath, hosts, cells }: LabPlan, context: 
     ...(datapath === null ? { daemons: false } : { datapath }),
     progress: progress.say,
   })
+  // All hosts share this machine's cores, so the JIT compilation of new daemons and servers would slow the first point.
+  await measure(lab, { ...cells[0]!, seconds: QUICK.seconds }, context)
   progress.advance(LAB_SECONDS)
   const points: Point[] = []
   for (const [i, cell] of cells.entries()) {
