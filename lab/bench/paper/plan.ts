@@ -83,6 +83,8 @@ type Load = { readonly kind: 'get'; readonly rate: number } | { readonly kind: '
 export interface LabPlan {
   readonly engine: DatapathName | null
   readonly hosts: number
+  /** Points that run first and are discarded. */
+  readonly warmUps: readonly Cell[]
   readonly cells: readonly Cell[]
 }
 
@@ -114,9 +116,11 @@ export const QUICK: Pace = { rates: [120, 220], users: [50], sizes: [2, 5], seco
 
 /** Time before each point in which queues fill. */
 export const WARM_UP_SECONDS = 1.5
-/** Times to build, warm up and remove a lab, and that each point takes beyond its own seconds. */
-export const LAB_SECONDS = 14
+/** Times to build a lab and to remove it, and that each point takes beyond its own seconds. */
+export const LAB_SECONDS = 9
 const CELL_OVERHEAD_SECONDS = 1.2
+/** All hosts share this machine's cores. The JIT compilation of this many new daemons would slow the first point. */
+const WARM_UP_HOSTS_MIN = 4
 
 /** Plan in which no cluster is built twice: one lab after the other, and in each all points that need a lab like it. */
 export function planOf(datapaths: readonly DatapathName[], pace: Pace): LabPlan[] {
@@ -124,7 +128,11 @@ export function planOf(datapaths: readonly DatapathName[], pace: Pace): LabPlan[
   // Unused hosts do not disturb a host without DPR, so all baselines share a lab.
   const hostsFor = (cell: Cell): number => (cell.engine === null ? TWO_HOSTS.servers : hostsOf(cell.configuration))
   const labs = Map.groupBy(cells, (cell) => `${cell.engine} ${hostsFor(cell)}`)
-  return [...labs.values()].map((own) => ({ engine: own[0]!.engine, hosts: hostsFor(own[0]!), cells: own }))
+  return [...labs.values()].map((own) => {
+    const hosts = hostsFor(own[0]!)
+    const warmUps = hosts < WARM_UP_HOSTS_MIN ? [] : [{ ...own[0]!, seconds: QUICK.seconds }]
+    return { engine: own[0]!.engine, hosts, warmUps, cells: own }
+  })
 }
 
 function cellsOf(datapaths: readonly DatapathName[], pace: Pace): Cell[] {
@@ -154,7 +162,7 @@ function cellsOf(datapaths: readonly DatapathName[], pace: Pace): Cell[] {
 
 /** Duration of the whole plan, by estimate. */
 export function secondsOf(plan: readonly LabPlan[]): number {
-  const cells = plan.flatMap((lab) => lab.cells)
+  const cells = plan.flatMap((lab) => [...lab.warmUps, ...lab.cells])
   return cells.reduce((sum, cell) => sum + cellSeconds(cell), plan.length * LAB_SECONDS)
 }
 

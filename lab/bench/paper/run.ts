@@ -19,7 +19,10 @@ export async function runPaper(datapaths: readonly DatapathName[], context: Benc
   return reportOf(points, datapaths)
 }
 
-async function measureLab({ engine: datapath, hosts, cells }: LabPlan, context: BenchContext): Promise<Point[]> {
+async function measureLab(
+  { engine: datapath, hosts, warmUps, cells }: LabPlan,
+  context: BenchContext,
+): Promise<Point[]> {
   const { progress } = context
   progress.say(`${datapath ?? 'no DPR'}: a cluster of ${hosts} hosts`)
   const lab = await openLab(context, {
@@ -31,9 +34,11 @@ async function measureLab({ engine: datapath, hosts, cells }: LabPlan, context: 
     ...(datapath === null ? { daemons: false } : { datapath }),
     progress: progress.say,
   })
-  // All hosts share this machine's cores, so the JIT compilation of new daemons and servers would slow the first point.
-  await measure(lab, { ...cells[0]!, seconds: QUICK.seconds }, context)
   progress.advance(LAB_SECONDS)
+  for (const cell of warmUps) {
+    await measure(lab, cell, context)
+    progress.advance(cellSeconds(cell))
+  }
   const points: Point[] = []
   for (const [i, cell] of cells.entries()) {
     const { name, policy } = cell.configuration
