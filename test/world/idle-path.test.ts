@@ -9,7 +9,7 @@ it.each([
   ['router', 'requests'],
   ['router', 'flows'],
 ] as const)('no client waits 2.75 s after the failure (%s, %s)', { tags: 'long' }, (policy, load) =>
-  inCluster({ mode: 'node-ip', policy, load }, async (cluster) => {
+  inCluster({ mode: 'node-ip', load, config: { policy: { name: policy } } }, async (cluster) => {
     const burst = async () => {
       const backends: unknown[] = Array.from({ length: 12 }, () => 'none')
       for (const i of backends.keys()) void cluster.request().then((backend) => (backends[i] = backend))
