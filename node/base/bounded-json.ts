@@ -5,6 +5,7 @@
  * and the number of distinct object key sequences are within limits.
  */
 import { KeySequences, NO_KEYS } from '../../gossip/members/key-sequences.ts'
+import { jsonOf } from './json.ts'
 
 export interface JsonLimits {
   /** Maximum size in UTF-8 bytes. */
@@ -29,15 +30,6 @@ const [LIST_BEGINS, LIST_ENDS, OBJECT_BEGINS, OBJECT_ENDS] = [0x5b, 0x5d, 0x7b, 
 export function parseJson(bytes: Uint8Array, limits: JsonLimits): unknown {
   if (!isWithin(bytes, limits)) return undefined
   return jsonOf(Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('utf8'))
-}
-
-/** Parses text without these limits. Returns undefined if it is invalid JSON. */
-export function jsonOf(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined
-  }
 }
 
 /** Stands for the key sequence of an array, which has no keys. */

@@ -6,7 +6,7 @@ import { createHash, type KeyObject } from 'node:crypto'
 import { z } from 'zod'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import { nodeName } from '../../base/config/values.ts'
-import { jsonOf } from '../../base/bounded-json.ts'
+import { jsonOf } from '../../base/json.ts'
 import { signedTextSchema, signText, type SignedText } from './operator-key.ts'
 
 /** The body has two versions of the services. */

@@ -4,7 +4,7 @@ import { request, type IncomingMessage } from 'node:http'
 import { dirname } from 'node:path'
 import { isErrorCode, type ErrorCode } from '../../base/error-codes.ts'
 import { NodeError, errnoOf, type Problem } from '../../base/errors.ts'
-import { jsonOf } from '../../base/bounded-json.ts'
+import { jsonOf } from '../../base/json.ts'
 
 /** Name of the control socket in the runtime directory. */
 export const CONTROL_SOCKET = 'control.sock'
