@@ -88,7 +88,7 @@ async function startServers(): Promise<void> {
     ([, , port]) => `listen ${port} ssl http2; listen [::]:${port} ssl http2;`,
   )
   const site = `server { ${listen.join(' ')} ssl_certificate ${cert}; ssl_certificate_key ${key};
-    ssl_protocols TLSv1.2 TLSv1.3; keepalive_requests 1000000;
+    ssl_protocols TLSv1.2 TLSv1.3; keepalive_requests 1000000; keepalive_timeout 1h;
     location / { proxy_pass http://127.0.0.1:9000; proxy_http_version 1.1; proxy_buffering off; proxy_read_timeout 1h;
       proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $http_connection; } }`
   startProcess(lab, 'h2', [...APPLICATION, '9000', '53', '25'])
