@@ -22,6 +22,7 @@ import {
   readInterfaces,
   type AddressedInterface,
 } from '../../system/linux/ip.ts'
+import { stopScope } from '../../system/linux/systemd-scope.ts'
 import { interfaceGone, matchesInterface, type HostContext } from './host-context.ts'
 import type { HostPlan } from './plan.ts'
 import { removeFallback, removeQdisc } from './steering.ts'
@@ -212,6 +213,8 @@ export async function keepDevices(context: HostContext, names: readonly string[]
   }
   if (stale.length === 0) return
   await deleteDevices(context.commands, stale)
+  // wireguard-go exits with its device, unless it hangs.
+  for (const name of stale) await stopScope(name, context.commands.path)
   const { redirects } = journal.entries
   if (names.length === 0 && redirects !== undefined) await restore(redirects)
   await journal.record((draft) => {

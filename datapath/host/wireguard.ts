@@ -152,7 +152,7 @@ async function makeDevice(commands: Commands, name: string): Promise<Found> {
 
 /** Starts wireguard-go, which daemonizes once its device exists. On failure it prints only a banner, not the reason. */
 async function startWireguardGo(commands: Commands, name: string): Promise<void> {
-  if (await startInScope(`dpr-${name}`, ['wireguard-go', name], commands.path)) return
+  if (await startInScope(name, ['wireguard-go', name], commands.path)) return
   try {
     await commands.run('wireguard-go', [name])
   } catch (error) {

@@ -2,7 +2,7 @@
  * Starts a self-daemonizing program in its own systemd scope. systemd kills every process in a service's cgroup when the
  * service restarts, so a program that must outlive the daemon needs another cgroup.
  */
-import { statSync } from 'node:fs'
+import { existsSync, statSync } from 'node:fs'
 import { runProgram } from './program-run.ts'
 
 const LIMITS = { timeoutMs: 5_000, outputBytesMax: 65_536 }
@@ -16,12 +16,24 @@ const PROPERTIES = ['DefaultDependencies=no', 'KillSignal=SIGKILL', 'CollectMode
  */
 export async function startInScope(name: string, command: readonly string[], path: string): Promise<boolean> {
   if (!process.env['NOTIFY_SOCKET']) return false
-  const unit = `${name}-${statSync('/proc/self/ns/net').ino}.scope`
-  const succeeds = (...args: string[]): Promise<boolean> =>
-    runProgram('/usr/bin/env', args, { env: { PATH: path }, ...LIMITS }).then(
-      ({ code }) => code === 0,
-      () => false,
-    )
-  await succeeds('systemctl', 'stop', unit)
-  return succeeds('systemd-run', '--scope', '--unit', unit, ...PROPERTIES.flatMap((one) => ['-p', one]), ...command)
+  await stopScope(name, path)
+  const properties = PROPERTIES.flatMap((one) => ['-p', one])
+  return succeeds(['systemd-run', '--scope', '--unit', unitOf(name), ...properties, ...command], path)
+}
+
+/** Kills the processes of the scope, if it exists. */
+export async function stopScope(name: string, path: string): Promise<void> {
+  const unit = unitOf(name)
+  if (existsSync(`/run/systemd/transient/${unit}`)) await succeeds(['systemctl', 'stop', unit], path)
+}
+
+function unitOf(name: string): string {
+  return `dpr-${name}-${statSync('/proc/self/ns/net').ino}.scope`
+}
+
+function succeeds(command: readonly string[], path: string): Promise<boolean> {
+  return runProgram('/usr/bin/env', command, { env: { PATH: path }, ...LIMITS }).then(
+    ({ code }) => code === 0,
+    () => false,
+  )
 }

@@ -47,7 +47,7 @@ it('tunnels work between two daemons, a hung wireguard-go is replaced, and a sto
   await held.end(TIMEOUT_MS)
 
   await h2.runAside(`systemctl kill --signal STOP 'dpr-*.scope'; systemctl restart dpr; wg show dprwg0`)
-  await h2.runAside('dpr node stop')
+  await h2.runAside(`systemctl kill --signal STOP 'dpr-*.scope'; dpr node stop`)
   await eventually(
     'the scopes',
     () => h2.runAside(SCOPES),
