@@ -1,3 +1,4 @@
+import { deserialize } from 'node:v8'
 import { expect, it, vi } from 'vitest'
 import { udpPacket } from '../../../../../lab/harness/packets.ts'
 import { COUNT, fuzz } from '../../../../fuzzing.ts'
@@ -53,7 +54,8 @@ it("restores a node IP's redirected session once its dead backend node answers a
   expect(await next.flows()).toEqual(['1 b confirmed'])
 })
 
-it('a daemon starts and runs with any damaged file', { tags: 'long' }, async () => {
+/** Saves one local and one redirected session. */
+async function savedSessions() {
   let text = ''
   const files = {
     read: () => Buffer.from(text),
@@ -70,8 +72,24 @@ it('a daemon starts and runs with any damaged file', { tags: 'long' }, async () 
   for (const ageMs of [2_500, 0]) a.datapath.core.decide(packet, 0, packet.length, true, true, a.now() - ageMs)
   a.emit('sessions', a.datapath.core.sessions.drain()!, a.now())
   await a.pass()
+  return { saved: Buffer.from(text, 'base64'), files, start }
+}
+
+it('keeps the field names of release 0.4.0, although they come from types in memory', async () => {
+  const released = `address ages atMs bootId client clientPort destination firstMs flow format generation lastMs pages
+    ports protocol redirected servicePort sinceMs state udpTimes vip word`
+  const names = new Set<string>()
+  JSON.stringify(deserialize((await savedSessions()).saved.subarray(32)), (name, value: unknown) => {
+    names.add(name)
+    return value instanceof Map ? [...value] : value
+  })
+  expect(released.split(/\s+/u).filter((name) => !names.has(name))).toEqual([])
+})
+
+it('a daemon starts and runs with any damaged file', { tags: 'long' }, async () => {
+  const { saved, files, start } = await savedSessions()
   const parse = async (bytes: Uint8Array): Promise<boolean> => {
-    text = Buffer.from(bytes).toString('base64')
+    await files.replace('', Buffer.from(bytes).toString('base64'))
     vi.useRealTimers()
     const next = await start()
     next.set('b', 'dead')
@@ -84,5 +102,5 @@ it('a daemon starts and runs with any damaged file', { tags: 'long' }, async () 
     return flows.length === 2
   }
   // Each input starts a flow sync, which takes milliseconds.
-  await fuzz({ valid: [Buffer.from(text, 'base64')], parse }, COUNT / 50)
+  await fuzz({ valid: [saved], parse }, COUNT / 50)
 })
