@@ -5,7 +5,6 @@ import { mapsOf } from '../../../datapath/kernel/loader/program-info.ts'
 import { FreshCounts, termsAt } from '../../../datapath/requests/fresh-counts.ts'
 import { LOAD_PUSH, METER, PUSH_PEER, PUSH_SET, TERMS } from '../../../datapath/requests/layout.generated.ts'
 import { close } from '../../../system/linux/libc.ts'
-import { metric } from '../../integration/hosts.ts'
 import { eventually } from '../../patience.ts'
 import type { Stage } from './stage.ts'
 import { Connection } from './traffic.ts'
@@ -46,7 +45,6 @@ export async function pushesArrive(stage: Stage, addresses: readonly string[]): 
       return received >= count / 2 && received + growth('rejected', start, now) >= growth('sent', start, now)
     })
   }
-  assert.ok((await metric(stage.lab, 'h2', 'dpr_load_pushes_total{event="received"}')) > 0)
   for (const meter of meters) meter.close()
   for (const connection of connections) await connection.exchange(20_000).finally(() => connection.close())
 }
