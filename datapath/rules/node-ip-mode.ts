@@ -19,6 +19,7 @@ import type { Fragments } from './fragments.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import { type Packet, REASON, VERDICT_REPLY, VERDICT_RESET } from './packet.ts'
+import { addressProbeReply } from '../packet/address-probe.ts'
 import { extensionBytes, IPV6_DESTINATION, TCP_ACK, TCP_RST, TCP_SYN } from '../packet/ip-view.ts'
 import { isInvalidIpv6Client } from '../../system/ip/ipv6-number.ts'
 import { type LocalAliasAddress, NO_TABLE, type Routing } from './routing.ts'
@@ -78,9 +79,10 @@ export class NodeIpRules {
       const isLeaving = !fromMember && isToClient && routing.flowMissPolicyOf(packet.destination) === undefined
       if (!isLeaving) return packet.drop(DROP['inner-outside'])
       const floatingIp = routing.floatingIp(packet.source)
-      return floatingIp === undefined
-        ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source), nowMs)
-        : this.#tunnelToReceiver(routing.tunnelledClientAt(packet.destination) ?? floatingIp.entryNode)
+      if (floatingIp === undefined) return this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source), nowMs)
+      // The reply to a peer's address probe must return on the clients' path.
+      const peer = addressProbeReply(packet) === undefined ? routing.tunnelledClientAt(packet.destination) : undefined
+      return this.#tunnelToReceiver(peer ?? floatingIp.entryNode)
     }
     if (routing.isAlias(packet.destination)) return packet.drop(DROP['inner-outside'])
     if (own !== undefined && mayBeOfFlow(packet)) {

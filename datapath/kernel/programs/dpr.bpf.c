@@ -181,7 +181,8 @@ inline_always int receive_at_node_ip(struct __sk_buff *skb, struct packet *packe
  */
 inline_always int is_martian_reply(const struct config *config, const struct packet *packet)
 {
-	const struct address *source = is_address_probe_reply(packet) ? find_address(config, packet->key.client) : NULL;
+	const struct address *source =
+		is_address_probe_reply(packet, packet->key.service_port) ? find_address(config, packet->key.client) : NULL;
 
 	return source && (source->flags & ADDRESS_VIP);
 }

@@ -182,11 +182,11 @@ inline_always int is_address_probe(const struct packet *packet)
 	       is_probe_port(packet->key.client_port) && (packet->payload | packet->fragment) == 0;
 }
 
-/* True for the reply to an address probe, parsed as a request. */
-inline_always int is_address_probe_reply(const struct packet *packet)
+/* True for the reply to an address probe. */
+inline_always int is_address_probe_reply(const struct packet *packet, __be16 destination_port)
 {
 	return __builtin_expect(packet->acknowledged == ADDRESS_PROBE_SEQUENCE + 1, 0) &&
-	       (packet->tcp_flags == (SYN | ACK) || packet->tcp_flags == (RST | ACK)) && is_probe_port(packet->key.service_port);
+	       (packet->tcp_flags == (SYN | ACK) || packet->tcp_flags == (RST | ACK)) && is_probe_port(destination_port);
 }
 
 /* True for an outgoing packet of a local server's flow, unlike a neighbor advertisement or what the worker sends. */

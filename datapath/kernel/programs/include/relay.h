@@ -10,13 +10,14 @@
 
 /*
  * Returns the node that gets a reply from a floating IP. A peer places its own clients' flows, so the receiver does not
- * know them.
+ * know them. Its address probes come on the clients' path, and their replies must return on it.
  */
 inline_always __u32 floating_entry_node(const struct config *config, const struct packet *packet, __u32 receiver)
 {
 	const struct address *client = find_address(config, packet->key.client);
 
-	if (__builtin_expect(!client, 1) || (client->flags & ADDRESS_VIP) || client->successor == HERE)
+	if (__builtin_expect(!client, 1) || (client->flags & ADDRESS_VIP) || client->successor == HERE ||
+	    is_address_probe_reply(packet, packet->key.client_port))
 		return receiver;
 	return (member_at(config, client->successor)->flags & (MEMBER_LOCAL_CLIENTS | MEMBER_DOWN)) == MEMBER_LOCAL_CLIENTS ?
 		       client->successor : receiver;
