@@ -89,6 +89,8 @@ export class Delivery {
   readonly vipLinks: VipLinks
   /** Whether the maps were inherited from the previous daemon. */
   readonly isContinued: boolean
+  /** The capacity of the inherited translation table, if it is not the desired one. */
+  readonly keptEntries: number | undefined
   /**
    * Whether the next daemon can reopen the maps. If not, translation stays off, because translated connections would
    * not survive a daemon restart.
@@ -140,6 +142,7 @@ export class Delivery {
     this.#meterMemory = new Mapping(maps.meter, METER.bytes)
     this.meter = new RequestMeter(this.#meterMemory.words, randomBytes(4).readInt32LE())
     this.isContinued = kept !== undefined
+    this.keptEntries = buckets === bucketsFor(flows) ? undefined : buckets * NAT_WAYS
     this.isRecoverable = programName(programId(programs.dpr_depart)) !== undefined
     this.#observer = observeLookups(programs.dpr_observe)
     const { state } = this.table

@@ -111,6 +111,13 @@ function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | 
       datapath.translationEntries ?? translationEntriesFor(datapath.flowTableEntries, mayTranslateAll),
     )
     delivery.table.setAnchors(anchors)
+    if (datapath.translationEntries !== undefined && delivery.keptEntries !== undefined) {
+      log.warn(
+        { event: 'delivery' },
+        `the restart kept the translation table with its ${delivery.keptEntries} entries. To apply ` +
+          `\`datapath.translationEntries: ${datapath.translationEntries}\`, run \`dpr node stop\` and start the daemon`,
+      )
+    }
     return delivery
   } catch (error) {
     if (!(error instanceof HostError)) throw error

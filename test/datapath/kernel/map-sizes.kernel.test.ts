@@ -1,6 +1,8 @@
+import { execFileSync } from 'node:child_process'
 import { pino } from 'pino'
-import { expect, it } from 'vitest'
+import { beforeAll, expect, it } from 'vitest'
 import { flowTableEntriesFor } from '../../../cli/table-size.ts'
+import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { parseConfig } from '../../../node/base/config/config.ts'
 import { linuxForwarding } from '../../../node/host/linux/forwarding.ts'
@@ -14,6 +16,8 @@ const NODE = {
   services: [{ protocol: 'tcp', port: 80 }],
 }
 const usedMib = (): number => new MemoryUse().read(undefined)!.mapsBytes / 2 ** 20
+
+beforeAll(() => void enterOwnNetworkNamespace())
 
 function mapsMib(maglevTables?: number): number {
   const datapath = { engine: 'bpf', flowTableEntries: flowTableEntriesFor(2 ** 32, 0), maglevTables }
@@ -29,10 +33,28 @@ it(
   'the eBPF maps of a host with 4 GiB take about 28 MiB, and 7 MiB more without maglevTables',
   { tags: 'long' },
   () => {
-    enterOwnNetworkNamespace()
     const small = mapsMib(64)
     // Older kernels report hash maps at their maximum size, which adds 3 MiB.
     expect(small).toSatisfy((mib: number) => mib > 24 && mib < 32)
     expect(mapsMib() - small).toBeCloseTo(7, 0)
   },
 )
+
+it('warns if a restart keeps a translation table of another size than the configured one', { tags: 'long' }, () => {
+  execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
+  const loopback = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: NODE.nodeAddress }
+  const previous = new Delivery([], 16_384)
+  previous.attach({ device: 'dpr0', interfaces: [loopback], vips: [], clamps: [] })
+  previous.close()
+
+  function warnings(translationEntries: number | undefined): string[] {
+    const lines: string[] = []
+    const log = pino({ level: 'warn' }, { write: (line) => void lines.push(line) })
+    const config = parseConfig(JSON.stringify({ ...NODE, datapath: { engine: 'tun', translationEntries } }), 'h1')
+    linuxForwarding.choose({ config, interfaces: [loopback.ifindex], awaitsMembersMs: 0, log }).close()
+    return lines
+  }
+  expect(warnings(65_536)).toEqual([expect.stringMatching(/16384 entries.*65536.*`dpr node stop`/u)])
+  expect(warnings(16_000), 'a value that is rounded to the same size').toEqual([])
+  expect(warnings(undefined)).toEqual([])
+})
