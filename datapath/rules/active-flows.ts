@@ -192,7 +192,7 @@ export class ActiveFlows implements FlowListener {
       if (from < UDP_CONFIRMED && to >= UDP_CONFIRMED) this.sessions.add(this.flows, entry)
     } else {
       this.#load.addYoung((to === YOUNG ? 1 : 0) - (from === YOUNG ? 1 : 0))
-      this.#setEstablished(this.#localEstablished + active)
+      this.#setEstablished(this.#localEstablished + this.local.countChange(entry, active))
       if (this.#bypass !== undefined && !isIpv6Number(client)) this.#syncBypass(this.#bypass, entry, from, to)
     }
   }

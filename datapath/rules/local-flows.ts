@@ -36,6 +36,11 @@ const NOTIFY_GRACE_MS = 100
 const SLICE_WORK = 16_384
 const SOCKET_WORK = 64
 
+/** Entry flag: the socket was in CLOSE_WAIT or past the grace period, unlike that of a short connection. */
+const MAY_LINGER = 1
+/** Entry flag: the server had closed the connection, so the list's count of established sockets excludes the flow. */
+const SERVER_CLOSED = 2
+
 /** Maps socket states to flow states. */
 const FLOW_STATE: Readonly<Record<number, number>> = Object.fromEntries(
   Object.entries(SOCKET_STATE_NAMES).map(([state, name]) => [state, STATE_CODES[name]]),
@@ -59,8 +64,8 @@ export class LocalFlows {
    * for the entry.
    */
   readonly #marks: Uint32Array
-  /** Per entry: 1 if its socket was in CLOSE_WAIT or past the grace period, unlike that of a short connection. */
-  readonly #mayLinger: Uint8Array
+  /** Per entry: `MAY_LINGER` and `SERVER_CLOSED`. */
+  readonly #flags: Uint8Array
   /** Per service port: 1 if any list has had a socket on that port. */
   readonly #seenPorts = new Uint8Array(65_536)
   #round = 0
@@ -83,7 +88,7 @@ export class LocalFlows {
     this.#flows = flows
     this.#ended = ended
     this.#marks = new Uint32Array(flows.capacity)
-    this.#mayLinger = new Uint8Array(flows.capacity)
+    this.#flags = new Uint8Array(flows.capacity)
   }
 
   /** True while a list is being processed. */
@@ -99,9 +104,19 @@ export class LocalFlows {
   /** True if the client of a local flow has sent its FIN, and the latest list still had the socket. */
   isHalfClosed(entry: number): boolean {
     const { state, destination } = this.#flows
-    if (state[entry] !== FIN || destination[entry] !== LOCAL || this.#mayLinger[entry] === 0) return false
+    if (state[entry] !== FIN || destination[entry] !== LOCAL || (this.#flags[entry]! & MAY_LINGER) === 0) return false
     const mark = this.#marks[entry]
     return mark === this.#round * 2 || (this.pending && mark === this.#round * 2 - 2)
+  }
+
+  /**
+   * Returns the change in the number of established flows, which is 0 if a socket list has already subtracted the flow.
+   * @param change 1 if the entry has become active, −1 if it has become inactive
+   */
+  countChange(entry: number, change: number): number {
+    if (change === 0 || (this.#flags[entry]! & SERVER_CLOSED) === 0) return change
+    this.#flags[entry]! &= ~SERVER_CLOSED
+    return Math.max(0, change)
   }
 
   /** Takes ownership of a socket list, which `step` then processes. */
@@ -161,9 +176,9 @@ export class LocalFlows {
       this.#compare(entry, list.state[i]!, nowMs)
     }
     this.#marks[entry] = this.#round * 2
-    this.#mayLinger[entry] = Number(
-      list.state[i] === sockets.TCP_CLOSE_WAIT || flows.createdAtMs(entry) + GRACE_MS <= this.#takenMs,
-    )
+    const mayLinger = list.state[i] === sockets.TCP_CLOSE_WAIT || flows.createdAtMs(entry) + GRACE_MS <= this.#takenMs
+    const isServerClosed = wanted === ESTABLISHED && list.state[i] !== sockets.TCP_ESTABLISHED
+    this.#flags[entry] = (mayLinger ? MAY_LINGER : 0) | (isServerClosed ? SERVER_CLOSED : 0)
   }
 
   /** Corrects a local entry from its socket. The socket state overrides the state inferred from packets. */
@@ -210,6 +225,7 @@ export class LocalFlows {
     const missedBefore = mark === this.#round * 2 - 1
     const oldEnoughMs = flows.queuedAtMs(entry) + NOTIFY_GRACE_MS
     const wasReported = missedBefore && oldEnoughMs <= this.#previousMs
+    if (oldEnoughMs <= this.#takenMs) this.#flags[entry]! |= SERVER_CLOSED
     if (!wasReported && oldEnoughMs <= this.#takenMs) this.#ended(entry)
     if (missedBefore && flows.queuedAtMs(entry) + GRACE_MS <= this.#previousMs) {
       flows.remove(entry)

@@ -446,6 +446,29 @@ describe('in the core', () => {
     expect([harness.count('localRemoved'), harness.count('localRestored')]).toEqual([2, 3])
   })
 
+  it.each<[string, SocketSpec[]]>([
+    ['half-closed', [{ port: 2, state: 'server closed' }]],
+    ['gone', []],
+  ])("a flow is subtracted once if its socket is %s before the client's FIN", (_title, closed) => {
+    const harness = new Harness({ localLimit: Infinity })
+    const open = (port: number) => [syn(port), ack(port)].map((packet) => harness.send(packet))
+    const close = (sourcePort: number) => harness.send(tcpPacket({ sourcePort, destination: P1, flags: 'FA' }))
+    const steps = [
+      () => [1, 2].map(open),
+      () => reconcile(harness, [{ port: 1 }, ...closed]),
+      () => close(2),
+      () => open(2),
+      () => close(2),
+      () => close(1),
+    ]
+    const counts = steps.map((step) => {
+      harness.nowMs += 200
+      step()
+      return harness.core.activeFlows(Infinity)
+    })
+    expect(counts).toEqual([2, 1, 1, 2, 1, 0])
+  })
+
   it('flows without a visible socket are counted too', () => {
     const harness = new Harness({ localLimit: Infinity })
     harness.send(syn(1))
