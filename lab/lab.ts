@@ -121,8 +121,8 @@ export class Lab {
    * Linux shares out processors by session first (autogroup), so in that of the load generator a program would be measured
    * under other terms.
    */
-  spawnService(node: string, argv: readonly string[]): ChildProcess {
-    return this.#spawn(node, argv, { stdio: ['ignore', 'ignore', 'pipe'], detached: true })
+  spawnService(node: string, argv: readonly string[], stdout: 'ignore' | 'pipe' = 'ignore'): ChildProcess {
+    return this.#spawn(node, argv, { stdio: ['ignore', stdout, 'pipe'], detached: true })
   }
 
   /**

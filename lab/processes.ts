@@ -160,6 +160,18 @@ export async function spawnDetached(
   }
 }
 
+/**
+ * Gives a traffic generator the priority of a daemon, so that it keeps its rate on a busy machine. Linux shares the CPU
+ * between sessions first, so the nice value of a process is not enough. @param pid a child with a session of its own
+ */
+export function raiseSession(pid: number): void {
+  try {
+    writeFileSync(`/proc/${pid}/autogroup`, '-10')
+  } catch {
+    // The child has exited, or the kernel has no autogroup scheduling.
+  }
+}
+
 /** Gives a child's new session the raised priority of this one. Linux starts each session at nice 0 (sched(7)). */
 function passOnPriority(pid: number): void {
   const niceOf = (id: number): number => Number(readFileSync(`/proc/${id}/autogroup`, 'utf8').split(' ').at(-1))

@@ -9,6 +9,7 @@ import type { Lab } from '../lab.ts'
 import type { PoissonPlan, PoissonSummary } from './poisson.ts'
 import type { LoadLine } from './report.ts'
 import { urlOf } from '../spec.ts'
+import { raiseSession } from '../processes.ts'
 import { loadCommand } from '../programs.ts'
 import {
   STEADY_KINDS,
@@ -43,9 +44,19 @@ export interface LoadProcess {
  * Starts a load generator.
  * @param args those of main.ts
  * @param onLine hears every line
+ * @param mustKeepRate see `raiseSession`
  */
-export function startLoad(lab: Lab, args: readonly string[], onLine: (line: LoadLine) => void): LoadProcess {
-  const child = lab.spawn('client', loadCommand(args), ['ignore', 'pipe', 'pipe'])
+export function startLoad(
+  lab: Lab,
+  args: readonly string[],
+  onLine: (line: LoadLine) => void,
+  mustKeepRate = false,
+): LoadProcess {
+  const argv = loadCommand(args)
+  const child = mustKeepRate
+    ? lab.spawnService('client', argv, 'pipe')
+    : lab.spawn('client', argv, ['ignore', 'pipe', 'pipe'])
+  if (mustKeepRate) raiseSession(child.pid!)
   let stderr = ''
   child.stderr!.on('data', (chunk: Buffer) => {
     stderr = (stderr + chunk.toString()).slice(-STDERR_CHARACTERS_MAX)

@@ -12,16 +12,21 @@ export interface RecordedLoad {
   end(timeoutMs?: number): Promise<void>
 }
 
-export function recordLoad(lab: Lab, args: readonly string[]): RecordedLoad {
+export function recordLoad(lab: Lab, args: readonly string[], { mustKeepRate = false } = {}): RecordedLoad {
   const recorded: RecordedLoad = {
     seconds: [],
     failures: [],
     summary: undefined,
-    process: startLoad(lab, args, (line) => {
-      if (line.type === 'second') recorded.seconds.push(line)
-      else if (line.type === 'failure') recorded.failures.push(line)
-      else if (line.type === 'summary') recorded.summary = line
-    }),
+    process: startLoad(
+      lab,
+      args,
+      (line) => {
+        if (line.type === 'second') recorded.seconds.push(line)
+        else if (line.type === 'failure') recorded.failures.push(line)
+        else if (line.type === 'summary') recorded.summary = line
+      },
+      mustKeepRate,
+    ),
     end: (timeoutMs = 20_000) => recorded.process.stop(timeoutMs),
   }
   return recorded

@@ -71,7 +71,7 @@ it('redirects nothing while each node in turn rises slightly above the average l
 it('balances traffic that arrives at one node: max/mean ≤ 1.2 on average', async () => {
   const seconds = (WARM_UP_MS + MEASURE_MAX_MS) / 1_000 + 20
   const args = ['--rate', String(RATE), '--hold-ms', String(HOLD_MS), '--duration-s', String(seconds)]
-  const load = recordLoad(lab, ['open', ...urls(['h1']), ...args, '--timeout-ms', '120000'])
+  const load = recordLoad(lab, ['open', ...urls(['h1']), ...args, '--timeout-ms', '120000'], { mustKeepRate: true })
   const activeFlows = async (): Promise<number[]> =>
     (await Promise.all(hosts().map((host) => lab.status(host)))).map((status) => status.activeFlows)
   await sleep(WARM_UP_MS)

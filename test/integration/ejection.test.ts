@@ -101,7 +101,7 @@ describe.each((process.env['EJECTION_MODES'] ?? 'node-ip').split(','))('%s', (mo
   it('10,000 spoofed SYNs per second and 10 % packet loss eject no node', async () => {
     const startedMs = Date.now()
     const client = await startClient()
-    const order = { kind: 'syn', framesPerSecond: 10_000, seconds: 4, flows: 0 } as const
+    const order = { kind: 'syn', framesPerSecond: 10_000, seconds: 4, flows: 0, mustKeepRate: true } as const
     expect((await flood(lab, address, order, 'syn')).sent).toBeGreaterThan(10_000)
     await drop(
       'router',

@@ -17,6 +17,7 @@ import { difference, median } from '../statistics.ts'
 import { type BenchResult, failedChecks, tableOf } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { ProbeClient, SteadyClient } from '../../load/clients.ts'
+import { raiseSession } from '../../processes.ts'
 import { CLIENT_GATEWAY } from '../../spec.ts'
 import { unlessEnded } from '../../waiting.ts'
 
@@ -52,6 +53,8 @@ interface FloodSpec {
   framesPerSecond: number
   seconds: number
   flows: number
+  /** See `raiseSession`. Only for rates that the machine can reach. */
+  mustKeepRate?: boolean
 }
 
 export interface FloodRun {
@@ -179,17 +182,19 @@ let nextSender = 0
 export async function flood(
   lab: Lab,
   address: string,
-  { framesPerSecond, seconds }: Omit<FloodSpec, 'kind' | 'flows'>,
+  { framesPerSecond, seconds, mustKeepRate = false }: Omit<FloodSpec, 'kind' | 'flows'>,
   kind: FloodKind,
   signal = new AbortController().signal,
 ): Promise<SendCount> {
   const gatewayMac = /lladdr (\S+)/.exec(await runOn(lab, 'client', ['ip', 'neigh', 'show', CLIENT_GATEWAY]))![1]!
   const order = { kind, address, gatewayMac, framesPerSecond, seconds, firstSender: nextSender }
   nextSender = (nextSender + framesPerSecond * seconds) >>> 0
-  const options = { namespace: lab.namespace('client') }
-  return scoped({ signal }, (scope) =>
-    new Child<FloodSender>(scope, 'hosts/flood-sender-main', options).call('send', order),
-  )
+  const options = { namespace: lab.namespace('client'), isService: mustKeepRate }
+  return scoped({ signal }, (scope) => {
+    const sender = new Child<FloodSender>(scope, 'hosts/flood-sender-main', options)
+    if (mustKeepRate) raiseSession(sender.pid)
+    return sender.call('send', order)
+  })
 }
 
 /** Returns all counters of h1's datapath and of its TUN device. */
