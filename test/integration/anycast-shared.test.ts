@@ -12,6 +12,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { anycastOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
+import { untilStatus } from './hosts.ts'
 
 const NAME = `anytwo${process.pid}`
 const ROUTES = '77'
@@ -29,7 +30,10 @@ beforeAll(async () => {
   // Override ECMP before any daemon starts. Otherwise an early hello from h3 could reach h2.
   await runOk(['ip', '-n', lab.namespace('router'), 'rule', 'add', 'pref', '10', 'lookup', ROUTES])
   await arriveAt('h3')
-  for (const { name } of lab.hosts) await lab.startDaemon(name)
+  // h3 is a seed of the others, and a daemon refuses to start if its only reachable seed rejects its key.
+  for (const name of ['h1', 'h2']) await lab.startDaemon(name)
+  for (const name of ['h1', 'h2']) await untilStatus(lab, name, () => true)
+  await lab.startDaemon('h3')
 })
 afterAll(async () => await labDown(NAME))
 
