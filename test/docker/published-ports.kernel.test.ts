@@ -47,6 +47,12 @@ describe('published ports', { tags: 'long', timeout: HANG_MS }, () => {
   })
 
   it('fails a deploy whose server never opens its UDP port', async () => {
+    // Docker opens the host's sockets first, so with a slow runtime the first searches for the container fail.
+    h1().write(
+      'runc',
+      '#!/bin/sh\ncase "$*" in *" create "*) sleep 7 ;; esac\nPATH=/usr/sbin:/usr/bin exec runc "$@"\n',
+    )
+    await h1().sh('chmod +x runc && cp runc /opt/bin')
     const { code, stderr } = await h1().run(`dpr node deploy --force --service udp/5000 --health-timeout 20s -- \
       sh -c 'touch control/closed && docker compose up --wait --force-recreate'`)
     expect(stderr).toContain('udp/5000 (connections are refused)')

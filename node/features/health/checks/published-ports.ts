@@ -31,6 +31,7 @@ interface Entry {
   readonly isInherited: boolean
   /** Undefined before the first search for the container. */
   searches?: Backoff
+  searchedMs?: number
   proxyTests?: Backoff
   target?: ContainerPort | undefined
   server?: ContainerServer | undefined
@@ -47,6 +48,8 @@ export class PublishedPorts {
   /** The services with a closed port at the previous scan. Their faults end one scan later. */
   #lastClosed = new Set<string>()
   #scannedMs = -Infinity
+  /** Searches that have found nothing before this time are repeated at this time. */
+  #searchAgainMs = -Infinity
   #hadNoContainers = false
   #updated: Promise<void> | undefined
 
@@ -139,17 +142,24 @@ export class PublishedPorts {
     }
   }
 
-  /** Returns the services with a socket in `listeners` for which no scan since a time has found a server. */
+  /**
+   * Returns the services with a socket in `listeners` for which no scan since a time has found a server. Also makes the
+   * scans repeat earlier failed searches, because Docker opens the socket before the container has its address.
+   */
   unconfirmed(listeners: Pick<Listeners, 'has'> | undefined, sinceMs: number): Set<string> {
-    const isUnconfirmed = ({ endpoint: { protocol, port, address }, searches, server }: Entry): boolean =>
+    this.#searchAgainMs = sinceMs
+    const isUnconfirmed = ({ endpoint: { protocol, port, address }, searchedMs, target, server }: Entry): boolean =>
       listeners?.has(protocol, port, address) !== false &&
-      (this.#scannedMs < sinceMs || searches === undefined || (server !== undefined && server.state !== 'open'))
+      (this.#scannedMs < sinceMs || (target ? server?.state !== 'open' : (searchedMs ?? -Infinity) < sinceMs))
     return new Set([...this.#entries.values()].filter(isUnconfirmed).map(({ endpoint }) => serviceName(endpoint)))
   }
 
   /** A search that finds nothing is repeated, because an engine may open the socket before it adds the DNAT rule. */
   async #locate(probes: ContainerProbes, entries: readonly Entry[], nowMs: number): Promise<void> {
     const locate = probes.locator()
+    const isOutdated = ({ target, searchedMs = Infinity }: Entry): boolean =>
+      target === undefined && searchedMs < this.#searchAgainMs && this.#searchAgainMs <= nowMs
+    for (const entry of entries.filter(isOutdated)) entry.searches = new Backoff()
     const isDue = (entry: Entry): boolean =>
       entry.server?.state !== 'open' &&
       entry.target?.isProxied !== true &&
@@ -158,6 +168,7 @@ export class PublishedPorts {
     for (const entry of newFirst.values().filter(isDue).take(LOCATED_PER_SCAN_MAX)) {
       const before = placeOf(entry)
       entry.target = await locate(entry.endpoint)
+      entry.searchedMs = nowMs
       if (before === undefined || before === placeOf(entry)) continue
       // A proxy for the old target may have moved too.
       for (const one of entries.filter((other) => other.target?.isProxied && placeOf(other) === before))

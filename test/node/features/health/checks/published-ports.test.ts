@@ -186,3 +186,15 @@ test('a restart repeats a search that was too early', async () => {
   watch.restart('app')
   expect(await run(1)).toEqual(['all'])
 })
+
+test.each([
+  ['a container that does not listen', true, ['app']],
+  ['a server on the host', false, []],
+])('a deploy repeats the searches that failed during its command, and finds %s', async (_, hasRule, unconfirmed) => {
+  const { host, run, published } = hostWith('udp', { hasRule: false, listens: false, ipv6: 'other program' })
+  await run(7)
+  host.hasRule = hasRule
+  expect([...published.unconfirmed(undefined, 8_000)]).toEqual(['app'])
+  await run(1)
+  expect([...published.unconfirmed(undefined, 8_000)]).toEqual(unconfirmed)
+})
