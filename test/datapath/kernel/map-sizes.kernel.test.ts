@@ -17,7 +17,7 @@ const NODE = {
 }
 const usedMib = (): number => new MemoryUse().read(undefined)!.mapsBytes / 2 ** 20
 
-beforeAll(() => void enterOwnNetworkNamespace())
+beforeAll(() => enterOwnNetworkNamespace())
 
 function mapsMib(maglevTables?: number): number {
   const datapath = { engine: 'bpf', flowTableEntries: flowTableEntriesFor(2 ** 32, 0), maglevTables }
