@@ -67,6 +67,7 @@ export class SnapshotPublisher {
   readonly #nodeSources = new Memo<string[]>(isDeepStrictEqual)
   readonly #staleTables = new Memo<Snapshot['tables']>(isDeepStrictEqual)
   readonly #snapshot = new Memo<Snapshot>()
+  readonly #neededVersion = new Memo<number>()
   #policy: Config['policy']
   #bans: readonly string[] = []
   readonly routing = new RoutingTables()
@@ -124,6 +125,9 @@ export class SnapshotPublisher {
       tables,
       leaseUntilMs: nowMs + CONTROL_LEASE_MS,
     }))
+    const { membershipState, stored, engine } = clusterState
+    const causes = [membershipState, stored, this.#policy, engine.paths?.version, routing.isBehind]
+    this.#neededVersion.get(causes, () => snapshot.version)
     if (snapshot === last) this.renew(nowMs)
     else this.#options.datapath.publish(snapshot)
   }
@@ -141,6 +145,11 @@ export class SnapshotPublisher {
   /** Version of the latest snapshot; 0 if none has been published. */
   get version(): number {
     return this.snapshot?.version ?? this.#options.before?.version ?? 0
+  }
+
+  /** Version of the first snapshot with the current members, services, policy and paths. */
+  get neededVersion(): number {
+    return this.#neededVersion.value ?? this.version
   }
 
   /**

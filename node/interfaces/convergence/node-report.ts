@@ -42,7 +42,6 @@ export class NodeReporter {
   readonly #of: ReportSources
   readonly #digests = new Memo<ReturnType<typeof memberDigests>>()
   readonly #membersSeenMs = new Memo<number>()
-  readonly #neededVersion = new Memo<number>()
 
   constructor(sources: ReportSources) {
     this.#of = sources
@@ -63,7 +62,7 @@ export class NodeReporter {
   /** Whether the datapath and the host's filters match the cluster state. */
   get isInstalled(): boolean {
     const state = this.#of.control.latest()
-    return state.own.announces && this.#of.isHostUpdated() && this.#hasTables(state)
+    return state.own.announces && this.#of.isHostUpdated() && this.#hasTables()
   }
 
   #reasons(state: ClusterState, membersSeenMs: number): Partial<Record<Subject, Reason[]>> {
@@ -94,17 +93,16 @@ export class NodeReporter {
       tables: [
         ...(this.#of.documentSync?.unsettled ?? []),
         !isHostUpdated() && "the host's addresses, routes and steering filters are not up to date",
-        !this.#hasTables(state) && 'the datapath does not have the latest routing tables',
+        !this.#hasTables() && 'the datapath does not have the latest routing tables',
         naming('syncing the flows of VIP', unsynced),
       ],
     }
   }
 
   /** Ignores the snapshots that only follow the loads, because under traffic there is always a newer one. */
-  #hasTables({ membershipState, stored, engine }: ClusterState): boolean {
-    const { routing, policy, version } = this.#of.control.published
-    const causes = [membershipState, stored, policy, engine.paths?.version]
-    return !routing.isBehind && this.#of.appliedVersion() >= this.#neededVersion.get(causes, () => version)
+  #hasTables(): boolean {
+    const { routing, neededVersion } = this.#of.control.published
+    return !routing.isBehind && this.#of.appliedVersion() >= neededVersion
   }
 }
 
