@@ -141,9 +141,12 @@ export class Takeovers {
     if (holder === undefined) return this.#fromForeign(server, view)
     if (holder.self) return { do: 'keep' }
     if (!present(holder)) return this.#fromUnreachable(holder, view)
-    // A suspect node that has the address without a known claim may have become fit since its last record.
-    if (holder.status === 'suspect' && floatingIpOf(holder.record, this.#address)!.epoch === 0)
-      return { do: 'leave', holder }
+    // A suspect node that has the address without a known claim may have become fit since its last record. A claim from
+    // before this node's own move does not explain the assignment either.
+    const isUnexplained =
+      floatingIpOf(holder.record, this.#address)!.epoch === 0 ||
+      floatingIpOf(view.self.record, this.#address)?.isAssigned === true
+    if (holder.status === 'suspect' && isUnexplained) return { do: 'leave', holder }
     return yieldsTo(holder.record, view.self.record, this.#address) ? { do: 'take' } : { do: 'leave', holder }
   }
 
