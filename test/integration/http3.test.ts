@@ -20,7 +20,7 @@ let address: string
 
 beforeAll(async () => {
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: HTTP3_SERVICES }]))
-  // h1 serves nothing itself, so everything at its VIP is passed on.
+  // h1 serves nothing itself, so everything at its VIP is redirected.
   lab = await labUp({ name: NAME, policy: 'router', server: heldServer(), daemons: false, overrides })
   address = lab.host('h1').published[0]!
   downloads = new Http3Downloads(lab)
