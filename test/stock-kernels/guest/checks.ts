@@ -119,17 +119,17 @@ export const CLUSTER_CHECKS: readonly Check[] = [
     run: ({ stage }) => shared(stage),
   },
   { name: 'node-IP mode balances UDP', run: ({ stage }) => sharedInUdp(stage) },
+  { name: 'a stop reverts all host changes', run: ({ stage }) => stage.stopAndCompare() },
   {
     name: 'nodes push their load',
     on: WITH_DATAPATH,
     run: async ({ stage }) => {
-      await stage.stop()
       await stage.start(['h1', 'h2'], PUSHING)
       const { published, published6 } = stage.lab.host('h1')
       await pushesArrive(stage, [...published, ...published6])
+      await stage.stopAndCompare()
     },
   },
-  { name: 'a stop reverts all host changes', run: ({ stage }) => stage.stopAndCompare() },
 ]
 
 /** Makes one check for each program of the project. */
