@@ -14,6 +14,7 @@ import { checkCredentials, openProvider } from '../../node/host/floating-ips/ope
 import { AddressLocked, RateLimited } from '../../node/host/provider-api/errors.ts'
 import { untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
+import { disableRequestTimeouts } from '../timeouts.ts'
 
 export const NEVER = new AbortController().signal
 export const SERVERS = [1, 2, 3].map((n) => ({
@@ -70,6 +71,7 @@ export function cloudFixture(subject: Subject): Fixture {
     },
     open: (changes) => openProvider(fixture.settings(changes)),
   }
+  disableRequestTimeouts()
   beforeAll(async () => {
     api = await startCloudApi({
       provider: subject.api,

@@ -12,8 +12,11 @@ import { floatingIpsSchema } from '../../node/base/config/floating-ip-keys.ts'
 import { openProvider } from '../../node/host/floating-ips/open.ts'
 import { NEVER, serve } from '../compliance/floating-ip-provider-suite.ts'
 import { scratchDirectory } from '../scratch.ts'
+import { disableRequestTimeouts } from '../timeouts.ts'
 
 const IP = '203.0.113.10'
+
+disableRequestTimeouts()
 
 test('the example hook reads and changes an assignment, and fails if the API refuses', async ({ skip }) => {
   skip(!isInstalled('curl'), 'needs curl')

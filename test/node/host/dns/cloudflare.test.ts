@@ -8,11 +8,13 @@ import { errorLines } from '../../../../node/base/errors.ts'
 import { dnsProviderSuite, named, NEVER, setAddresses, ZONE_RECORDS } from '../../../compliance/dns-provider-suite.ts'
 import { freePort } from '../../../../lab/harness/free-port.ts'
 import { temporaryDirectory } from '../../../temporary.ts'
+import { disableRequestTimeouts } from '../../../timeouts.ts'
 import { CloudflareServer, READ_TOKEN, TOKEN, ZONE_ID } from './cloudflare-server.ts'
 
 const directory = temporaryDirectory('cloudflare')
 const server = new CloudflareServer()
 
+disableRequestTimeouts()
 beforeAll(async () => {
   await server.start()
   for (const [label, type, content] of ZONE_RECORDS) server.add(named(label), type, content)

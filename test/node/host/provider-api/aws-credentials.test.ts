@@ -7,10 +7,13 @@ import { openProvider } from '../../../../node/host/floating-ips/open.ts'
 import { AwsCredentialSource } from '../../../../node/host/provider-api/aws-credentials.ts'
 import { checkFloatingIpProvider } from '../../../../node/interfaces/doctor/floating-ips.ts'
 import { failureOf, HOST, lineOf, NEVER, serve } from '../../../compliance/floating-ip-provider-suite.ts'
+import { disableRequestTimeouts } from '../../../timeouts.ts'
 
 const IP = '203.0.113.10'
 const ROLE = { credentials: 'instance-role', keyFile: '/nonexistent' } as const
 type Fault = 'no token' | 'no role' | 'garbage' | 'truncated'
+
+disableRequestTimeouts()
 
 async function metadataService(fault?: Fault) {
   const state = { fault, key: 'KEY1', lifeMs: 3_600_000, requests: 0 }
