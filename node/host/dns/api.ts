@@ -1,4 +1,5 @@
 /** Code shared by the providers with an HTTP API. */
+import { isIP } from 'node:net'
 import { NodeError } from '../../base/errors.ts'
 import type { CredentialSettings, TokenKind } from '../provider-api/credentials.ts'
 
@@ -27,6 +28,17 @@ export function zoneCandidates({ zone, records }: ApiSettings): string[] {
     .map((_, i) => labels.slice(i).join('.'))
     .filter((name) => name.includes('.') && !name.startsWith('*'))
     .filter((name) => records.every((record) => record === name || record.endsWith(`.${name}`)))
+}
+
+/** Whether a record's value fits its type. DPR does not use the values of other types than A and AAAA. */
+export function isValidValue(type: string, value: unknown): boolean {
+  return (type !== 'A' && type !== 'AAAA') || (typeof value === 'string' && isIP(value) !== 0)
+}
+
+export function tooManyRecords(provider: string, name: string): NodeError {
+  return new NodeError('E_NAMES_SERVER', `${provider} has too many records for ${name}`, {
+    remedy: 'delete the records that are not needed',
+  })
 }
 
 export function zoneNotFound(provider: string, { zone, records }: ApiSettings): NodeError {

@@ -18,6 +18,7 @@ import {
 } from 'cloudflare/resources/dns/records'
 import { BaseZones } from 'cloudflare/resources/zones/zones'
 import { createClient } from 'cloudflare/tree-shakable'
+import { z } from 'zod'
 import { canonicalIp } from '../../base/config/ip.ts'
 import { NodeError } from '../../base/errors.ts'
 import { readToken } from '../provider-api/credentials.ts'
@@ -30,7 +31,15 @@ import {
   type RecordChange,
   type Records,
 } from './provider.ts'
-import { CLOUDFLARE_TOKEN, REQUEST_TIMEOUT_MS, zoneCandidates, zoneNotFound, type ApiSettings } from './api.ts'
+import {
+  CLOUDFLARE_TOKEN,
+  isValidValue,
+  REQUEST_TIMEOUT_MS,
+  tooManyRecords,
+  zoneCandidates,
+  zoneNotFound,
+  type ApiSettings,
+} from './api.ts'
 
 const PROVIDER = 'Cloudflare'
 const ENDPOINT = 'https://api.cloudflare.com/client/v4'
@@ -50,6 +59,18 @@ const CONFLICT_CODES = new Set([81_044, 81_057, 81_058])
 /** Error codes for malformed or unknown tokens, which come with status 400. */
 const TOKEN_CODES = new Set([6_003, 6_111, 9_106, 9_109, 10_000])
 const UNUSED_ID = '0'.repeat(32)
+
+// The fields that DPR interprets. The SDK does not enforce their types.
+const recordFields = z
+  .object({ id: z.string(), type: z.string(), ttl: z.number(), content: z.unknown().optional() })
+  .refine(({ type, content }) => isValidValue(type, content))
+const recordPage = z.object({
+  result: z.array(recordFields),
+  result_info: z.object({ per_page: z.number().nullish() }),
+})
+const zonePage = z.object({ result: z.array(z.object({ id: z.string() })) })
+const batchResult = z.object({ posts: z.array(z.object({ id: z.string() })).nullish() })
+const reasons = z.array(z.object({ code: z.number(), message: z.string() }).partial())
 
 type StoredRecord = Pick<ARecord | AAAARecord, 'name' | 'type' | 'ttl'> & {
   id: string
@@ -156,7 +177,7 @@ export class CloudflareProvider implements ReadableProvider {
     const stored: StoredRecord[] = []
     for (let page = 1; page <= PAGES_MAX; page++) {
       const query = { zone_id, name: { exact: name }, page, per_page: PAGE_RECORDS }
-      const { result, result_info } = await this.#call(name, signal, (api) => api.dns.records.list(query))
+      const { result, result_info } = await this.#call(name, signal, recordPage, (api) => api.dns.records.list(query))
       for (const record of result.filter((one) => one.name === name)) {
         if (record.type === 'CNAME') throw cnameConflict(PROVIDER, name)
         if (record.type !== 'A' && record.type !== 'AAAA') continue
@@ -165,9 +186,7 @@ export class CloudflareProvider implements ReadableProvider {
       }
       if (result.length < (result_info.per_page ?? PAGE_RECORDS)) return stored
     }
-    throw new NodeError('E_NAMES_SERVER', `${PROVIDER} has too many records for ${name}`, {
-      remedy: 'delete the records that are not needed',
-    })
+    throw tooManyRecords(PROVIDER, name)
   }
 
   /** Sends a batch that adds one record, and returns that record. */
@@ -180,14 +199,14 @@ export class CloudflareProvider implements ReadableProvider {
 
   async #send(name: string, batch: Batch, signal: AbortSignal): Promise<RecordBatchResponse> {
     const zone_id = await this.#findZone(signal)
-    return await this.#call(name, signal, (api) => api.dns.records.batch({ zone_id, ...batch }))
+    return await this.#call(name, signal, batchResult, (api) => api.dns.records.batch({ zone_id, ...batch }))
   }
 
   async #findZone(signal: AbortSignal): Promise<string> {
     const known = this.#settings.zoneId ?? this.#zoneId
     if (known !== undefined) return known
     for (const name of zoneCandidates(this.#settings)) {
-      const { result } = await this.#call(name, signal, (api) => api.zones.list({ name }))
+      const { result } = await this.#call(name, signal, zonePage, (api) => api.zones.list({ name }))
       // A zone can exist in several accounts, but is active in only one.
       const zone = result.find(({ status }) => status === 'active') ?? result[0]
       if (zone !== undefined) return (this.#zoneId = zone.id)
@@ -199,12 +218,15 @@ export class CloudflareProvider implements ReadableProvider {
   async #call<Result>(
     name: string,
     signal: AbortSignal,
+    fields: z.ZodType,
     request: (client: Client) => PromiseLike<Result>,
   ): Promise<Result> {
     const { keyFile, endpoint = ENDPOINT } = this.#settings
     const token = readToken(keyFile, CLOUDFLARE_TOKEN)
     try {
-      return await request(clientOf(token, endpoint, signal))
+      const result = await request(clientOf(token, endpoint, signal))
+      fields.parse(result)
+      return result
     } catch (error) {
       if (!(error instanceof APIError) || error.status === undefined)
         throw unreachable(PROVIDER, error, 'E_NAMES_SERVER')
@@ -221,7 +243,7 @@ function convertError(error: APIError<number, Headers>, name: string, token: str
   const retryAfterMs = Number(headers.get('retry-after')) * 1_000 || BLOCKED_MS
   if (status === 429) return new RateLimited(PROVIDER, retryAfterMs, 'E_NAMES_SERVER')
   if (status >= 500) return serverFailure(PROVIDER, status, 'E_NAMES_SERVER')
-  const [{ code = 0, message = '' } = {}] = Array.isArray(error.errors) ? error.errors : []
+  const [{ code = 0, message = '' } = {}] = reasons.safeParse(error.errors).data ?? []
   if (CONFLICT_CODES.has(code)) return new RecordConflict(PROVIDER, name)
   const detail = errorDetail(`status ${status}, code ${code}: ${message}`, [token])
   if (status === 401 || status === 403 || TOKEN_CODES.has(code)) {

@@ -12,6 +12,7 @@ import {
   type ListResourceRecordSetsRequest,
   type ResourceRecordSet,
 } from '@aws-sdk/client-route-53'
+import { z } from 'zod'
 import { canonicalIp } from '../../base/config/ip.ts'
 import { NodeError } from '../../base/errors.ts'
 import { AWS_CLIENT_OPTIONS, awsDetail, awsFailure, rejectsCredentials } from '../provider-api/aws.ts'
@@ -26,7 +27,14 @@ import {
   type RecordChange,
   type Records,
 } from './provider.ts'
-import { REQUEST_TIMEOUT_MS, zoneCandidates, zoneNotFound, type ApiSettings } from './api.ts'
+import {
+  isValidValue,
+  REQUEST_TIMEOUT_MS,
+  tooManyRecords,
+  zoneCandidates,
+  zoneNotFound,
+  type ApiSettings,
+} from './api.ts'
 
 const PROVIDER = 'Route 53'
 const ENDPOINT = 'https://route53.amazonaws.com'
@@ -34,6 +42,8 @@ const ENDPOINT = 'https://route53.amazonaws.com'
 const REGION = 'us-east-1'
 /** RRsets per page. A listing starts at the wanted name, so a small page is usually enough. */
 const PAGE_SETS = 20
+/** A name with more pages of RRsets is not a name that DPR should manage. */
+const PAGES_MAX = 50
 /** Maximum addresses in an RRset. */
 const VALUES_MAX = 400
 /** Maximum addresses in a request. This many IPv6 addresses stay below the limit of 32,000 characters. */
@@ -42,6 +52,22 @@ const REQUEST_VALUES_MAX = 2 * VALUES_MAX
 const MISMATCH = /not found|found none|already exists|do not match/u
 /** An address of each type that no real record has. */
 const UNUSED: Readonly<Record<AddressType, string>> = { A: '0.0.0.0', AAAA: '::' }
+
+const recordSet = z
+  .object({
+    Name: z.string(),
+    Type: z.string(),
+    ResourceRecords: z.array(z.object({ Value: z.unknown() })).default([]),
+  })
+  .refine(({ Type, ResourceRecords }) => ResourceRecords.every(({ Value }) => isValidValue(Type, Value)))
+/** The fields that DPR interprets, in the responses to all requests. The SDK does not enforce their types. */
+const responseFields = z
+  .object({
+    HostedZones: z.array(z.object({ Id: z.string(), Name: z.string() })),
+    ResourceRecordSets: z.array(recordSet),
+    NextRecordName: z.string(),
+  })
+  .partial()
 
 type Request<Result> = (client: Route53Client, options: { abortSignal: AbortSignal }) => Promise<Result>
 
@@ -119,7 +145,8 @@ export class Route53Provider implements ReadableProvider {
     const HostedZoneId = await this.#findZone(signal)
     const found: ResourceRecordSet[] = []
     let start: Partial<ListResourceRecordSetsRequest> = { StartRecordName: name }
-    for (;;) {
+    for (let pages = 0; ; pages++) {
+      if (pages === PAGES_MAX) throw tooManyRecords(PROVIDER, name)
       const command = new ListResourceRecordSetsCommand({ ...start, HostedZoneId, MaxItems: PAGE_SETS })
       const page = await this.#call(name, signal, (client, options) => client.send(command, options))
       found.push(...(page.ResourceRecordSets ?? []).filter(({ Name }) => plainName(Name) === name))
@@ -184,7 +211,10 @@ export class Route53Provider implements ReadableProvider {
     const region = endpoint.endsWith('.amazonaws.com.cn') ? 'cn-northwest-1' : REGION
     const client = new Route53Client({ ...AWS_CLIENT_OPTIONS, credentials, endpoint, region })
     try {
-      return await request(client, { abortSignal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_TIMEOUT_MS)]) })
+      const abortSignal = AbortSignal.any([signal, AbortSignal.timeout(REQUEST_TIMEOUT_MS)])
+      const result = await request(client, { abortSignal })
+      responseFields.parse(result)
+      return result
     } catch (error) {
       // The zone may have been deleted and created again.
       if (error instanceof Error && error.name === 'NoSuchHostedZone') this.#zoneId = undefined

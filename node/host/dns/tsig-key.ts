@@ -32,6 +32,11 @@ export function readTsigKeyFile(path: string): TsigKey {
     throw new NodeError('E_NAMES_KEY', `${path} contains ${keys.length} TSIG keys`, { remedy })
   }
   const { id = '', algorithm = '', secret = '' } = key
+  // This check comes first: after a lost separator, the secret is part of a value that the other errors quote.
+  const bytes = Buffer.from(secret, 'base64')
+  if (bytes.length === 0 || bytes.toString('base64') !== secret) {
+    throw new NodeError('E_NAMES_KEY', `${path}: the key's secret is missing or not valid Base64`)
+  }
   const name = id.toLowerCase().replace(/\.$/u, '')
   if (!KEY_NAME.test(name) || name.length > NAME_MAX) {
     throw new NodeError(
@@ -47,10 +52,6 @@ export function readTsigKeyFile(path: string): TsigKey {
       `${path}: the key has ${algorithm === '' ? 'no algorithm' : `the unsupported algorithm ${escapeInvisible(algorithm)}`}`,
       { remedy },
     )
-  }
-  const bytes = Buffer.from(secret, 'base64')
-  if (bytes.length === 0 || bytes.toString('base64') !== secret) {
-    throw new NodeError('E_NAMES_KEY', `${path}: the key's secret is not valid Base64`)
   }
   return { name, algorithm: known, secret: new Uint8Array(bytes) }
 }
@@ -90,7 +91,8 @@ function bindKeys(text: string): WrittenKey[] {
 /** Returns the `key` list of a Knot configuration. */
 function listedKeys(text: string): unknown {
   try {
-    const tree: unknown = parse(text)
+    // A warning would quote the file.
+    const tree: unknown = parse(text, { logLevel: 'error' })
     return typeof tree === 'object' && tree !== null && 'key' in tree ? tree.key : undefined
   } catch {
     return undefined

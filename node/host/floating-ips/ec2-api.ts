@@ -1,5 +1,7 @@
 /** Sends the EC2 SDK's requests with the configured credentials and DPR's limits, and converts its errors. */
 import { EC2Client } from '@aws-sdk/client-ec2'
+import { z } from 'zod'
+import { isServerId } from '../../base/config/floating-ip-keys.ts'
 import type { FloatingIpSettings } from '../../base/config/keys.ts'
 import { NodeError } from '../../base/errors.ts'
 import { AWS_CLIENT_OPTIONS, awsDetail, awsFailure, rejectsCredentials } from '../provider-api/aws.ts'
@@ -16,6 +18,17 @@ const LOCK_CODES = new Set(['IncorrectState', 'IncorrectInstanceState'])
 /** The end of a complete response. The SDK takes any other XML, such as a proxy's error page, for an empty list. */
 const RESPONSE_END = /<\/\w+Response>$/u
 const RESPONSE_END_CHARACTERS_MAX = 100
+
+const serverId = z.string().refine(isServerId)
+/** An id or an address, which may be empty. */
+const word = serverId.or(z.literal('')).optional()
+const listOf = (fields: z.ZodRawShape) => z.array(z.object(fields)).optional()
+/** The fields that DPR interprets, in the responses to all requests. The SDK does not enforce their types. */
+const responseFields = z.object({
+  Addresses: listOf({ PublicIp: word, NetworkInterfaceId: word }),
+  NetworkInterfaces: listOf({ NetworkInterfaceId: serverId, Ipv6Addresses: listOf({ Ipv6Address: word }) }),
+  Subnets: listOf({ CidrBlock: word, Ipv6CidrBlockAssociationSet: listOf({ Ipv6CidrBlock: word }) }),
+})
 
 export class Ec2Api {
   /** Number of requests so far. */
@@ -46,9 +59,12 @@ export class Ec2Api {
     }
     this.requests++
     try {
-      return await send(
+      const result = await send(
         new EC2Client({ ...AWS_CLIENT_OPTIONS, credentials, region, endpoint, requestHandler: { handle } }),
       )
+      // A dry run has no result.
+      if (responseFields.safeParse(result ?? {}).success) return result
+      throw invalidResponse(PROVIDER, 'unexpected fields')
     } catch (error) {
       if (error instanceof NodeError) throw error
       throw (

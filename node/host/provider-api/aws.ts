@@ -22,7 +22,10 @@ export function awsFailure(provider: string, error: unknown, code: ApiErrorCode)
   const status = error instanceof Error ? (error as AwsError).$metadata?.httpStatusCode : undefined
   if (status === undefined || status < 400) return unreachable(provider, error, code)
   if (status === 429 || THROTTLING.has((error as Error).name)) return new RateLimited(provider, THROTTLED_MS, code)
-  return status >= 500 ? serverFailure(provider, status, code) : undefined
+  if (status >= 500) return serverFailure(provider, status, code)
+  // The SDK copies nested XML elements into these fields.
+  const { name, message } = error as Record<string, unknown>
+  return typeof name === 'string' && typeof message === 'string' ? undefined : unreachable(provider, undefined, code)
 }
 
 export function rejectsCredentials({ name, $metadata }: AwsError): boolean {

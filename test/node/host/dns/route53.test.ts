@@ -11,6 +11,7 @@ import { errorLines } from '../../../../node/base/errors.ts'
 import { RateLimited } from '../../../../node/host/provider-api/errors.ts'
 import { NEVER, setAddresses } from '../../../compliance/dns-provider-suite.ts'
 import { temporaryDirectory } from '../../../temporary.ts'
+import { disableRequestTimeouts } from '../../../timeouts.ts'
 
 const [KEY_ID, SECRET] = ['AKIAEXAMPLE0123456789', 'the/secret+access+key/0123456789']
 const keyFile = join(temporaryDirectory('route53'), 'credentials')
@@ -24,6 +25,7 @@ const server = createServer((request, response) => {
   request.on('data', (bytes: Buffer) => (lastBody += bytes.toString()))
   request.on('end', () => response.writeHead(status, { 'content-type': 'text/xml' }).end(body))
 })
+disableRequestTimeouts()
 beforeAll(async () => {
   await once(server.listen(0, '127.0.0.1'), 'listening')
   writeFileSync(keyFile, `[default]\naws_access_key_id = ${KEY_ID}\naws_secret_access_key = ${SECRET}\n`, {
@@ -103,6 +105,11 @@ it.each([
   ],
   ['read-only credentials', [listing([]), error(403, 'AccessDenied')], /rejected the credentials.*IAM policy/u],
   ['status 503', [[503, 'unavailable']], /failed with HTTP status 503/u],
+  [
+    'an endless listing',
+    Array.from({ length: 50 }, () => listing([], { IsTruncated: 'true', NextRecordName: 'www.example.org.' })),
+    /too many records/u,
+  ],
   ['an alias', [listing([set({ AliasTarget: element('DNSName', 'lb.') })])], /has an alias or a routing policy/u],
   ['a weighted record', [listing([set({ SetIdentifier: 'a' })])], /has an alias or a routing policy/u],
 ] as const)('explains %s without the credentials', async (_name, prepared, text) => {

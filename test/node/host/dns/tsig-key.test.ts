@@ -48,6 +48,7 @@ describe('a key', () => {
     ['no algorithm', BIND.replace('algorithm hmac-sha256;', ''), /no algorithm/u],
     ['half a secret', BIND.replace('==', '='), /not valid Base64/u],
     ['no secret', BIND.replace(SECRET, ''), /not valid Base64/u],
+    ['a lost semicolon', BIND.replace('256;', '256'), /secret is missing/u],
     ['no name', BIND.replace('dpr', ''), /the key name is missing/u],
   ])('is rejected without showing the secret: %s', (_name, text, why) => {
     let error: unknown
