@@ -2,6 +2,7 @@
 import { expect } from 'vitest'
 import { below, pick } from '../lab/harness/mutations.ts'
 import { mulberry32 } from '../lab/load/load.ts'
+import { errnoOf } from '../node/base/errors.ts'
 
 export const SEED = Number(process.env['FUZZ_SEED'] ?? 20_261)
 export const COUNT = Number(process.env['FUZZ_COUNT'] ?? 5_000)
@@ -95,7 +96,7 @@ export async function succeedsOr(code: string, read: () => unknown): Promise<boo
     await read()
     return true
   } catch (error) {
-    expect(error).toMatchObject({ code })
+    if (errnoOf(error) !== code) throw error
     return false
   }
 }

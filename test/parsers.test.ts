@@ -63,6 +63,7 @@ import { ResponseReader } from '../node/host/checks/response-reader.ts'
 import { parseIpBlock } from '../node/base/config/ip.ts'
 import { readEntries } from '../node/base/config/service-entries.ts'
 import { readPolicyState } from '../node/features/members/cluster-policy.ts'
+import { readHashKey } from '../node/features/members/hash-key.ts'
 import { readObservedAddress } from '../node/features/members/reached-at.ts'
 import { filterDatagrams } from '../node/host/mdns/mdns.ts'
 import { MdnsRecords } from '../node/host/mdns/mdns-records.ts'
@@ -95,6 +96,7 @@ const FLOW = { client: CLIENT, clientPort: 40_000, servicePort: 80, state: 1 }
 const POLICY: PolicyValue = { name: 'ring', tolerance: 0.05, z: 2, minLoad: 0.1, slowStartMs: 10_000 }
 const DOCUMENT = documentOf([{ protocol: 'tcp', port: 80 }], documentOf([]), { previous: [] })
 const SIGNED = DOCUMENT.signed.header
+const HASH_KEY = new Uint8Array(16).fill(9)
 const HEX = 'a'.repeat(64)
 const { id: ID } = await signerOf(0)
 
@@ -615,6 +617,17 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return Buffer.from(bytes).equals(again)
     },
   },
+  'a hash key response': {
+    valid: [HASH_KEY],
+    parse: (bytes) => {
+      const read = (advertised: Uint8Array) => readHashKey(bytes, `01234567${hash('sha256', advertised).slice(0, 16)}`)
+      // A malicious peer can advertise the id of any bytes.
+      expect(read(bytes) !== undefined).toBe(bytes.length === HASH_KEY.length)
+      const key = read(HASH_KEY)
+      if (key !== undefined) expect(key).toEqual({ bytes: HASH_KEY, origin: '01234567' })
+      return key !== undefined
+    },
+  },
   'a key rotation request': {
     valid: [json({ step: SIGNED, secret: HEX })],
     parse: (bytes) => TOPIC_ROTATION.read(bytes) !== undefined,
@@ -722,8 +735,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   SERVER_QUERY: ['a server query', 'a server finding'],
   SERVICE_KEYS_QUERY: ['a request for service keys', 'a list of service keys'],
   PROBE_QUERY: ['a list of probe results'],
-  // The response is not parsed, only compared with its advertised hash.
-  TOPIC_HASH_KEY: [],
+  TOPIC_HASH_KEY: ['a hash key response'],
   TOPIC_ROTATION: ['a key rotation request', 'a key rotation step', 'a key rotation response'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],

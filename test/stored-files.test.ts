@@ -1,9 +1,12 @@
 /** Fuzzes the readers of stored files. A damaged file is ignored or refused with its error code, or its content is usable. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { ensureOperatorKey } from '../cli/operator-key.ts'
 import { openJournal } from '../datapath/host/journal.ts'
+import { parseServicesFile } from '../node/base/config/services-file.ts'
+import { renderServices } from '../node/base/config/services-yaml.ts'
+import { sentenceOf } from '../node/base/errors.ts'
 import { createLogger } from '../node/base/log.ts'
 import { Warnings } from '../node/base/warnings.ts'
 import { ClientResets } from '../node/daemon/graceful-stop.ts'
@@ -19,10 +22,11 @@ import { readHashKeyFile, readRotationFile } from '../node/features/members/key-
 import { initialState } from '../node/features/ownership/floating-ips/saved-state.ts'
 import { advertisedOf, readVerdicts } from '../node/features/ownership/roles/verdict-file.ts'
 import { storedVips } from '../node/features/ownership/vips/kept-vips.ts'
+import { checkCredentials } from '../node/host/dns/open.ts'
 import type { Files } from '../node/host/files.ts'
 import { accessScript } from '../node/host/linux/access-rules.ts'
 import { ipBytes } from '../system/ip/ip-text.ts'
-import { COUNT, fuzz, json, succeedsOr } from './fuzzing.ts'
+import { COUNT, fuzz, json, succeedsOr, textOf } from './fuzzing.ts'
 import { temporaryDirectory } from './temporary.ts'
 import { documentOf, OPERATOR } from './world/documents.ts'
 
@@ -37,11 +41,13 @@ const PACKED = Buffer.from(packConnections([{ client: 1, vip: 2, ports: 80 }])).
 const RESPONSE = { status: 200, defects: ['untrusted'] }
 const ACCEPTED = [{ response: RESPONSE, atMs: 1 }]
 const BASELINE = { normal: RESPONSE, sinceMs: 1, replaced: RESPONSE, isBorrowed: true, accepted: ACCEPTED }
+const SECRET = 'c2VjcmV0MDEyMzQ1Njc4OXNlY3JldDAx'
 const HASHES = ['a'.repeat(64)]
 
 /** `use` reads the file, uses its content as the daemon does, and returns whether there was any. */
 const FILES: Record<string, { content: unknown; use: (files: Files) => boolean | Promise<boolean> }> = {
-  'access.json': {
+  // Only nft reads access.nft, so this row checks the script that DPR writes.
+  'access.json and access.nft': {
     content: {
       interfaces: ['eth0'],
       vips: VIPS,
@@ -55,9 +61,15 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
     use: (files) => {
       const plan = readAccessPlan(files, directory)
       if (plan === undefined) return false
-      const script = accessScript(plan, true)
-      expect(script).not.toMatch(/undefined|[^\n -~]/u)
-      expect(script.split('{')).toHaveLength(script.split('}').length)
+      for (const script of [accessScript(plan, true), accessScript(plan, false)]) {
+        expect(script).not.toMatch(/undefined|[^\n -~]/u)
+        expect(script.split('{')).toHaveLength(script.split('}').length)
+        const undeclared = script
+          .replace(/^iifname \{(?: "[^"\n]+",?)+ \}/mu, '')
+          .match(/(?<=goto |@)[^\s,]+|"/gu)!
+          .filter((name) => !script.includes(` ${name} {`))
+        expect(undeclared, 'undeclared chains and sets, and stray quotes').toEqual([])
+      }
       return true
     },
   },
@@ -171,6 +183,41 @@ describe('a damaged file', { tags: 'long' }, () => {
   test('operator.key', () => {
     const pem = Buffer.from(OPERATOR.export({ type: 'pkcs8', format: 'pem' }))
     return fuzzOnDisk('operator.key', pem, 'E_OPERATOR_KEY', ensureOperatorKey)
+  })
+
+  test('lost-services.yaml', () => {
+    const services = [
+      { name: 'web', protocol: 'tcp', port: 443, allow: ['::/0'], check: { type: 'http', path: '/up' } },
+      { protocol: 'udp', ports: ['53-54'], vips: VIPS, nodes: ['role=dns'], check: { use: 'dns' } },
+    ]
+    const encode = (value: unknown) => Buffer.from(renderServices([value].flat()))
+    const parse = (bytes: Uint8Array) =>
+      succeedsOr('E_CONFIG_INVALID', () => {
+        const read = parseServicesFile(textOf(bytes), 'lost')
+        expect(parseServicesFile(renderServices(read), 'lost')).toEqual(read)
+      })
+    return fuzz({ valid: [encode(services)], parse, codec: { decode: () => services, encode } }, COUNT / 10)
+  })
+
+  test.each([
+    ['BIND', 'rfc2136', `key "dpr" {\n  algorithm hmac-sha256;\n  secret "${SECRET}";\n};\n`],
+    ['Knot', 'rfc2136', `key:\n  - id: dpr\n    algorithm: hmac-sha256\n    secret: ${SECRET}\n`],
+    ['Cloudflare', 'cloudflare', `# DPR\nexport API_TOKEN="${SECRET}"\n`],
+    ['Route 53', 'route53', `[default]\naws_access_key_id = ${SECRET}\naws_secret_access_key = ${SECRET}\n`],
+  ] as const)('names.key for %s', async (_, provider, text) => {
+    const warn = vi.spyOn(process, 'emitWarning')
+    onTestFinished(() => warn.mockRestore())
+    await fuzzOnDisk('names.key', Buffer.from(text), 'E_NAMES_KEY', (keyFile) => {
+      try {
+        checkCredentials({ provider, keyFile, records: [], ttlSeconds: 30 })
+      } catch (error) {
+        expect(sentenceOf(error)).not.toContain(SECRET.slice(8, 24))
+        expect(sentenceOf(error)).not.toMatch(/\p{Cc}/u)
+        throw error
+      }
+    })
+    // A warning of the YAML parser quotes the file.
+    expect(warn).not.toHaveBeenCalled()
   })
 
   test('host.json', async () => {

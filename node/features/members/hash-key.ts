@@ -158,9 +158,8 @@ export class HashKeyAgreement {
     const holders = this.#livePeers().filter(({ hashKey }) => hashKey === wanted)
     const first = Math.floor(Math.random() * Math.max(1, holders.length - SOURCES_MAX + 1))
     const fetches = holders.slice(first, first + SOURCES_MAX).map(async ({ id }) => {
-      const bytes = Uint8Array.from(await cluster.membership.ask(id, TOPIC_HASH_KEY, new Uint8Array(), FETCH_MS))
-      const key = { bytes, origin: originOf(wanted) }
-      if (bytes.length !== HASH_KEY_BYTES || idOf(key) !== wanted) throw new Error('not the advertised key')
+      const key = readHashKey(await cluster.membership.ask(id, TOPIC_HASH_KEY, new Uint8Array(), FETCH_MS), wanted)
+      if (key === undefined) throw new Error('not the advertised key')
       return key
     })
     const key = await Promise.any(fetches).catch(() => undefined)
@@ -185,6 +184,12 @@ export class HashKeyAgreement {
     if (JSON.stringify(saved) !== JSON.stringify(next))
       await writeKeyState(files, stateDirectory, 'hash-key.json', next)
   }
+}
+
+/** Returns the key in a peer's response, if that key has the advertised id. */
+export function readHashKey(response: Uint8Array, id: string): HashKey | undefined {
+  const key = { bytes: Uint8Array.from(response), origin: originOf(id) }
+  return response.length === HASH_KEY_BYTES && idOf(key) === id ? key : undefined
 }
 
 function idOf({ bytes, origin }: HashKey): string {
