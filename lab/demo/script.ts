@@ -8,6 +8,7 @@ import type { PeerJson } from '../../node/base/schema/control-api.ts'
 import { SLOWDOWN, WORK_MS, WORKERS } from '../bench/balance/plan.ts'
 import { add, type LoadFailure, type LoadLine, type LoadSecond } from '../load/report.ts'
 import { urlOf } from '../spec.ts'
+import { unlessEnded } from '../waiting.ts'
 import type { DemoCluster, Traffic } from './cluster.ts'
 import { COLUMNS_MAX, type DemoOutput, say } from './output.ts'
 import {
@@ -26,7 +27,7 @@ const VICTIM = 'h2'
 const SLOW_HOST = 'h4'
 /** Requests per second in the first step: the slow host gets 50 and can serve 36, and the cluster can serve 356. */
 const SLOW_HOST_RATE = 200
-const SLOW_HOST_WARM_UP_MS = 2_000
+const SLOW_HOST_WARM_UP_MS = 1_000
 const SLOW_HOST_MEASURED_MS = 3_000
 /** Flows at which a host is full. Little's law: 100 requests/s × 0.5 s ≈ 50 active flows, one full host or a quarter of four. */
 const FULL_AT = 50
@@ -35,10 +36,11 @@ const HOLD_MS = 500
 /** Timeout of a request, beyond SYN retransmissions after 1 and 3 s: an attempt begun during the detection may still succeed. */
 const REQUEST_TIMEOUT_MS = 5_000
 /** The long-lived connections open one by one while the requests run, so that they spread as the requests do. */
-const LONG_LIVED = { connections: 20, openPerSecond: 2.5 }
-/** Seconds of the second and third step. Slow start ends during the first; requests lost at the cut fail within the third. */
-const BALANCE_S = 10
-const AFTER_S = 12
+const LONG_LIVED = { connections: 20, openPerSecond: 6 }
+/** Seconds of traffic in the second step. All long-lived connections must be open before it ends. */
+const BALANCE_S = 5
+/** Whole seconds of traffic after the failure detection: twice the time after which a stalled connection counts as lost. */
+const AFTER_S = 4
 const DETECTION_TIMEOUT_MS = 10_000
 const FAILOVER_TIMEOUT_MS = 15_000
 const DETECTION_POLL_MS = 50
@@ -61,6 +63,7 @@ export class DemoScript {
   #total: Record<string, number> = {}
   #afterSeconds = 0
   #second: LoadSecond | undefined
+  #onSecond: (() => void) | undefined
   #peers: PeerJson[] = []
   #drawnLines = 0
 
@@ -109,7 +112,8 @@ export class DemoScript {
 
   /** The second and third step. */
   async #balanceAndFail(traffic: Traffic) {
-    await this.#watch(traffic, BALANCE_S, `${ENTRANCE} serves its share and redirects the rest`)
+    const isBalanced = () => (this.#second?.second ?? 0) >= BALANCE_S
+    await this.#watch(traffic, isBalanced, `${ENTRANCE} serves its share and redirects the rest`)
     const modes = Object.fromEntries(this.#peers.map((peer) => [peer.name, peer.mode]))
 
     this.#act = 'detection'
@@ -120,7 +124,7 @@ export class DemoScript {
     const [detectedMs, failoverMs] = await Promise.all([
       this.#detect(),
       this.#cluster.isRented ? undefined : this.#failover(),
-      this.#watch(traffic, AFTER_S, `${VICTIM} is down, the site stays up`),
+      this.#watch(traffic, () => this.#afterSeconds >= AFTER_S, `${VICTIM} is down, the site stays up`),
     ])
     this.#act = 'ended'
     const { counters } = await this.#cluster.status(ENTRANCE)
@@ -157,6 +161,7 @@ export class DemoScript {
     switch (line.type) {
       case 'second': {
         this.#second = line
+        this.#onSecond?.()
         // The second in which the detection falls belongs to neither act.
         if (this.#act === 'detected') {
           this.#act = 'after'
@@ -179,11 +184,12 @@ export class DemoScript {
     }
   }
 
-  /** Shows a frame a second. Fails if a load generator does. */
-  async #watch(traffic: Traffic, seconds: number, caption: string): Promise<void> {
+  /** Shows a frame for each second that the load generator reports. Fails if a load generator does. */
+  async #watch(traffic: Traffic, isOver: () => boolean, caption: string): Promise<void> {
     if (this.#output.columns === undefined) this.#say(...frameHeading(this.#cluster.hosts, this.#cluster.isSimulated))
-    for (let i = 0; i < seconds; i++) {
-      await Promise.race([this.#pause(1_000), traffic.done])
+    while (!isOver()) {
+      const reported = new Promise<void>((resolve) => (this.#onSecond = resolve))
+      await unlessEnded(this.#output.signal, Promise.race([reported, traffic.done]))
       this.#peers = await this.#cluster.peers(ENTRANCE).catch(() => this.#peers)
       this.#draw({
         second: this.#second?.second ?? 0,

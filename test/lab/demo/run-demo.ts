@@ -28,5 +28,7 @@ export async function expectSuccess({ ended }: ReturnType<typeof startDemo>): Pr
   expect({ code, stderr }, stdout).toEqual({ code: 0, stderr: '' })
   expect(stdout).not.toMatch(/.{101}/)
   expect(stdout.split('\n').slice(-24).join('\n')).toMatch(/^What happened.*All 9 checks passed.\n$/s)
+  expect(stdout, 'a table row without traffic').not.toMatch(/^ +0 s /m)
+  expect(stdout).toContain('long-lived connections: 20 opened')
   return stdout
 }
