@@ -163,6 +163,14 @@ function slowHostClaim({ host, without, balanced }: SlowHostFacts): DemoClaim {
   }
 }
 
+/** Counts the failures and describes the first, because the lab's logs are gone. Its time counts from the disconnection. */
+function failuresText(failures: readonly LoadFailure[], cutMs: number): string {
+  if (failures.length === 0) return '(0)'
+  const { kind, host, failedMs } = failures[0]!
+  const where = host === null ? '' : ` on ${host}`
+  return `(${failures.length}): ${kind}${where} at ${((failedMs - cutMs) / 1_000).toFixed(1)} s`
+}
+
 /** Every claim of the demo, in the order of the story. */
 export function demoClaims(facts: DemoFacts): DemoClaim[] {
   const { entrance, victim, before, after } = facts
@@ -190,16 +198,16 @@ export function demoClaims(facts: DemoFacts): DemoClaim[] {
           held: answersByMode(facts, 'mac') > 0 && answersByMode(facts, 'ipip') > 0,
         },
     {
-      claim: `no request failed before ${victim} went down (${failures.before.length})`,
+      claim: `no request failed before ${victim} went down ${failuresText(failures.before, facts.cutMs)}`,
       held: failures.before.length === 0,
     },
     { claim: `every surviving node detected the failure of ${victim}`, held: detected < Infinity },
     {
-      claim: `no request failed on a surviving node (${failures.living.length})`,
+      claim: `no request failed on a surviving node ${failuresText(failures.living, facts.cutMs)}`,
       held: failures.living.length === 0,
     },
     {
-      claim: `no request that started after failure detection failed (${failures.after.length})`,
+      claim: `no request that started after failure detection failed ${failuresText(failures.after, facts.cutMs)}`,
       held: failures.after.length === 0 && detected < Infinity,
     },
     {

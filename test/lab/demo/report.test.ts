@@ -92,12 +92,12 @@ describe('claims', () => {
     [
       'a request lost on a surviving node',
       { failures: [failure(-100, 300, 'h4')] },
-      /failed on a surviving node \(1\)/,
+      /failed on a surviving node \(1\): timeout on h4 at 0.3 s$/,
     ],
     [
       'a new request failed later',
       { failures: [failure(1_801, 7_000, null)] },
-      /started after failure detection failed \(1\)/,
+      /started after failure detection failed \(1\): timeout at 7.0 s$/,
     ],
     ['half of the load went unanswered', { after: { h1: 300, h3: 350 } }, /site stayed up: 50 responses/],
     ['nothing was answered at all', { after: {}, afterSeconds: 0 }, /site stayed up: 0/],
