@@ -91,6 +91,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'kernel/state/lifted-lists': ['linux'],
   'kernel/udp-tunnels': ['control', 'host', 'linux'],
   'linux/tc': ['doctor'],
+  'packet/address-probe': ['drain'],
   'packet/affinity-hash': ['wiring'],
   'packet/checksum': ['published-ports'],
   'packet/client-probe': ['resets'],

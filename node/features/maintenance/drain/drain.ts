@@ -11,8 +11,10 @@ import { z } from 'zod'
 import type { Datapath } from '../../../../datapath/datapath.ts'
 import type { FlowAccess } from '../../../../datapath/flows/access.ts'
 import { pagesOf } from '../../../../datapath/flows/pages.ts'
+import { isProbePort } from '../../../../datapath/packet/address-probe.ts'
+import { isHairpinAddress } from '../../../../system/ip/hairpin-address.ts'
 import { ipNumber } from '../../../../system/ip/ip-text.ts'
-import { TCP_FIN_WAIT2, type LocalSockets } from '../../../../system/sockets/local-sockets.ts'
+import { TCP_FIN_WAIT2, TCP_SYN_RECV, type LocalSockets } from '../../../../system/sockets/local-sockets.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../../system/ip/protocols.ts'
 import type { DrainJson } from '../../../base/schema/drain-api.ts'
 import { hasPort } from '../../../base/config/ports.ts'
@@ -213,8 +215,8 @@ export class Drain {
       counts.set(address, byPort.set(key, (byPort.get(key) ?? 0) + 1))
     }
     const sockets = await this.#parts.control.sockets()
-    for (const [i, state] of sockets?.state.entries() ?? []) {
-      if (state !== TCP_FIN_WAIT2) count(PROTOCOL_TCP, sockets!.vip[i]!, sockets!.ports[i]! & 0xffff)
+    for (const i of sockets?.state.keys() ?? []) {
+      if (isConnection(sockets!, i)) count(PROTOCOL_TCP, sockets!.vip[i]!, sockets!.ports[i]! & 0xffff)
     }
     for (const { server, vip, ports } of await this.#parts.control.localClients()) {
       if (typeof server === 'object') count(PROTOCOL_TCP, vip, ports & 0xffff)
@@ -292,9 +294,16 @@ export class Drain {
 }
 
 /**
- * Counts the local clients, and the servers' open sockets for other clients. FIN_WAIT2 is excluded: the server has
- * closed and the client has acknowledged all data.
+ * Whether a server's socket is an open connection. In FIN_WAIT2, the server has closed and the client has acknowledged
+ * all data. A probe leaves a half-open socket until its RST arrives. A client that happens to use the source port of an
+ * address probe counts once its handshake is complete.
  */
+function isConnection({ state, client, ports }: LocalSockets, i: number): boolean {
+  if (state[i] === TCP_SYN_RECV) return !isProbePort(ports[i]! >>> 16) && !isHairpinAddress(client[i]!)
+  return state[i] !== TCP_FIN_WAIT2
+}
+
+/** Counts the local clients, and the servers' open sockets for other clients. */
 export function openConnections(
   sockets: LocalSockets | undefined,
   clients: readonly LocalClient[],
@@ -307,11 +316,11 @@ export function openConnections(
     here.flatMap((one) => [one, one.atServer].map(({ client, ports }) => `${client} ${ports >>> 16}`)),
   )
   const { client, vip, ports } = sockets
-  const isOpen = (state: number, i: number): boolean =>
-    state !== TCP_FIN_WAIT2 &&
+  const isOpen = (i: number): boolean =>
+    isConnection(sockets, i) &&
     isSelected(vip[i]!, ports[i]! & 0xffff, client[i]!) &&
     (counted.size === 0 || !counted.has(`${client[i]} ${ports[i]! >>> 16}`))
-  return sockets.state.reduce((open, state, i) => open + Number(isOpen(state, i)), clients.length)
+  return sockets.state.reduce((open, _, i) => open + Number(isOpen(i)), clients.length)
 }
 
 /** Whether no connections remain. */

@@ -5,15 +5,18 @@ import { describe, expect, it } from 'vitest'
 import type { LocalClient } from '../../../../../node/host/sockets.ts'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../../../datapath/counters.ts'
 import type { FlowPage } from '../../../../../datapath/flows/pages.ts'
+import { ARRIVAL_FIRST_PORT } from '../../../../../datapath/packet/probes-layout.generated.ts'
+import { HAIRPIN_HOST } from '../../../../../system/ip/hairpin-address.ts'
 import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
 import {
   SocketList,
   SocketScope,
   TCP_ESTABLISHED,
+  TCP_SYN_RECV,
   type LocalSockets,
 } from '../../../../../system/sockets/local-sockets.ts'
-import { Drain, DrainedFile } from '../../../../../node/features/maintenance/drain/drain.ts'
+import { Drain, DrainedFile, openConnections } from '../../../../../node/features/maintenance/drain/drain.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
 import { scratchDirectory } from '../../../../scratch.ts'
 import { textsOf } from '../../../base/conditions.ts'
@@ -306,4 +309,15 @@ it.each([
 ])('$name that is connected at the end of a stop counts as $dropped dropped', async ({ areChecks, dropped }) => {
   const { drain } = node([], { sockets: [1], areChecks })
   expect([(await drain.left()).local, (await drain.countAtStop()).local]).toEqual([1, dropped])
+})
+
+it.each([
+  ["a peer's address probe", 0, 1, ARRIVAL_FIRST_PORT, TCP_SYN_RECV],
+  ['a probe through the hairpin device', 0, HAIRPIN_HOST + 1, 50_000, TCP_SYN_RECV],
+  ["a client's handshake", 1, 1, 50_000, TCP_SYN_RECV],
+  ['a client with the source port of a probe', 1, 1, ARRIVAL_FIRST_PORT, TCP_ESTABLISHED],
+])('%s counts as %i open connections', (_name, open, client, port, state) => {
+  const list = new SocketList(new SocketScope([P1], [80]), 0)
+  list.add(client, port, P1, 80, state)
+  expect(openConnections(list.finish(), [])).toBe(open)
 })
