@@ -9,12 +9,16 @@ const RELOAD_TIMEOUT_MS = 30_000
 
 type Sections = Readonly<Record<string, unknown>>
 
-/** A copy, because `lab` may not import `cli`. A test compares it with the output of `dpr init`. */
+/**
+ * A copy, because `lab` may not import `cli`. A test compares it with the output of `dpr init`. It omits `datapath` and
+ * `privateAddress`, which depend on the machine.
+ */
 export const INIT_SECTIONS: Sections = {
   services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', learn: true, timeoutMs: 2_000 } }],
   policy: { name: 'above-average', tolerance: 0.05 },
   capacity: 1,
   load: { source: 'requests', countConnections: true, push: true },
+  tunnelNetwork: 'auto',
   keepStickyClients: true,
   probeAddresses: true,
   localClients: true,

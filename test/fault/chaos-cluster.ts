@@ -1,6 +1,6 @@
 /**
  * Builds the chaos test's cluster for each mode: h1 to h3 on one segment and h4 on another, with the configuration that
- * `dpr init` writes for such hosts and an additional UDP service.
+ * `dpr init` writes for a TCP and a UDP service, and the policy of the run.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -11,6 +11,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { powerOff } from '../../lab/power.ts'
 import { anycastOf, GOSSIP_PORT, labHosts, labSpec, serviceAddressesOf, SERVICE_PORT } from '../../lab/spec.ts'
 import type { LabSpecOptions } from '../../lab/spec.ts'
+import { initSections } from '../cli/init-sections.ts'
 import { FLOATING_IP, FLOATING_IPV6, floatingIpOf } from '../integration/cloud-cluster.ts'
 import { ALL, type Step } from './chaos-plan.ts'
 import { FaultCluster, type Mode } from './cluster.ts'
@@ -31,10 +32,6 @@ const NETWORKS: Readonly<Record<Mode, LabSpecOptions>> = {
 }
 export const MODES = Object.keys(NETWORKS) as Mode[]
 
-const SERVICES = [
-  { protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', learn: true, timeoutMs: 2_000 } },
-  { protocol: 'udp', port: SERVICE_PORT },
-]
 const NODE = [process.execPath, '--disable-warning=ExperimentalWarning']
 
 /** The source filter lags, so that some replies are dropped in every move. */
@@ -46,7 +43,7 @@ function cloudOptions(name: CloudName): CloudOptions {
   return { name, addresses: addresses.map((address, i) => ({ address, server: ALL[i] })), behavior: MOVES }
 }
 
-export function chaosCluster(
+export async function chaosCluster(
   name: string,
   { mode, hooks, cloud: cloudName, policy }: ChaosSetup,
   signal: AbortSignal,
@@ -67,7 +64,8 @@ export function chaosCluster(
   // The server starts before the daemon has added the VIPs.
   const bindAny = mode === 'node-ip' ? '' : 'sysctl -qew net.ipv4.ip_nonlocal_bind=1 net.ipv6.ip_nonlocal_bind=1; '
   const hook = join(labDirectory(name), 'assign')
-  return FaultCluster.up(
+  const written = await initSections(`tcp/${SERVICE_PORT},udp/${SERVICE_PORT}`)
+  return await FaultCluster.up(
     name,
     { ...options, server: `${bindAny}exec ${server.join(' ')}`, signal },
     {
@@ -75,7 +73,9 @@ export function chaosCluster(
       networkAnswersArp: hooks,
       cloud,
       config: (host) => ({
-        services: SERVICES,
+        ...written,
+        policy: { ...written.policy, name: policy },
+        datapath: { ...written.datapath, engine: spec.datapath },
         gossip: {
           port: GOSSIP_PORT,
           seeds: members.filter((other) => other.name !== host).map(({ address }) => `${address}:${GOSSIP_PORT}`),

@@ -89,7 +89,7 @@ async function initSections(lab: Lab, dpr = 'dpr'): Promise<Record<string, unkno
   await runOn(lab, 'h1', [dpr, 'init', '--dir', directory, ...node, '--services', 'tcp/80,tcp/443'])
   const written = parse(readFileSync(join(directory, 'config.yaml'), 'utf8')) as Record<string, object>
   return {
-    ...Object.fromEntries([...Object.keys(INIT_SECTIONS), 'tunnelNetwork'].map((key) => [key, written[key]])),
+    ...Object.fromEntries(Object.keys(INIT_SECTIONS).map((key) => [key, written[key]])),
     datapath: { ...written['datapath'], engine: lab.spec.datapath },
   }
 }

@@ -1,24 +1,15 @@
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { parse } from 'yaml'
 import { BALANCE_LAB } from '../../../../lab/bench/balance/real.ts'
 import { hostConfig } from '../../../../lab/files.ts'
+import { INIT_SECTIONS } from '../../../../lab/init-config.ts'
 import { labHosts, labSpec } from '../../../../lab/spec.ts'
-import { runDpr } from '../../../cli/run-dpr.ts'
-import { scratchDirectory } from '../../../scratch.ts'
+import { initSections } from '../../../cli/init-sections.ts'
 
-function balancingSections(yaml: string): unknown {
-  const { services, policy, capacity, load } = parse(yaml) as Record<string, unknown>
-  return { services, policy, capacity, load }
-}
-
-test('every host of the benchmark has the services, policy, capacity and load that dpr init writes', async () => {
-  const directory = scratchDirectory('init')
-  const flags = ['--dir', directory, '--name', 'h1', '--node-address', '10.1.0.1', '--services', 'tcp/80']
-  expect(await runDpr(['init', ...flags])).toMatchObject({ exitCode: 0 })
-  const written = balancingSections(readFileSync(join(directory, 'config.yaml'), 'utf8'))
+test('INIT_SECTIONS and the benchmark have what dpr init writes, except the keys that depend on the machine', async () => {
+  const written = await initSections('tcp/80')
+  expect(INIT_SECTIONS).toEqual({ ...written, datapath: undefined, privateAddress: undefined })
   const spec = labSpec(BALANCE_LAB)
-  const configured = labHosts(spec).map((host) => balancingSections(hostConfig(spec, host)))
-  expect(configured).toEqual([written, written, written, written])
+  const configured = labHosts(spec).map((host): unknown => parse(hostConfig(spec, host)))
+  expect(configured).toMatchObject([INIT_SECTIONS, INIT_SECTIONS, INIT_SECTIONS, INIT_SECTIONS])
 })
