@@ -1,8 +1,11 @@
 /** Who has a service's role after partitions, restarts and promotions, and what happens to the loser's sessions. */
 import { describe, expect, it } from 'vitest'
+import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
+import { hasPort } from '../../lab/world/network/frames.ts'
 import { addressesOf, PORTS } from '../../lab/world/spec.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
 type Fault = (c: Cluster) => () => void
@@ -199,6 +202,24 @@ describe('single-primary', () => {
       await c.pass(1_000)
       expect([session!.end?.how, await c.events('split-brain')]).toEqual(['reset', []])
     }))
+
+  it('a node without a path to the primary reports an outage only once the entry node has none', { tags: 'long' }, () =>
+    inCluster(SINGLE_PRIMARY, async (c) => {
+      const open = clientOf(c)
+      const isDown = async () =>
+        (await c.get<ClusterJson>('h3', 'cluster/status')).conditions!.some(({ code }) => code === 'service-down')
+      c.node('h1').isPrimary = false
+      c.node('h2').isPrimary = true
+      await c.pass(STARTED_MS)
+      c.partition(['h2'], (frame) => hasPort(frame, GOSSIP_PORT))
+      c.drop(({ from, to }) => from === 'h3' && to === 'h2')
+      await c.pass(15_000)
+      expect([await active(c, ['h3']), (await open())?.backend, await isDown()]).toEqual(['none', 'h2', false])
+      c.powerOff('h2')
+      await c.pass(10_000)
+      expect([await open(), await isDown()]).toEqual([undefined, true])
+    }),
+  )
 
   const promotions: [title: string, fault: Fault, winner: string][] = [
     ['without its daemon', (c) => c.crash('h2'), 'h2'],

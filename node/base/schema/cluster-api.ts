@@ -54,6 +54,8 @@ export interface HostJson {
   }[]
   /** Number of TCP services that the node runs without a health check. Present if `services` is incomplete. */
   uncheckedServices?: number | undefined
+  /** The dead peers to which the node still sends a service's new connections: at most 64 pairs. Absent if empty. */
+  selectedDead?: { service: string; node: string }[] | undefined
   counters: StatusJson['counters']
   /** Total packets seen by the datapath, regardless of verdict. */
   packets: number

@@ -160,6 +160,12 @@ export function hostJson(
 ): HostJson {
   const conditions = shortList(status.conditions ?? [])
   const warnings = conditions.filter(isWarning)
+  const selectedDead = peers
+    .filter((peer) => peer.status === 'dead')
+    .flatMap(({ name, services }) =>
+      services.flatMap(({ service, selected }) => (selected ? { service, node: name } : [])),
+    )
+    .slice(0, REPORTED_SERVICES_MAX)
   return {
     version: status.version,
     uptimeMs: status.uptimeMs,
@@ -188,6 +194,7 @@ export function hostJson(
       .toSorted((a, b) => b.flows - a.flows)
       .slice(0, SENT_MAX),
     ...reportedServices(status),
+    ...(selectedDead.length > 0 && { selectedDead }),
     counters: status.counters,
     conditions,
     ...(status.evidence && { evidence: packEvidence(status.evidence) }),

@@ -8,7 +8,7 @@ import { isPassive } from '../../base/role-texts.ts'
 import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
 import { reportedConditions } from '../../base/conditions/older-nodes.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
-import { clusterEvidence, isOfferedAt, type ServiceSources } from './cluster-evidence.ts'
+import { clusterEvidence, entryNodesOf, isOfferedAt, type ServiceSources } from './cluster-evidence.ts'
 import { SHOWN_STATES, shownState } from './service-texts.ts'
 
 const HEALTH: readonly ServiceHealth[] = ['refused', 'failing', 'healthy']
@@ -27,7 +27,10 @@ export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatus
   const { outages, evidence } = clusterEvidence(cluster)
   const failing = new Set(evidence?.services.flatMap(({ service, state }) => (state === 'failing' ? service : [])))
   const statuses = (cluster.services ?? settingsFromNames(cluster.hosts))
-    .map((settings) => statusOf(settings, runners.get(settings.service) ?? [], addresses))
+    .map((settings) => {
+      const own = runners.get(settings.service) ?? []
+      return statusOf(settings, withEntrySelection(settings, own, hosts, cluster.addresses), addresses)
+    })
     .map((status) => withOwners(status, owned))
     .map((status) => {
       const unanswered = unansweredOf(status, outages, failing.has(status.service))
@@ -104,6 +107,29 @@ function runnersOn(host: KnownHost): Runner[] {
     report: reports.get(state.service),
     fault: faults.get(state.service),
   }))
+}
+
+/**
+ * Selects a dead node that all entry nodes of the service still use. If only its gossip has failed, each node selects it
+ * by its own path, and the queried node's path does not matter to clients that arrive elsewhere.
+ */
+function withEntrySelection(
+  settings: ServiceSettingsJson,
+  runners: readonly Runner[],
+  hosts: readonly KnownHost[],
+  addresses: ServiceSources['addresses'],
+): readonly Runner[] {
+  if (settings.failClosed !== true || runners.some(({ state }) => state.selected)) return runners
+  const entryNodes = new Set(addresses.filter(({ address }) => isOfferedAt(settings, address)).flatMap(entryNodesOf))
+  const reports = hosts.filter(({ name }) => entryNodes.has(name)).map(({ own }) => own?.selectedDead ?? [])
+  if (reports.length === 0) return runners
+  const role = settings.mode === 'single-primary' ? 'primary' : (settings.mode ?? settings.backups) && 'active'
+  return runners.map((runner): Runner => {
+    const isUsed = reports.every((pairs) =>
+      pairs.some(({ service, node }) => service === settings.service && node === runner.host.name),
+    )
+    return isUsed ? { ...runner, state: { ...runner.state, selected: true, ...(role && { role }) } } : runner
+  })
 }
 
 function statusOf(

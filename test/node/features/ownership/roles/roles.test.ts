@@ -136,6 +136,27 @@ describe('a fault is visible', () => {
     ])
   })
 
+  it.each([
+    ['the only entry node', ['h2'], 'pg', 'degraded: primary: h3'],
+    ['the only known entry node', ['h2', null], 'pg', 'degraded: primary: h3'],
+    ['the entry node, for another service', ['h2'], 'other', 'down'],
+    ['one of two entry nodes', ['h2', 'h1'], 'pg', 'down'],
+    ['a node without clients', [null], 'pg', 'down'],
+  ])('a dead primary is still selected by %s', (_title, owners, service, shown) => {
+    const state = stateWith(PG, [REPLICA, REPLICA, { ...PRIMARY, member: { status: 'dead' } }], 3_600_000)
+    const cluster = clusterOf(state)
+    const dead = cluster.hosts[2]!
+    const peers = [{ ...dead, services: [{ ...dead.services[0]!, service, selected: true as const }] }]
+    const own = hostJson(statusOf(state), peers, { packets: 0, lastEvent: 0 })
+    const hosts = cluster.hosts.with(1, { ...cluster.hosts[1]!, own })
+    const addresses = owners.map((announcer, i) => ({
+      ...cluster.addresses[0]!,
+      address: `10.1.0.${101 + i}`,
+      announcer,
+    }))
+    expect(rowsOf({ ...cluster, hosts, addresses })[0]).toContain(`pg ${shown}`)
+  })
+
   it('no primary is one critical problem', () => {
     const found = problems(clusterOf(stateWith(PG, [REPLICA, REPLICA])))
     expect(found.map(({ tone }) => tone)).toEqual(['bad'])
