@@ -119,9 +119,23 @@ firstInCi().each([400, 1_200])('a cluster that is polled settles after gossip wa
   }),
 )
 
+const isIpv4WithoutTcp = (frame: Uint8Array): boolean => frame[13] === 0 && frame[23] !== 6
+
+// The last lost probe times out after the fault has ended, and only then closes the path.
+it.each([1_300, 1_600, 1_900])(
+  'nothing changes after the signal if probes were lost for %i ms',
+  { tags: 'long' },
+  (ms) =>
+    inCluster({ mode: 'node-ip' }, async (cluster) => {
+      const heal = cluster.partition(['h2'], isIpv4WithoutTcp)
+      await cluster.pass(ms)
+      heal()
+      await expectSettling(cluster, 3)
+    }),
+)
+
 it('a failed path settles', () =>
   inCluster({}, async (cluster) => {
-    const isIpv4WithoutTcp = (frame: Uint8Array): boolean => frame[13] === 0 && frame[23] !== 6
     cluster.partition(['h2'], isIpv4WithoutTcp)
     await cluster.within(SETTLE_MS_MAX, async () => (await cluster.status('h2')).paths.every(({ open }) => !open))
     expect(await expectSettling(cluster, 3)).toContain('h2: probing the path to h1, h3')

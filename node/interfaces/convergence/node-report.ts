@@ -75,7 +75,7 @@ export class NodeReporter {
     const expected = peers((peer) => isExpected(peer, state))
     const { min, perNode, max } = FAILED_PATH_MS
     const recentMs = nowMs() - Math.min(max, Math.max(min, perNode * state.known.length))
-    const probed = peers((peer) => isPathChanging(peer, membersSeenMs, recentMs))
+    const probed = peers((peer) => isPathChanging(peer, state, membersSeenMs, recentMs))
     const unsynced = state.announced.filter((address) => !handoff.isPulled(address))
     return {
       members: [
@@ -131,11 +131,18 @@ function isExpected({ status, member, isReturning, policy }: KnownMember, state:
 }
 
 /** Whether the forwarding mode to a peer may still change. Modes that rank below a working one do not matter. */
-function isPathChanging({ status, allowedPaths, path }: KnownMember, membersSeenMs: number, recentMs: number): boolean {
+function isPathChanging(
+  { status, allowedPaths, path, index, generation }: KnownMember,
+  { engine }: ClusterState,
+  membersSeenMs: number,
+  recentMs: number,
+): boolean {
   if (status !== 'alive' || path?.probed === undefined) return false
+  // A single timeout or reply starts no control loop round, so the results in the cluster state can be outdated.
+  const probed = engine.paths?.member(index, generation) ?? path.probed
   for (const mode of allowedPaths.modes) {
-    const { state, lastAnswerMs } = path.probed[mode]
-    if (state === 'up') return !path.open || path.mode !== mode
+    const { state, lastAnswerMs, lostSinceMs = -Infinity } = probed[mode]
+    if (state === 'up') return !path.open || path.mode !== mode || lostSinceMs >= lastAnswerMs
     if (state === 'unknown' || Math.max(lastAnswerMs, membersSeenMs) > recentMs) return true
   }
   return false
