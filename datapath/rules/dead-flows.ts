@@ -183,6 +183,7 @@ export class DeadFlows {
     const flows = this.#flows
     const isTcp = flows.protocol[entry] === PROTOCOL_TCP
     const sequence = this.#lastAck(entry)
+    if (this.#kernel?.isReplaced(flows, entry) === true) return true
     // A known ACK number proves that the handshake completed, even if the entry is still half-open.
     if (!isTcp || (sequence === 0 && flows.state[entry]! <= HALF_OPEN)) {
       flows.remove(entry)
@@ -235,7 +236,10 @@ export class DeadFlows {
 
   /** Returns the client's last ACK number and next sequence number; 0 if unknown. */
   sequencesOf(entry: number): [lastAck: number, next: number] {
-    return [this.#lastAck(entry), this.#nextSequence(entry)]
+    const flows = this.#flows
+    const [lastAck, next] = [this.#lastAck(entry), this.#nextSequence(entry)]
+    if (this.#kernel?.isReplaced(flows, entry) === true) return [flows.lastAck[entry]!, flows.nextSequence[entry]!]
+    return [lastAck, next]
   }
 
   #nextSequence(entry: number): number {

@@ -58,6 +58,11 @@ export interface KernelFlowTable {
   readonly handshakes: HandshakeMemory
   /** True if the eBPF datapath handles this flow. Only the eBPF map then has current sequence numbers. */
   has(entry: number): boolean
+  /**
+   * True if a SYN has replaced the flow in the eBPF map, and its event is still unread. The map's sequence numbers then
+   * belong to the new connection, so call this after reading them.
+   */
+  isReplaced(flows: FlowTable, entry: number): boolean
   /** Propagates a state change to the eBPF map. `FREE` as `from` or `to` means creation or removal. */
   moved(flows: FlowTable, entry: number, from: number, to: number): void
   /** Number of short flows: closed local flows that are only in the eBPF map. */

@@ -38,11 +38,12 @@ import {
   wholeGeneration,
   writeKnown,
 } from './known.ts'
-import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
+import { GENERATION_MASK, KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
 import type { KernelMemory } from './kernel-memory.ts'
 import type { HandshakeMemory } from '../../rules/handshakes.ts'
 import { FlowHash, HalfOpenFlows } from './half-open.ts'
 import { ShortFlows } from './short-flows.ts'
+import { countUnread, hasUnreadSyn } from './unread-events.ts'
 import { TCP_FIN } from '../../packet/ip-view.ts'
 import type { KernelFlowEvent, KernelFlowTable, KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 
@@ -84,7 +85,7 @@ export class KernelFlows implements KernelFlowTable {
   /** Set once there are short flows. */
   #rules: Rules | undefined
   readonly #halfOpenFlows: HalfOpenFlows
-  readonly #memory: Pick<KernelMemory, 'predecessor' | 'forgetPredecessor'>
+  readonly #memory: Pick<KernelMemory, 'shared' | 'predecessor' | 'forgetPredecessor'>
   readonly #nowMs: () => number
   readonly #state: Uint8Array
   readonly #pending = new Int32Array(PENDING_MAX)
@@ -158,6 +159,19 @@ export class KernelFlows implements KernelFlowTable {
     return (this.#state[entry]! & KNOWN_THERE) !== 0 || this.#overflow.has(entry)
   }
 
+  isReplaced(flows: FlowTable, entry: number): boolean {
+    const { shared } = this.#memory
+    if (flows.protocol[entry] !== PROTOCOL_TCP || !this.#isThere(entry) || countUnread(shared) === 0) return false
+    if (!this.#find(...tupleOf(flows, entry))) return false
+    const there = readKnown(KNOWN, this.#view, this.#at, flows.seenAtMs(entry))
+    const isSame =
+      there.initialSequence === flows.initialSequence[entry] &&
+      there.destination === flows.destination[entry] &&
+      there.generation === (flows.generation[entry]! & GENERATION_MASK)
+    // Only the event shows which of two different entries is the newer one.
+    return !isSame && hasUnreadSyn(shared, there.client, there.vip, there.ports)
+  }
+
   correct(): void {
     if (this.#isStale) this.flush()
     else this.#overflow.correct()
@@ -169,6 +183,10 @@ export class KernelFlows implements KernelFlowTable {
       const entry = this.#pending[i]!
       // The entry may have been removed, or reused for a flow that the eBPF programs reported.
       if ((this.#state[entry]! & PENDING) === 0) continue
+      if (this.isReplaced(flows, entry)) {
+        this.#state[entry]! &= ~PENDING
+        continue
+      }
       // Serialize the entry only now, because it may have changed since it was queued.
       this.#halfOpenFlows.notePresent(...tupleOf(flows, entry))
       const isInserted = this.#known.put(flows, entry, this.#nowMs())
