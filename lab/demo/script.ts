@@ -41,6 +41,11 @@ const LONG_LIVED = { connections: 20, openPerSecond: 6 }
 const BALANCE_S = 5
 /** Whole seconds of traffic after the failure detection: twice the time after which a stalled connection counts as lost. */
 const AFTER_S = 4
+/**
+ * Minimum seconds of traffic after the disconnection. The RSTs for the failed node's connections begin after 5 s
+ * (`resetAfterMs`) and are repeated for 3 s. The checks must see whether they harm other connections.
+ */
+const DISCONNECTED_S = 9
 const DETECTION_TIMEOUT_MS = 10_000
 const FAILOVER_TIMEOUT_MS = 15_000
 const DETECTION_POLL_MS = 50
@@ -121,10 +126,12 @@ export class DemoScript {
     this.#drawnLines = 0
     const cutMs = Date.now()
     await this.#cluster.disconnect(VICTIM)
+    const lastSecond = this.#second!.second + DISCONNECTED_S
+    const isOver = () => this.#afterSeconds >= AFTER_S && this.#second!.second >= lastSecond
     const [detectedMs, failoverMs] = await Promise.all([
       this.#detect(),
       this.#cluster.isRented ? undefined : this.#failover(),
-      this.#watch(traffic, () => this.#afterSeconds >= AFTER_S, `${VICTIM} is down, the site stays up`),
+      this.#watch(traffic, isOver, `${VICTIM} is down, the site stays up`),
     ])
     this.#act = 'ended'
     const { counters } = await this.#cluster.status(ENTRANCE)

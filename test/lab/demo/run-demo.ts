@@ -29,6 +29,8 @@ export async function expectSuccess({ ended }: ReturnType<typeof startDemo>): Pr
   expect(stdout).not.toMatch(/.{101}/)
   expect(stdout.split('\n').slice(-24).join('\n')).toMatch(/^What happened.*All 9 checks passed.\n$/s)
   expect(stdout, 'a table row without traffic').not.toMatch(/^ +0 s /m)
+  const lastSecond = Number([...stdout.matchAll(/^ +(\d+) s /gm)].at(-1)![1])
+  expect(lastSecond, 'the traffic outlasts the RSTs for the node that fails in second 6').toBeGreaterThanOrEqual(14)
   expect(stdout).toContain('long-lived connections: 20 opened')
   return stdout
 }
