@@ -173,7 +173,7 @@ export function raiseSession(pid: number): void {
 }
 
 /** Gives a child's new session the raised priority of this one. Linux starts each session at nice 0 (sched(7)). */
-function passOnPriority(pid: number): void {
+export function passOnPriority(pid: number): void {
   const niceOf = (id: number): number => Number(readFileSync(`/proc/${id}/autogroup`, 'utf8').split(' ').at(-1))
   try {
     const nice = niceOf(process.pid)

@@ -1,6 +1,7 @@
 /** Observes the DPR daemons of a test cluster: their control API, processes and logs. */
 import { existsSync, globSync, linkSync, readFileSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
+import { passOnPriority } from '../../../lab/processes.ts'
 import type { PeerJson, StatusJson } from '../../../node/base/schema/control-api.ts'
 import { eventually } from '../../patience.ts'
 import type { Cluster } from './cluster.ts'
@@ -38,6 +39,14 @@ export class Daemons {
     return this.#cluster.machines.pids(node, (words) => /\/node\0.*\0node\0start\0/u.test(words.join('\0')))[0]
   }
 
+  /** Gives the daemons the priority of the other components, because each container starts a session. Call it regularly. */
+  keepPriority(): void {
+    for (const node of this.nodes) {
+      const pid = this.pid(node)
+      if (pid !== undefined) passOnPriority(pid)
+    }
+  }
+
   /** The daemon's CPU time so far, and its resident memory. */
   usage(node: NodeName): { cpuMs: number; rssMiB: number } {
     const fields = readFileSync(`/proc/${this.pid(node)}/stat`, 'utf8')
@@ -67,6 +76,15 @@ export class Daemons {
           .filter(({ status, draining, restarting, mode }) => status === 'alive' && !draining && !restarting && mode)
           .map(({ name }) => name)
       await eventually(`peers of ${node}`, usable, (names) => names.length === this.nodes.length, { everyMs: 200 })
+    }
+  }
+
+  /** Waits until no daemon has a closed path. `untilConnected` does not, because a closed path keeps its mode. */
+  async untilPathsOpen(): Promise<void> {
+    for (const node of this.nodes) {
+      const closed = async () =>
+        (await this.status(node)).paths.filter(({ name, open }) => !open && this.nodes.includes(name as NodeName))
+      await eventually(`closed paths of ${node}`, closed, ({ length }) => length === 0, { everyMs: 200 })
     }
   }
 

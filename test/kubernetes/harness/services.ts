@@ -174,6 +174,7 @@ export class Services {
       // After the first VIP has been claimed, the nodes probe their paths again and may briefly refuse that VIP.
       await this.#daemons.untilConnected()
       await check()
+      await this.#daemons.untilPathsOpen()
     }
     return { ...service, addresses }
   }

@@ -46,7 +46,7 @@ function useSite(setUp: SetUp, artifacts: KubernetesArtifacts): Site {
   const { mode, ...options } = setUp
   const name = `k${process.pid}-${mode}-${options.podNetwork}`
   const site = { ...setUp } as Site
-  let logKeeper: NodeJS.Timeout | undefined
+  let timer: NodeJS.Timeout | undefined
   let leaveClient: (() => void) | undefined
   let since = new Date()
 
@@ -56,7 +56,10 @@ function useSite(setUp: SetUp, artifacts: KubernetesArtifacts): Site {
     leaveClient = enterHost(cluster, 'client')
     const [api, daemons, installation] = [apiOf(cluster), new Daemons(cluster), new Installation(cluster, artifacts)]
     Object.assign(site, { cluster, api, daemons, installation, services: new Services(api, daemons, mode) })
-    logKeeper = setInterval(() => daemons.keepLogs(), 1_000)
+    timer = setInterval(() => {
+      daemons.keepLogs()
+      daemons.keepPriority()
+    }, 1_000)
     try {
       await createDeployment(api, 'web-n1', { app: 'web', node: 'n1', replicas: 1 })
       await createDeployment(api, 'web-n2', { app: 'web', node: 'n2', replicas: 3 })
@@ -79,7 +82,7 @@ function useSite(setUp: SetUp, artifacts: KubernetesArtifacts): Site {
     if (task.result?.state === 'fail') await printEvidence(site, since, JSON.stringify(task.result.errors))
   })
   afterAll(async () => {
-    clearInterval(logKeeper)
+    clearInterval(timer)
     leaveClient?.()
     await Cluster.down(name)
   })
