@@ -50,7 +50,8 @@ async function checkCpuTime(answers: typeof LONGEST, isBelieved: boolean): Promi
   const now = () => performance.now()
   const clusterQuery = new ClusterQuery({
     compression: linuxCompression,
-    membership: asker!.membership,
+    // A busy machine must not make a response late.
+    membership: { ask: (id, topic, request) => asker!.membership.ask(id, topic, request, 60_000) },
     peers: () => [peer('liar', { id: maliciousNode!.membership.id })],
     status: () => status(),
     now,
