@@ -91,13 +91,16 @@ function needsFragmentHeader({ isIpv6, headerBytes }: IpView): boolean {
   return isIpv6 && headerBytes === IPV6_HEADER_BYTES
 }
 
+/** quic-go, and thus Caddy and Traefik, never lowers its datagrams below this size, which includes the UDP header. */
+export const QUIC_DATAGRAM_BYTES = 1_288
+
 /**
  * Whether a tunnel splits a packet although its sender forbids that, because an ICMP error would not help. No IPv6 sender
- * goes below 1,280 bytes (RFC 8200, 5), and QUIC needs almost as much over IPv4 (RFC 9000, 14).
+ * goes below 1,280 bytes (RFC 8200, 5), and QUIC has a minimum in both families (RFC 9000, 14).
  * @param bytes size of the packet, or of its largest segment
  */
 export function cannotShrink(view: IpView, bytes: number): boolean {
-  if (bytes > IPV6_MTU_MIN) return false
+  if (bytes > (view.udpBytes > 0 ? view.headerBytes + QUIC_DATAGRAM_BYTES : IPV6_MTU_MIN)) return false
   return view.isIpv6 ? needsFragmentHeader(view) : view.udpBytes > 0 && !view.moreFragments
 }
 

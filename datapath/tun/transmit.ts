@@ -3,7 +3,7 @@
  * packet socket, or as IP packets through a raw socket. Packets are sent in batches (sendmmsg), and GSO packets stay
  * unsegmented where possible. A packet is counted once its send result is known.
  */
-import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, IPV6_MTU_MIN, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { type Packet, type ForwardingCore } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { SendReset } from '../rules/dead-flows.ts'
@@ -22,7 +22,7 @@ import type { FlowMirror } from '../kernel/state/flow-mirror.ts'
 import { OUTER_HEADER_BYTES } from '../snapshot.ts'
 import { SendBatch } from './send-batch.ts'
 import { put16 } from '../../system/ip/bytes.ts'
-import { cannotShrink } from '../packet/segment.ts'
+import { cannotShrink, QUIC_DATAGRAM_BYTES } from '../packet/segment.ts'
 import { consumeHop } from '../rules/loop-guard.ts'
 import type { WireguardSocket } from '../linux/raw-sockets.ts'
 import { RawTransmitter, type RawTransmitterOptions } from './raw-transmit.ts'
@@ -251,12 +251,13 @@ export class Transmitter {
     this.#raw.sent()
   }
 
-  /** IPv4 keeps path MTU discovery, unless the interface itself is too small for the tunnel to carry 1,280 bytes. */
+  /** IPv4 keeps path MTU discovery, unless the interface itself is too small for the tunnel to carry QUIC. */
   #splitsAnyway(bytes: number): boolean {
     const { packet, routing } = this.#core
     // An ICMP error would lower the path MTU to the peer, and thus that of the tunnel itself.
     if (packet.protocol === PROTOCOL_UDP && routing.peerAt(packet.destination) === packet.member) return true
-    const isSmallLink = routing.tunnelMtu[packet.member]! < IPV6_MTU_MIN + OUTER_HEADER_BYTES
+    const isSmallLink =
+      routing.tunnelMtu[packet.member]! < OUTER_HEADER_BYTES + packet.headerBytes + QUIC_DATAGRAM_BYTES
     return (packet.isIpv6 || isSmallLink) && cannotShrink(packet, bytes)
   }
 

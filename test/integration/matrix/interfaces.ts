@@ -6,7 +6,8 @@ import { sh } from '../hosts.ts'
 import { isFloatingIp, isNodeIp, type Cluster } from './clusters.ts'
 import { startProcess } from './site.ts'
 
-const VPN_MTU = 1_280
+/** Caddy's QUIC packets just fit the link, but not DPR's tunnel. ../vpn.test.ts covers an MTU of 1,280. */
+const VPN_MTU = 1_328
 export const VPN_PORT = 41_641
 /** Added to a segment's number for the subnet of eth1. */
 const PRIVATE = 100

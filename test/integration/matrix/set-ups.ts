@@ -35,8 +35,6 @@ export interface SetUp {
   unavailable?: string | undefined
   /** Whether the set-up works for direct clients in node-IP mode only. */
   isNodeIpOnly?: true
-  /** Whether the VPN's MTU is too small for the server, even for direct clients. */
-  exceedsVpnMtu?: true
   /**
    * Whether rows.ts combines it with all client locations and bind addresses. The others prescribe a server or a client,
    * or mix two set-ups.
@@ -175,8 +173,6 @@ export const SET_UPS: readonly SetUp[] = [
     protocol: 'udp',
     port: 443,
     unavailable: canRunCaddy() ? undefined : 'needs caddy, or micromamba to fetch it from conda-forge',
-    // Caddy 2.11.2 pads its handshake to 1,280 bytes of UDP payload, and forbids fragmentation.
-    exceedsVpnMtu: true,
     start: startCaddy,
     client: http3Get,
   },

@@ -31,10 +31,7 @@ export function describeMatrix(mode: Mode): void {
 }
 
 function describeCluster(cluster: Cluster, rows: readonly Row[]): void {
-  const setUps = SET_UPS.filter(
-    ({ isNodeIpOnly, exceedsVpnMtu }) =>
-      cluster.comparesClients && (isNodeIp(cluster) || !isNodeIpOnly) && (cluster.kind !== 'VPN' || !exceedsVpnMtu),
-  )
+  const setUps = SET_UPS.filter(({ isNodeIpOnly }) => cluster.comparesClients && (isNodeIp(cluster) || !isNodeIpOnly))
   const running = new RunningCluster(cluster)
   beforeAll(async () => {
     const available = SET_UPS.filter((one) => one.port === PLAIN_PORT || (setUps.includes(one) && !one.unavailable))
