@@ -143,11 +143,12 @@ function omission(user: string, id: string): Notice {
 function entryNodes({ config, objects, members, reports, host }: NodeIpInputs): EntryNode[] {
   const byName = membersByName(members)
   return objects.nodes.flatMap((node) => {
-    const { name, isReady, externalIps } = node
+    const { name, externalIps } = node
+    const isUp = node.isReady || node.isKubeletStarting === true
     const [member, report] = [byName.get(name), reports.get(name)]
     const isPresent = member !== undefined && present(member)
     const hasStopped = member?.status === 'left' && member.record.restartLeaseMs === 0
-    if (!isIncluded(node, config.kubernetes) || !(isPresent || (isReady && !hasStopped))) return []
+    if (!isIncluded(node, config.kubernetes) || !(isPresent || (isUp && !hasStopped))) return []
     return {
       name,
       ips: nodeIpsOf(node, config.kubernetes),

@@ -6,6 +6,9 @@ import { canonicalIp } from '../../base/config/ip.ts'
 export const EXCLUDED_LABEL = 'node.kubernetes.io/exclude-from-external-load-balancers'
 /** The values that Go's `strconv.ParseBool` reads as false. Kubernetes excludes a Node with any other value. */
 const FALSE = new Set(['0', 'f', 'F', 'false', 'False', 'FALSE'])
+/** A restarted kubelet can report its Node as not ready for 10 s, although the pods run. Only the message shows why. */
+const KUBELET_STARTING =
+  /pleg has yet to be successful|status check may not have completed yet|CSINode is not yet init/u
 
 export const nodeSchema = z.object({
   name: z.string(),
@@ -13,6 +16,7 @@ export const nodeSchema = z.object({
   externalIps: z.array(z.string()),
   kubeletPort: z.number(),
   isReady: z.boolean(),
+  isKubeletStarting: z.literal(true).optional(),
   isNetworkUnavailable: z.literal(true).optional(),
   isCordoned: z.boolean(),
   isExcluded: z.boolean(),
@@ -25,12 +29,14 @@ export function reduceNode({ metadata, spec, status }: INode): KubeNode {
     (status?.addresses ?? []).flatMap((one) => (one.type === type ? canonicalIp(one.address) : []))
   const has = (condition: string): boolean =>
     status?.conditions?.some((one) => one.type === condition && one.status === 'True') ?? false
+  const ready = status?.conditions?.find(({ type }) => type === 'Ready')
   return {
     name: metadata!.name!,
     internalIps: ips('InternalIP'),
     externalIps: ips('ExternalIP'),
     kubeletPort: status?.daemonEndpoints?.kubeletEndpoint?.Port ?? 0,
     isReady: has('Ready'),
+    ...(ready?.status === 'False' && KUBELET_STARTING.test(ready.message ?? '') && { isKubeletStarting: true }),
     ...(has('NetworkUnavailable') && { isNetworkUnavailable: true }),
     isCordoned: spec?.unschedulable === true,
     isExcluded: !FALSE.has(metadata!.labels?.[EXCLUDED_LABEL] ?? 'false'),

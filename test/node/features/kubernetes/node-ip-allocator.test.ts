@@ -136,6 +136,7 @@ describe('the IP of a node', () => {
     ['down for Kubernetes only', [n2('alive')], { isReady: false }, true, true],
     ['down for gossip only', [n2('dead')], {}, false, true],
     ['down for both', [n2('dead')], { isReady: false }, false, false],
+    ['the kubelet starts before the daemon', [n2('dead')], { isReady: false, isKubeletStarting: true }, false, true],
     ['unknown to gossip', [], {}, false, true],
     ['restarting', [n2('left', 120_000)], {}, false, true],
     ['stopped', [n2('left')], {}, false, false],

@@ -21,3 +21,13 @@ it.each([
   const conditions = Object.entries(statuses).map(([type, status]) => ({ type, status }))
   expect(isAvailable(reduceNode({ metadata: { name: 'n1' }, status: { conditions } } as INode))).toBe(expected)
 })
+
+it.each([
+  ['PLEG is not healthy: pleg has yet to be successful', true],
+  ['[container runtime status check may not have completed yet, CSINode is not yet initialized]', true],
+  ['PLEG is not healthy: pleg was last seen active 3m5s ago; threshold is 3m0s', undefined],
+  ['node is shutting down', undefined],
+])('a kubelet that reports "%s" is starting: %s', (message, expected) => {
+  const conditions = [{ type: 'Ready', status: 'False', message }]
+  expect(reduceNode({ metadata: { name: 'n1' }, status: { conditions } } as INode).isKubeletStarting).toBe(expected)
+})
