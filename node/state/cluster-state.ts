@@ -388,16 +388,19 @@ function conclude(
   const { flowsAtReport, ableForMs } = history.observe(member, basis.able && isOpen, flows - moved, nowMs)
   const existingFlows = self ? 'forward' : existing(record.id)
   const isReturning = !self && leases.isReturning(member, nowMs)
-  const isStarting = self
-    ? !own.announces && !own.drained && own.isLeaving !== true
-    : (isReturning && !history.wasDrained(record.id)) || (basis.able && isUnmet(status, path))
+  const isPeerStarting = (peer: Member): boolean =>
+    (leases.isReturning(peer, nowMs) && !history.wasDrained(record.id)) || (basis.able && isUnmet(peer.status, path))
+  const isStarting = self ? !own.announces && !own.drained && own.isLeaving !== true : isPeerStarting(member)
+  // A starting daemon on a busy host can miss gossip probes before it has answered a path probe.
+  const isSlowToStart = status === 'suspect' && isPeerStarting({ ...member, status: 'alive' })
   // Only a daemon answers path probes, so after a crash the path that worked last is assumed to work still.
   // After this daemon's own restart, its saved peers are dead until it has met them.
   const isUnmetPeer = isAwaiting && status === 'dead' && member.metAt === undefined
   const mayWork =
     member.deadReason === 'daemon-only' || isUnmetPeer || (status !== 'dead' && mayReopen(path, isAwaiting, nowMs))
   const isUsable = isOpen || (mayWork && last !== undefined)
-  const isForwarding = mode !== undefined && existingFlows === 'forward' && (isStarting || (isUsable && acceptsOurs))
+  const isForwarding =
+    mode !== undefined && existingFlows === 'forward' && (isStarting || isSlowToStart || (isUsable && acceptsOurs))
   const lacksOnlyGossip = status === 'dead' && isOpen && lastPathReplyMs(path) > member.statusSinceMs
   const isLeased =
     status === 'dead' && (isReturning || isUnmetPeer || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)

@@ -5,6 +5,7 @@ import type { PathState } from '../../../datapath/paths/path-states.ts'
 import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { ClusterStateBuilder } from '../../../node/state/cluster-state-builder.ts'
 import { MemberIndexFile } from '../../../node/state/member-index.ts'
+import { RestartLeases } from '../../../node/state/restart-leases.ts'
 import { scratchDirectory } from '../../scratch.ts'
 import { memberOf } from '../members.ts'
 import { factsOf, found } from '../cluster-states.ts'
@@ -111,6 +112,34 @@ it.each<
   peerWith('up')
   const peer = peerWith('down')
   expect([peer.reachable, peer.forwarding]).toEqual([false, forwarding])
+})
+
+const STARTING = { accepts: [], draining: true, restartLeaseMs: 10_000 }
+it.each<[what: string, before: object, now: object, path: PathState]>([
+  ['its restart lease has expired', STARTING, STARTING, 'unknown'],
+  ['it has missed its first path probes', STARTING, {}, 'down'],
+  ['its path has no probe result yet', {}, {}, 'unknown'],
+])('a starting peer is a last resort while it is suspect: %s', (_what, before, now, path) => {
+  const builder = new ClusterStateBuilder({
+    startedMs: 0,
+    slowStartMs: 0,
+    leases: new RestartLeases(),
+    left: { served: [], anycast: [] },
+    onOwnerChange: () => undefined,
+  })
+  const anycast = [{ address: SPREAD, announced: true }]
+  const record = { homes: [SPREAD], accepts: [SPREAD], anycast, protocol: { min: 2, max: 2 } }
+  const engine = { ...readDatapathState(sharedCounters(sharedCountersBuffer())), paths: found(path, path) }
+  let version = 0
+  const forwarding = (fields: object, status: 'alive' | 'suspect' | 'dead', nowMs = STARTED_MS) => {
+    const members = [memberOf('h1', record, { self: true }), memberOf('h2', { ...record, ...fields }, { status })]
+    const facts = { ...factsOf({ members, engine, nowMs, anycast: [SPREAD] }), version: ++version }
+    return builder.make(facts).known[1]!.policy.forwarding
+  }
+  forwarding(before, 'alive', 0)
+  expect(forwarding(now, 'alive')).toBe('starting')
+  expect(forwarding(now, 'suspect')).toBe('yes')
+  expect(forwarding(now, 'dead')).toBeUndefined()
 })
 
 it('a restarted daemon knows that a peer that is still starting can serve IPv6', async () => {
