@@ -133,7 +133,8 @@ const APIS: Record<string, Api> = {
 
 function xml(name: string, value: unknown): string {
   if (Array.isArray(value)) return value.map((item) => xml(name, item)).join('')
-  const children = typeof value === 'object' ? Object.entries(value ?? {}).map((entry) => xml(...entry)) : [value]
+  const children =
+    typeof value === 'object' ? Object.entries(value ?? {}).map((entry) => xml(...entry)) : [value as string]
   return `<${name}>${children.join('')}</${name}>`
 }
 
