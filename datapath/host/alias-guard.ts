@@ -37,8 +37,8 @@ export async function addAliasGuard(context: HostContext, interfaces: readonly I
  */
 export async function removeAliasGuard(context: HostContext): Promise<void> {
   if (!(exists.get(context) ?? (await aliasesOf(context)).length > 0)) return
-  const tables = (await context.commands.run('nft', ['list', 'tables'])).split('\n')
-  const lines = tables.filter((line) => line.endsWith(` ${TABLE}`)).map((line) => `delete ${line};\n`)
+  const tables = await context.tables.existing([`ip ${TABLE}`, `ip6 ${TABLE}`])
+  const lines = tables.map((table) => `delete table ${table};\n`)
   if (lines.length > 0) await context.tables.write(TABLE, lines.join(''), { recreate: true })
   exists.set(context, false)
 }

@@ -114,8 +114,7 @@ export async function removeYieldTables(context: HostContext): Promise<void> {
   const journal = await context.journal()
   if (journal.entries.yields.length === 0) return
   // If the kernel does not support the table family, even a delete fails.
-  const listed = (await context.commands.run('nft', ['list', 'tables'])).split('\n')
-  const there = journal.entries.yields.filter((table) => listed.includes(`table ${table}`))
+  const there = await context.tables.existing(journal.entries.yields)
   if (there.length > 0) await context.commands.run('nft', ['-f', '-'], there.map(deletion).join(''))
   await journal.record((draft) => {
     draft.yields = []

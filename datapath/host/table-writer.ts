@@ -45,6 +45,24 @@ export class TableWriter {
     if (generation === undefined || this.#generation !== next(generation)) this.#written.clear()
     else this.#written.set(purpose, text)
   }
+
+  /**
+   * Returns the tables that exist, each as `FAMILY NAME`. `nft list tables` would read the whole ruleset, which takes
+   * seconds beside kube-proxy.
+   * @throws HostError E_HOST_COMMAND
+   */
+  async existing<Table extends string>(tables: readonly Table[]): Promise<Table[]> {
+    const found: Table[] = []
+    for (const table of tables) {
+      try {
+        await this.#commands.run('nft', ['list', 'table', ...table.split(' ')])
+        found.push(table)
+      } catch (error) {
+        if (!/No such file or directory|not supported/u.test((error as Error).message)) throw error
+      }
+    }
+    return found
+  }
 }
 
 /** Returns the next generation: a 32-bit counter that skips 0. */
