@@ -9,6 +9,8 @@ const FALSE = new Set(['0', 'f', 'F', 'false', 'False', 'FALSE'])
 /** A restarted kubelet can report its Node as not ready for 10 s, although the pods run. Only the message shows why. */
 const KUBELET_STARTING =
   /pleg has yet to be successful|status check may not have completed yet|CSINode is not yet init/u
+/** A broken runtime causes the same messages. The next heartbeat shows that they persist, by default within 5 minutes. */
+const KUBELET_START_MS_MAX = 60_000
 
 export const nodeSchema = z.object({
   name: z.string(),
@@ -30,13 +32,16 @@ export function reduceNode({ metadata, spec, status }: INode): KubeNode {
   const has = (condition: string): boolean =>
     status?.conditions?.some((one) => one.type === condition && one.status === 'True') ?? false
   const ready = status?.conditions?.find(({ type }) => type === 'Ready')
+  const isOverdue =
+    Date.parse(ready?.lastHeartbeatTime ?? '') - Date.parse(ready?.lastTransitionTime ?? '') > KUBELET_START_MS_MAX
+  const isStarting = ready?.status === 'False' && KUBELET_STARTING.test(ready.message ?? '') && !isOverdue
   return {
     name: metadata!.name!,
     internalIps: ips('InternalIP'),
     externalIps: ips('ExternalIP'),
     kubeletPort: status?.daemonEndpoints?.kubeletEndpoint?.Port ?? 0,
     isReady: has('Ready'),
-    ...(ready?.status === 'False' && KUBELET_STARTING.test(ready.message ?? '') && { isKubeletStarting: true }),
+    ...(isStarting && { isKubeletStarting: true }),
     ...(has('NetworkUnavailable') && { isNetworkUnavailable: true }),
     isCordoned: spec?.unschedulable === true,
     isExcluded: !FALSE.has(metadata!.labels?.[EXCLUDED_LABEL] ?? 'false'),

@@ -31,3 +31,12 @@ it.each([
   const conditions = [{ type: 'Ready', status: 'False', message }]
   expect(reduceNode({ metadata: { name: 'n1' }, status: { conditions } } as INode).isKubeletStarting).toBe(expected)
 })
+
+it.each([
+  ['12:00:10', true],
+  ['12:05:00', undefined],
+])('a kubelet that is not ready from 12:00 until %s is starting: %s', (time, expected) => {
+  const times = { lastTransitionTime: '2026-01-01T12:00:00Z', lastHeartbeatTime: `2026-01-01T${time}Z` }
+  const conditions = [{ type: 'Ready', status: 'False', message: 'CSINode is not yet initialized', ...times }]
+  expect(reduceNode({ metadata: { name: 'n1' }, status: { conditions } } as INode).isKubeletStarting).toBe(expected)
+})
