@@ -77,7 +77,7 @@ export async function runDaemon(
     warnings: new Warnings(),
   }
   const daemon = new Daemon(context, supervised)
-  catchStopSignals(host.process, exits, supervised, () => daemon.isUninstalled)
+  catchStopSignals(host.process, exits, supervised, () => daemon.checkUninstalled())
   // The CLI already tried to raise the priority, but before logging was available. Try again so that a failure is
   // logged.
   const refused = host.resources.raisePriority()
@@ -116,8 +116,8 @@ class Daemon {
     this.#owners = new OwnersWatch(host.directories, warnings, log)
   }
 
-  get isUninstalled(): boolean {
-    return this.#source?.isUninstalled ?? false
+  checkUninstalled(): Promise<boolean> | undefined {
+    return this.#source?.checkUninstalled()
   }
 
   /**

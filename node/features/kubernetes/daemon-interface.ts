@@ -35,8 +35,8 @@ export interface ServiceSource {
   /** Called when the node is serving. From then on, `tick` is called in every control loop interval. */
   follow(parts: SourceParts): void
   tick(): void
-  /** Whether the supervisor will start no further daemon, so that SIGTERM means a stop. */
-  readonly isUninstalled: boolean
+  /** Whether the supervisor will start no further daemon, so that SIGTERM means a stop. False if unknown. */
+  checkUninstalled(): Promise<boolean>
   /** Called when a restart has been advertised. Resolves when the daemon may exit. */
   handOver(): Promise<void>
   close(isStop: boolean): Promise<void>

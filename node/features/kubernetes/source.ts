@@ -172,8 +172,8 @@ export class KubernetesSource implements ServiceSource {
     void this.#saver.save()
   }
 
-  get isUninstalled(): boolean {
-    return this.#watches.isUninstalled
+  checkUninstalled(): Promise<boolean> {
+    return this.#watches.checkUninstalled(boottimeMs)
   }
 
   async handOver(): Promise<void> {
@@ -193,7 +193,7 @@ export class KubernetesSource implements ServiceSource {
     await this.#hostPorts?.close()
     if (this.#saveDueMs < Infinity) void this.#saver.save()
     await this.#saver.stop({ once: true })
-    if (isStop && this.isUninstalled) emptyStateDirectory(this.#config.stateDirectory)
+    if (isStop && this.#watches.isUninstalled) emptyStateDirectory(this.#config.stateDirectory)
   }
 
   #readWatches(): void {

@@ -1,13 +1,20 @@
 /** The daemon's watches: Services, EndpointSlices and Nodes, and DPR's own DaemonSet and Lease. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import type { IDaemonSet } from 'kubernetes-models/apps/v1'
 import type { ILease } from 'kubernetes-models/coordination.k8s.io/v1'
 import type { IEndpointSlice } from 'kubernetes-models/discovery.k8s.io/v1'
 import type { INode, IService } from 'kubernetes-models/v1'
-import type { ApiClient } from './client.ts'
+import { hasStatus, type ApiClient } from './client.ts'
 import { reduceNode, type KubeNode } from './nodes.ts'
 import { reduceService, reduceSlice } from './objects.ts'
 import type { KubeObjects, KubeService, KubeSlice } from './objects.ts'
 import { Reflector } from './reflector.ts'
+
+/** How long SIGTERM waits for the API server. The daemon keeps serving meanwhile. */
+const CHECK_MS_MAX = 2_000
+/** The same after a refusal, which makes an uninstall likely. With the drain, it must fit the pod's grace period. */
+const REFUSED_CHECK_MS_MAX = 10_000
+const POLL_MS = 20
 
 type Labels = Readonly<Record<string, string>>
 
@@ -39,6 +46,10 @@ export class Watches {
   #ownLabels: Labels = {}
   /** A reference to the DaemonSet, once it has been seen. */
   #owner: object | undefined
+  readonly #client: ApiClient
+  readonly #resourceName: string
+  /** Whether a direct read has shown that no pod will follow. */
+  #isUninstallConfirmed = false
 
   constructor({ client, node, resourceName, changed, failed }: WatchesOptions) {
     const of = (kind: 'services' | 'endpointslices' | 'nodes', prefix: string) => ({
@@ -55,6 +66,8 @@ export class Watches {
       failed: (reason: string | undefined) => failed(kind, reason),
     })
     this.#node = node
+    this.#client = client
+    this.#resourceName = resourceName
     this.services = new Reflector({ ...of('services', '/api/v1'), reduce: reduceService })
     this.#slices = new Reflector({
       ...of('endpointslices', '/apis/discovery.k8s.io/v1'),
@@ -71,9 +84,9 @@ export class Watches {
     })
     this.#daemonSet = new Reflector({
       ...own('daemonsets', '/apis/apps/v1'),
-      reduce: ({ metadata, spec }: IDaemonSet) => {
-        this.#owner = { apiVersion: 'apps/v1', kind: 'DaemonSet', name: resourceName, uid: metadata?.uid }
-        return metadata?.deletionTimestamp ? undefined : (spec?.template.spec?.nodeSelector ?? {})
+      reduce: (object: IDaemonSet) => {
+        this.#owner = { apiVersion: 'apps/v1', kind: 'DaemonSet', name: resourceName, uid: object.metadata?.uid }
+        return selectorOf(object)
       },
     })
     const leases = own('leases', '/apis/coordination.k8s.io/v1')
@@ -118,11 +131,52 @@ export class Watches {
    * matches. An established watch reports this even if an uninstall has already removed the permissions.
    */
   get isUninstalled(): boolean {
+    if (this.#isUninstallConfirmed) return true
     if (this.#owner === undefined || !this.#daemonSet.isSynced || !this.#nodes.isSynced) return false
     const [selector] = this.#daemonSet.items.values()
-    if (selector === undefined || !this.#nodes.items.has(`/${this.#node}`)) return true
-    return Object.entries(selector).some(([key, value]) => this.#ownLabels[key] !== value)
+    return !this.#nodes.items.has(`/${this.#node}`) || !selects(selector, this.#ownLabels)
   }
+
+  /**
+   * Like `isUninstalled`, but allows for watches that lag behind the kubelet: reads the objects directly, and waits for
+   * the watches if that fails. A refusal alone proves nothing, because the permissions may just be broken.
+   */
+  async checkUninstalled(nowMs: () => number): Promise<boolean> {
+    if (this.#owner === undefined || this.isUninstalled) return this.isUninstalled
+    const startedMs = nowMs()
+    let limitMs = CHECK_MS_MAX
+    void Promise.all([
+      this.#read<IDaemonSet>(`/apis/apps/v1/namespaces/${this.#client.namespace}/daemonsets`, this.#resourceName),
+      this.#read<INode>('/api/v1/nodes', this.#node),
+    ])
+      .then(([daemonSet, node]) => {
+        this.#isUninstallConfirmed = !daemonSet || !node || !selects(selectorOf(daemonSet), node.metadata?.labels)
+        limitMs = 0
+      })
+      .catch((error: unknown) => {
+        if (hasStatus(error, 401, 403)) limitMs = REFUSED_CHECK_MS_MAX
+      })
+    const isDecided = (): boolean => this.isUninstalled || nowMs() - startedMs >= limitMs
+    while (!isDecided()) await sleep(POLL_MS)
+    return this.isUninstalled
+  }
+
+  /** Uses a list, which needs no further permission. Unlike a 404, an empty list cannot be a proxy's error page. */
+  async #read<T>(path: string, name: string): Promise<T | undefined> {
+    let found: T | undefined
+    const query = `fieldSelector=metadata.name%3D${name}`
+    const { resourceVersion } = await this.#client.list(`${path}?${query}`, (object) => (found = object))
+    if (resourceVersion === undefined) throw new Error('the response is not a list')
+    return found
+  }
+}
+
+function selectorOf({ metadata, spec }: IDaemonSet): Labels | undefined {
+  return metadata?.deletionTimestamp ? undefined : (spec?.template.spec?.nodeSelector ?? {})
+}
+
+function selects(selector: Labels | undefined, labels: Labels = {}): boolean {
+  return selector !== undefined && Object.entries(selector).every(([key, value]) => labels[key] === value)
 }
 
 /** Services of other types have the class ''. */

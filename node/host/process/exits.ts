@@ -107,16 +107,21 @@ export function exitOf(signal: 'SIGTERM' | 'SIGINT' | 'SIGHUP', supervised: bool
  * Installs handlers for the shutdown signals. They stay installed, so that a second Ctrl-C cancels the drain, and a
  * repeated signal from a supervisor does not kill the process during cleanup.
  * @param supervised whether a supervisor restarts the daemon
- * @param isUninstalled whether the supervisor has been told to start no further daemon
+ * @param checkUninstalled whether the supervisor will start no further daemon; undefined if it cannot be queried
  */
 export function catchStopSignals(
   { onSignal, isAtTerminal }: HostProcess,
   exits: ExitRequests,
   supervised: boolean,
-  isUninstalled: () => boolean,
+  checkUninstalled: () => Promise<boolean> | undefined,
 ): void {
   for (const name of STOP_SIGNALS)
-    onSignal(name, () => exits.ask({ exit: exitOf(name, supervised && !isUninstalled()), by: name }))
+    onSignal(name, () => {
+      const exit = exitOf(name, supervised)
+      const check = exit === 'restart' ? checkUninstalled() : undefined
+      if (check === undefined) exits.ask({ exit, by: name })
+      else void check.then((isUninstalled) => exits.ask({ exit: isUninstalled ? 'stop' : exit, by: name }))
+    })
   // A closing terminal sends SIGHUP. Treat it as a stop request, so that no steering filters are left behind. The
   // signal arrives even under nohup(1), because Node.js resets the signal disposition.
   const hungUp = isAtTerminal()

@@ -102,7 +102,8 @@ export class FakeApiServer {
     const { pathname, searchParams: query } = new URL(url!, 'http://127.0.0.1')
     const reply = (value: object): void => void response.end(JSON.stringify(value))
     if (query.has('watch')) return this.#watch(response, pathname, Number(query.get('resourceVersion')))
-    if (query.has('limit')) return reply(this.#page(pathname, Number(query.get('continue'))))
+    if (query.has('limit') || query.has('fieldSelector'))
+      return reply(this.#page(pathname, Number(query.get('continue'))))
     if (method === 'POST') {
       this.posted.push(body)
       return reply(body)
