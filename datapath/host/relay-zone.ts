@@ -7,6 +7,7 @@
  */
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { readChains } from '../../system/linux/nft-chains.ts'
 import { hasNftChain, nftGeneration } from '../../system/linux/nft-generation.ts'
 import type { ListedRule, RuleFamily, Tracking } from '../../system/linux/tracking-rules.ts'
 import { legacyTracking, trackingOf } from '../../system/linux/tracking-rules.ts'
@@ -23,6 +24,12 @@ const BEFORE_CONNTRACK = -201
 const BEFORE_SNAT = 99
 const TABLE = 'dpr_guard'
 const CHAIN = 'relayed'
+/** Host updates wait for the listing of the rules, which takes seconds with more chains than this. */
+const LISTED_CHAINS_MAX = 1_000
+/** Pause after a failed listing, so that its timeout does not delay every update. */
+const RETRY_MS = 600_000
+/** Assumed for a family with a NAT hook if its rules are not listed. It suits any rules, at the cost of two hooks. */
+const ASSUMED: Tracking = { isUsed: true, isSelective: true, hasSnat: true }
 
 const hasZone = (family: RuleFamily): boolean => hasNftChain(family, TABLE, CHAIN)
 
@@ -54,6 +61,7 @@ export class RelayZone {
   /** What the rules showed at `#version`. */
   #families: (Tracking & { name: RuleFamily })[] = []
   #version = ''
+  #failedMs = -Infinity
   /** The ruleset generation after the last write. */
   #generation: number | undefined
   #isWanted = false
@@ -108,11 +116,29 @@ export class RelayZone {
   async #readRules(): Promise<void> {
     const version = `${nftGeneration()} ${this.legacyState()}`
     if (version === this.#version) return
-    const json = await this.#commands.run('nft', ['-j', '--terse', 'list', 'ruleset'])
-    const rules = (JSON.parse(json) as { nftables: { rule?: ListedRule }[] }).nftables.flatMap(({ rule }) => rule ?? [])
-    const others = rules.filter(({ table }) => table !== TABLE)
-    this.#families = FAMILIES.map((name) => ({ name, ...trackingOf(others, name, legacyTracking(name)) }))
+    const { count, natTables } = await readChains(this.#commands)
+    const rules = count > LISTED_CHAINS_MAX ? undefined : await this.#listRules()
+    this.#families = FAMILIES.map((name) => {
+      const isAssumed = rules === undefined && natTables.some(({ family }) => family === name || family === 'inet')
+      return { name, ...(isAssumed ? ASSUMED : trackingOf(rules ?? [], name, legacyTracking(name))) }
+    })
     this.#version = version
+  }
+
+  async #listRules(): Promise<ListedRule[] | undefined> {
+    if (performance.now() - this.#failedMs < RETRY_MS) return undefined
+    try {
+      const json = await this.#commands.run('nft', ['-j', '--terse', 'list', 'ruleset'])
+      const { nftables } = JSON.parse(json) as { nftables: { rule?: ListedRule }[] }
+      return nftables.flatMap(({ rule }) => rule ?? []).filter(({ table }) => table !== TABLE)
+    } catch (error) {
+      this.#failedMs = performance.now()
+      this.#log.warn(
+        { error },
+        'cannot list the nftables rules; relayed replies get a conntrack zone if the host has NAT',
+      )
+      return undefined
+    }
   }
 }
 

@@ -1,4 +1,4 @@
-/** Finds the ports that the host's own DNAT rules take, such as Docker's published ports, in `nft list ruleset`. Pure. */
+/** Finds the ports that the host's own DNAT rules take, such as Docker's published ports, in `nft list table`. Pure. */
 import { PORT_MAX } from '../../base/config/service-syntax.ts'
 import type { Steps } from './time-slices.ts'
 

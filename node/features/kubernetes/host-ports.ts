@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { IPod } from 'kubernetes-models/v1'
 import type { PortGuard } from '../../../datapath/host/plan.ts'
 import { createCommands } from '../../../system/linux/command.ts'
+import { readChains } from '../../../system/linux/nft-chains.ts'
 import { nftGeneration } from '../../../system/linux/nft-generation.ts'
 import { ListenerTable } from '../../../system/sockets/listeners.ts'
 import { canonicalIp } from '../../base/config/ip.ts'
@@ -51,6 +52,8 @@ export class HostPorts {
   /** The ports of pods that their own Service uses too. */
   #shared: ReadonlySet<string> = new Set()
   #rules = { ids: new Set<string>(), generation: undefined as number | undefined, restsUntilMs: -Infinity, isDue: true }
+  /** Why the last listing failed. */
+  #rulesError: Error | undefined
   #guarded: { objects: KubeObjects; used: ReadonlyMap<string, PortUser> } | undefined
   #ownIps: ReadonlySet<string> = new Set()
   #scanning: Promise<void> = Promise.resolve()
@@ -122,14 +125,12 @@ export class HostPorts {
     this.#ownIps = ipsOfNodes(objects.nodes.filter(({ name }) => name === config.name))
     const listeners = await this.#table.read(['tcp', 'udp'])
     await inTimeSlices(this.#noteSockets(listeners.portsAt([...this.#ownIps])))
-    // The sockets must be guarded even if the rules cannot be listed.
-    try {
-      await this.#readRules()
-    } finally {
-      const used = await inTimeSlices(this.#users(objects))
-      if (!isDeepStrictEqual(used, this.used)) this.used = used
-      await this.#updateGuard(objects)
-    }
+    await this.#readRules()
+    const used = await inTimeSlices(this.#users(objects))
+    if (!isDeepStrictEqual(used, this.used)) this.used = used
+    await this.#updateGuard(objects)
+    // Thrown last, because the sockets must be guarded even if the rules cannot be listed.
+    if (this.#rulesError !== undefined) throw this.#rulesError
   }
 
   *#noteSockets(ports: Iterable<{ protocol: string; port: number }>): Steps<void> {
@@ -156,9 +157,12 @@ export class HostPorts {
     const generation = nftGeneration()
     if (generation !== undefined && generation === rules.generation) return
     try {
-      const ruleset = await createCommands().run('nft', ['--terse', 'list', 'ruleset'])
-      rules.ids = await inTimeSlices(dnatPortsIn(ruleset, this.#ownIps))
+      rules.ids = await inTimeSlices(dnatPortsIn(await listNatTables(), this.#ownIps))
       rules.generation = generation
+      this.#rulesError = undefined
+    } catch (error) {
+      rules.isDue = true
+      this.#rulesError = error as Error
     } finally {
       rules.restsUntilMs = nowMs() + RULES_REST_FACTOR * (nowMs() - startedMs)
     }
@@ -191,6 +195,15 @@ export class HostPorts {
     if (!isDeepStrictEqual(guard, this.guard)) this.guard = guard
     this.#guarded = { objects, used }
   }
+}
+
+/** Omits kube-proxy's own tables, whose listing exceeds the command timeout with hundreds of Services. */
+async function listNatTables(): Promise<string> {
+  const commands = createCommands()
+  let text = ''
+  for (const { family, name } of (await readChains(commands)).natTables)
+    if (name !== 'kube-proxy') text += await commands.run('nft', ['--terse', 'list', 'table', family, name])
+  return text
 }
 
 export function hostPortsOf({ metadata, spec }: IPod): PodPorts | undefined {
