@@ -70,9 +70,10 @@ export class KernelEvents {
     event.acknowledgement = view.getUint32(at + EVENT.acknowledged, true)
     event.payloadBytes = view.getUint16(at + EVENT.payload, true)
     event.initialSequence = view.getUint32(at + EVENT.initial, true)
-    // For a new UDP flow, these two fields hold its age and the time of its first packet.
+    // For a new UDP flow, these two fields hold its age and the time of its first packet. The age is negative if
+    // the second packet's CPU read an earlier time than the first packet's.
     const isNewUdp = event.protocol === PROTOCOL_UDP && kind === 'opened'
-    event.ageMs = isNewUdp ? ticksToMs(event.sequence + CLOCK_LAG) : 0
+    event.ageMs = isNewUdp ? ticksToMs(Math.max(0, (event.sequence | 0) + CLOCK_LAG)) : 0
     event.delayMs = isNewUdp ? nowMs - timeOf(event.initialSequence + event.sequence + CLOCK_LAG, nowMs) : 0
     event.destination = view.getUint16(at + EVENT.destination, true)
     const generation = core.routing.generation[event.destination] ?? 0

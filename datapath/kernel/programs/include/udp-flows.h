@@ -97,9 +97,9 @@ inline_always int update_udp(struct packet *packet, const struct flow *flow, str
 	/* The event ring is full, so retry with the next packet. */
 	if (!has_event_space())
 		return 0;
-	/* The event's sequence field carries the flow's age. */
+	/* The event's sequence field carries the flow's age, which is negative if this CPU's clock lags. */
 	packet->sequence = packet->now - flow->seen;
-	opened.state = packet->sequence >= CONFIRMED ? STATE_LASTED : STATE_OPENED;
+	opened.state = (__s32)packet->sequence >= CONFIRMED ? STATE_LASTED : STATE_OPENED;
 	opened.seen = packet->now;
 	opened.report = opened.state == STATE_LASTED ? at + LASTED : (flow->seen + CONFIRMED) >> UNIT_SHIFT;
 	note_opened(flow, packet->now, 1);
