@@ -90,6 +90,8 @@ export interface ProgramsOptions {
    * stack without NAT and on the interface where they arrived.
    */
   deliveryMaps?: Readonly<Record<string, number>> | undefined
+  /** Path of the object file. Tests can override it. */
+  path?: string | undefined
   log: ClassifierLog
 }
 
@@ -137,7 +139,7 @@ export class Programs extends Classifier {
       const { '.bss': _, ...sized } = entries
       const load = (programs: readonly ProgramName[]): KernelObject<ProgramName, LoadedMap> =>
         loadObject({
-          path: OBJECT,
+          path: this.#options.path ?? OBJECT,
           programs,
           maps: [...MAPS, 'handshakes', 'exits', 'local_routes'],
           since: sinceAtomics(),

@@ -1,6 +1,7 @@
 /**
  * Test harness for the eBPF datapath. Packets run through the real eBPF program, and the rewriting core handles those
  * punted to user space. Results use the format of core-harness.ts, so the same tests apply to both harnesses.
+ * The programs run in virtual time (frozen-clock.ts): only `keepUp` and `passUnread` move their clock.
  */
 import { KernelFlows } from '../../datapath/kernel/state/kernel-flows.ts'
 import { EVENTS, SHARED } from '../../datapath/kernel/state/layout.ts'
@@ -12,7 +13,6 @@ import { formatIpv4, formatMac, parseIpv4, parseMac, put16, u32 } from '../../sy
 import { isIpv6Packet } from '../../datapath/packet/checksum.ts'
 import { IPV6_HEADER_BYTES } from '../../datapath/packet/ip-view.ts'
 import { ipv6Number } from '../../system/ip/ipv6-number.ts'
-import { clockMs, monotonicMs } from '../../system/linux/libc.ts'
 import { sipKey } from '../../system/siphash.ts'
 import type { Snapshot, SnapshotTable } from '../../datapath/snapshot.ts'
 import { runBpfProgram } from './bpf-calls.ts'
@@ -33,9 +33,6 @@ const ETHERTYPE_IPV4 = 0x0800
 const ETHERTYPE_IPV6 = 0x86dd
 const IPV4_HEADER_BYTES = 20
 const TEST_RUN_BYTES_MAX = 2_000
-const CLOCK_MONOTONIC_COARSE = 6
-/** The longest jiffy. */
-const JIFFY_MS = 10
 /** Flow hash multipliers. A daemon picks random ones, with which a test's flows would collide in some runs. */
 const FACTORS = [0x9e37_79b9_7f4a_7c15n, 0xbf58_476d_1ce4_e5b9n, 0x94d0_49bb_1331_11ebn]
 
@@ -52,6 +49,8 @@ export interface KernelHarnessOptions extends HarnessOptions {
   offloadsTunnels?: boolean
   /** Maps to share with the delivery programs, such as the request meter's. */
   deliveryMaps?: Readonly<Record<string, number>>
+  /** For benchmarks: loads the unmodified programs, whose clock also advances in real time. */
+  hasRealClock?: boolean
 }
 
 export class KernelHarness extends Harness {
@@ -79,9 +78,9 @@ export class KernelHarness extends Harness {
     before?: KernelHarness | PredecessorMaps,
   ) {
     const isSame = before instanceof KernelHarness
-    const { deliveryMaps } = options
+    const { deliveryMaps, hasRealClock = false } = options
     const isAttached = options.link !== undefined
-    const loaded = isSame ? undefined : loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached })
+    const loaded = isSame ? undefined : loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached, hasRealClock })
     const { programs, maps: own } = isSame ? { programs: before.programs, maps: before.memory.maps } : loaded!
     const maps = isSame || before === undefined ? own : { ...own, predecessor: before }
     const clock = { nowMs: options.nowMs ?? 1_000 }
@@ -114,6 +113,7 @@ export class KernelHarness extends Harness {
       links: [link],
       tunnelMtu: new Int32Array(1_024).fill(1_500),
       now: () => clock.nowMs,
+      ...(!hasRealClock && { monotonic: () => 0 }),
       offloadsTunnels: () => options.offloadsTunnels === true,
       hops: { follow: () => undefined, to: () => ({ ifindex: link.ifindex, ownMac: link.mac, mac }) },
     })
@@ -163,9 +163,6 @@ export class KernelHarness extends Harness {
   sendUnread(packet: Uint8Array, fromMember = false, isBehindPeer = false): string {
     const program = this.programs.fd('dpr_tc')!
     const input = frameOf(fromMember ? asRedirected(packet) : packet, fromMember || isBehindPeer)
-    // The program's clock runs in real time, so reset it to the test's virtual time as late as possible.
-    while (!this.link.setClock());
-    awaitCoarseClock()
     const { verdict, frame } = runBpfProgram(program, input)
     if (verdict === TC_ACT_UNSPEC) return 'punted'
     KernelHarness.decidedInAll++
@@ -186,6 +183,7 @@ export class KernelHarness extends Harness {
   passUnread(forMs: number): void {
     this.nowMs += forMs
     this.#clock.nowMs = this.nowMs
+    this.link.setClock()
   }
 
   /** Pretends that more has happened than the worker was told of. */
@@ -227,13 +225,4 @@ export function frameOf(packet: Uint8Array, fromMember = false): Uint8Array {
   put16(frame, 12, isIpv6Packet(packet, 0) ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
   frame.set(packet, ETHERNET_BYTES)
   return frame
-}
-
-/**
- * The program's clock stands still while a hypervisor holds back the CPU that keeps time. A test's first flows would then
- * seem older than the VIP's claim, and count as stale.
- */
-function awaitCoarseClock(): void {
-  const dueMs = monotonicMs() - JIFFY_MS
-  while (clockMs(CLOCK_MONOTONIC_COARSE) < dueMs);
 }

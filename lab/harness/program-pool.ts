@@ -6,6 +6,7 @@ import { Entries, HashMap } from '../../datapath/kernel/loader/bpf-maps.ts'
 import { Programs, type XdpHook } from '../../datapath/kernel/programs.ts'
 import type { KernelMaps, KernelMemory } from '../../datapath/kernel/state/kernel-memory.ts'
 import { KEY, KNOWN } from '../../datapath/kernel/state/layout.ts'
+import { withFrozenClock } from './frozen-clock.ts'
 
 export interface LoadedPrograms {
   programs: Programs
@@ -20,25 +21,31 @@ export interface ProgramsWanted {
   deliveryMaps: Readonly<Record<string, number>> | undefined
   /** Whether the test may attach the programs to an interface. */
   isAttached: boolean
+  hasRealClock: boolean
 }
 
-/** Unused programs, by the delivery maps that they share, and then by table size and hook. */
+/** Unused programs, by the delivery maps that they share, and then by table size, hook and clock. */
 const pools = new Map<ProgramsWanted['deliveryMaps'], Map<string, LoadedPrograms[]>>()
 const WALK_ENTRIES = 4_096
 
 /** Returns programs with empty maps. The caller resets the delivery maps. */
-export function loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached }: ProgramsWanted): LoadedPrograms {
-  const key = `${flowTableEntries} ${hook}`
+export function loadPrograms(wanted: ProgramsWanted): LoadedPrograms {
+  const { flowTableEntries, hook, deliveryMaps, isAttached, hasRealClock } = wanted
+  const key = `${flowTableEntries} ${hook} ${hasRealClock}`
   const free = pools.get(deliveryMaps) ?? new Map<string, LoadedPrograms[]>()
   pools.set(deliveryMaps, free)
   const pool = isAttached ? undefined : (free.get(key) ?? [])
   if (pool !== undefined) free.set(key, pool)
   const reused = pool?.pop()
   if (reused !== undefined) return reused
-  const programs = new Programs({ flowTableEntries, hook, deliveryMaps, log: { warn: () => undefined } })
+  const load = (path?: string): [Programs, KernelMaps] => {
+    const programs = new Programs({ flowTableEntries, hook, deliveryMaps, path, log: { warn: () => undefined } })
+    return [programs, programs.open().kernel]
+  }
+  const [programs, maps] = hasRealClock ? load() : withFrozenClock(load)
   const loaded: LoadedPrograms = {
     programs,
-    maps: programs.open().kernel,
+    maps,
     release(memory) {
       if (pool === undefined) return programs.close()
       empty(memory)

@@ -263,7 +263,7 @@ export function threadCpuMs(): number {
   return clockMs(CLOCK_THREAD_CPUTIME_ID)
 }
 
-export function clockMs(clock: number): number {
+function clockMs(clock: number): number {
   clockGettime(clock, timespec.address)
   const { view } = timespec
   const seconds = view.getUint32(0, true) + view.getInt32(4, true) * 0x1_0000_0000

@@ -146,9 +146,7 @@ export function loadObject<Program extends string, Map extends string>({
   since,
 }: ObjectOptions<Program, Map>): KernelObject<Program, Map> {
   const lib = libbpf()
-  const path = resolve(import.meta.dirname, '../programs', name)
-  if (!existsSync(path)) throw new HostError('E_NO_BPF', `${path} is missing`, COMPILE)
-  if (isStale(path)) throw new HostError('E_NO_BPF', `${path} is out of date with its C sources`, COMPILE)
+  const path = objectPath(name)
   const object = lib.open(path, null)
   if (object === 0) throw bpfError({ what: `libbpf cannot read ${path}`, errno: koffi.errno() })
   let isOpen = true
@@ -189,6 +187,17 @@ export function loadObject<Program extends string, Map extends string>({
     close()
     throw error
   }
+}
+
+/**
+ * Returns the absolute path of an object file.
+ * @throws HostError E_NO_BPF if the file is missing or stale
+ */
+export function objectPath(name: string): string {
+  const path = resolve(import.meta.dirname, '../programs', name)
+  if (!existsSync(path)) throw new HostError('E_NO_BPF', `${path} is missing`, COMPILE)
+  if (isStale(path)) throw new HostError('E_NO_BPF', `${path} is out of date with its C sources`, COMPILE)
+  return path
 }
 
 /**

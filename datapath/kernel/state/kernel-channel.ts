@@ -64,6 +64,8 @@ export interface KernelChannelOptions {
   tunnelMtu: Int32Array
   /** Returns CLOCK_BOOTTIME in ms. */
   now: () => number
+  /** Returns CLOCK_MONOTONIC in ms. Tests can override it. */
+  monotonic?: () => number
   lastFilters?: Pick<LastFilters, 'tick'> | undefined
   /** Next hop resolver. Defaults to the kernel's routing table, and tests can override it. */
   hops?: Pick<NextHops, 'follow' | 'to'>
@@ -205,10 +207,11 @@ export class KernelChannel {
    */
   setClock(): boolean {
     const { view } = this.#shared
-    const monotonicMs = libc.monotonicMs()
+    const { monotonic = libc.monotonicMs } = this.#options
+    const monotonicMs = monotonic()
     const nowMs = this.#options.now()
     // A delay between the two readings would look like suspend time, so retry.
-    if (libc.monotonicMs() - monotonicMs > CLOCKS_MS_MAX) return false
+    if (monotonic() - monotonicMs > CLOCKS_MS_MAX) return false
     const slept = (ticksOf(nowMs, nowMs) - ticksOf(monotonicMs, monotonicMs)) | 0
     if (Math.abs(slept - view.getInt32(SHARED.slept, true)) > CLOCK_SLACK) view.setInt32(SHARED.slept, slept, true)
     return true

@@ -109,7 +109,7 @@ export class ProgramRuns {
     }
     this.#setup = new Mapping(this.#object.maps['.bss'], SETUP.bytes)
     this.#setup.view.setUint32(SETUP.ports, change.services?.length ?? 1, true)
-    this.#harness = new KernelHarness({ ring: Uint16Array.of(C) }, flowTableEntries, {}, hook)
+    this.#harness = new KernelHarness({ ring: Uint16Array.of(C) }, flowTableEntries, { hasRealClock: true }, hook)
     const { lanes, processors } = this.#harness.memory.maps
     this.#perCpu = new Mapping(lanes, processors * PER_CPU.bytes)
     open(this.#harness, PACKETS['known, by ipip'].fields, 'ipip c')
@@ -250,7 +250,7 @@ function open(harness: KernelHarness, known: TcpFields, way: string): void {
 function localFlow(family: Family): LocalFlow {
   useFamily(family)
   try {
-    const harness = new KernelHarness({ localLimit: Infinity }, LOCAL_TABLE_ENTRIES)
+    const harness = new KernelHarness({ localLimit: Infinity }, LOCAL_TABLE_ENTRIES, { hasRealClock: true })
     open(harness, LOCAL, 'local')
     return { harness, fd: harness.programs.fd('dpr_tc')!, frame: frameOf(tcpPacket(LOCAL)) }
   } finally {

@@ -26,7 +26,6 @@ import {
 } from '../../../datapath/kernel/state/layout.ts'
 import type { KernelMemory } from '../../../datapath/kernel/state/kernel-memory.ts'
 import { KnownFlows, readKnown } from '../../../datapath/kernel/state/known.ts'
-import * as libc from '../../../system/linux/libc.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { decrementTtl, ipv4HeaderValid, isIpv6Packet, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { writeOuterHeader } from '../../../datapath/packet/ipip.ts'
@@ -89,8 +88,6 @@ const BLOCKS = ['10.9.0.1/32', '10.9.0.2/31', '10.0.0.0/8', '2001:db8::a09:3/128
  * Step in which time goes by, ms: no multiple is near a limit of the rules, 2 s and 5 s, since the kernel's clock is not exact.
  */
 const STEP_MS = 700
-/** Longest wait of a program, ms: after more it has seen another time than the core, so nothing is said about its packet. */
-const LATE_MS = 50
 
 interface FlowKey {
   client: number
@@ -327,7 +324,6 @@ export class BothDeciders {
 
   #compare({ packet, fromMember, isLeaving }: RandomPacket): void {
     const behind = this.#behind
-    const sinceMs = libc.monotonicMs()
     behind.keepUp()
     const keys = this.#keysOf(packet)
     for (const key of keys) this.#copy(key)
@@ -335,14 +331,12 @@ export class BothDeciders {
     this.#load[0] = behind.core.activeFlows(0)
     this.#load[1] = this.#halfOpenHere()
     const outcome = this.#program(packet, fromMember, isLeaving)
-    const isLate = libc.monotonicMs() - sinceMs > LATE_MS
     const kind = outcome?.verdict ?? 'punted'
     this.reached.set(kind, (this.reached.get(kind) ?? 0) + 1)
     if (outcome === undefined) {
       this.#decided(behind, packet, fromMember, isLeaving)
       return
     }
-    if (isLate) return
     const expected = this.#decided(this.#alone, packet, fromMember, isLeaving)
     if (outcome.verdict === 'drop uncounted' && this.#isMartianReply()) return
     const difference = differenceBetween(outcome, expected) ?? this.#differenceOfFlows(keys)

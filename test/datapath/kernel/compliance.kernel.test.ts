@@ -25,7 +25,6 @@ programsCompliance(() => {
   let isRunning = false
   function run(program: 'dpr_tc' | 'dpr_egress', input: Uint8Array): Outcome {
     if (isRunning) harness!.keepUp()
-    while (!harness!.link.setClock());
     const { verdict, frame } = runBpfProgram(harness!.programs.fd(program)!, input)
     if (verdict === TC_ACT.redirect) return frame
     return verdict === TC_ACT.ok ? 'local' : verdict === TC_ACT.shot ? 'dropped' : 'punted'

@@ -30,7 +30,6 @@ function host() {
   h.keepUp()
   // The pipeline punts a mid-stream packet without a flow.
   function skips(packet: Uint8Array, program: 'dpr_tc' | 'dpr_egress' = 'dpr_tc'): boolean {
-    while (!h.link.setClock());
     return runBpfProgram(h.programs.fd(program)!, frameOf(packet)).verdict === TC_ACT_OK
   }
   return { h, filters, skips }

@@ -96,6 +96,22 @@ it.each([
   expect(FLOW_STATES[page.state[0]!]).toBe(state)
 })
 
+it('a UDP flow is no session if its second packet arrives on a CPU whose clock lags', () => {
+  const h = new KernelHarness({ localLimit: Infinity })
+  const query = udpPacket({ sourcePort: 7, payload: new Uint8Array(30) })
+  h.send(query)
+  h.passUnread(-10)
+  h.sendUnread(query)
+  h.passUnread(10)
+  h.keepUp()
+  // A restarted daemon reads the flow from the eBPF map instead of the event.
+  for (const { core } of [h, new KernelHarness({}, 1_024, {}, 'tc', h)]) {
+    const page = core.exportFlows({ filter: {}, from: 0, limit: 1 }, h.nowMs)
+    expect(FLOW_STATES[page.state[0]!]).toBe('unconfirmed')
+    expect(page.udpTimes![0]).toBeCloseTo(h.nowMs, -2)
+  }
+})
+
 it('a closed connection stops counting toward the local limit before the worker has read the event', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B), localLimit: 1 })
   const send = (sourcePort: number, flags: string, sequence: number) =>

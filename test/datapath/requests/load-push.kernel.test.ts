@@ -247,14 +247,13 @@ describe('load push', { tags: ['long'] }, () => {
     expect([change(9, 0), change(0, 1), change(-9, 0)]).toEqual([0, 1, 0])
   })
 
-  it('limits the rate, and lets the daemon send what was suppressed', async () => {
+  it('limits the rate, and lets the daemon send what was suppressed', () => {
     push({ service: 0 })
-    const begunMs = performance.now()
     const sent = sentBy(() => Array.from({ length: 1_000 }, () => change(0, 1)))
-    expect(sent).toBeGreaterThanOrEqual(64)
-    expect(sent).toBeLessThan(128 + (performance.now() - begunMs) / 5)
+    expect(sent).toBe(64)
     counts().addOpened(SELF, 1)
-    await eventually('a push', () => sentBy(() => table.send(SET)), Boolean)
+    h.passUnread(10)
+    expect(sentBy(() => table.send(SET))).toBe(1)
     expect(table.pushed(SET).open).toBe(1_001)
   })
 
