@@ -49,6 +49,7 @@ import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
 import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
 import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/snapshot-publisher.ts'
 import { RoundPace } from './round-pace.ts'
+import { VipRollout } from './vip-rollout.ts'
 import type { Prober } from '../features/health/evidence/prober.ts'
 
 /**
@@ -160,6 +161,7 @@ export class ControlPlane {
   #localUdpUntilMs: number | undefined
   #learnsUntilMs = Infinity
   #vipCount = 0
+  readonly #rollout = new VipRollout()
   #mayLookDead = false
   #staleUntilMs = -Infinity
   /** Cluster state of the latest control loop round; undefined before the first round. */
@@ -462,7 +464,7 @@ export class ControlPlane {
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
       uncheckedReboots: this.#handoff?.uncheckedReboots,
       localUdpUntilMs: this.#localUdpUntilMs,
-      isLearning: nowMs < this.#learnsUntilMs,
+      isLearning: this.#rollout.isPending(clusterState) || nowMs < this.#learnsUntilMs,
       slots: this.#slots.update(clusterState.stored, clusterState.config),
     })
     if (this.published.routing.isBehind) this.#continueSoon()
@@ -507,6 +509,7 @@ export class ControlPlane {
     routes: readonly string[] = [],
   ): void {
     if (this.#learnsUntilMs === Infinity) this.#learnsUntilMs = this.#nowMs() + LEARNING_MS
+    else this.#rollout.noteAccepted(this.record.standing.accepts, addresses, this.#nowMs())
     if (addresses.length > this.record.standing.accepts.length) this.#learnAgain()
     // A link that is down stays in the member record, because it may be up again before peers would receive the update.
     if (attachments !== this.record.attachments) this.#links = ownLinks(this.#routes, attachments)

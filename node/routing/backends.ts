@@ -26,7 +26,7 @@ export function backendsOf(view: View, group: ServiceGroup): KnownMember[] {
 /** Returns the services at an address for which this node reaches a healthy backend node, which may be itself. */
 export function servableAt(view: View, address: string): ServiceState[] {
   return servicesAt(view, address).filter((state) =>
-    backendsOf(view, groupAt(state, address)).some(({ policy }) => policy.reachable),
+    backendsOf(view, groupAt(state, address)).some((one) => one.policy.reachable && !one.missingVips.includes(address)),
   )
 }
 

@@ -38,7 +38,12 @@ export interface GroupTable {
 /** Returns the policy's input for a group. */
 export function viewOf(restricted: RestrictedGroup, view: PolicyView, nowMs: number): PolicyView {
   const whole = wholeView(restricted, view, nowMs)
-  return restricted.group.selection ? withSelection(whole, restricted.group.selection) : whole
+  const { selection, backends } = restricted.group
+  const selected = selection ? withSelection(whole, selection) : whole
+  const members = selected.members.map((member): PolicyMember =>
+    backends.get(member.index)?.lacksVip ? { ...member, health: 'refused' } : member,
+  )
+  return { ...selected, members }
 }
 
 /** Returns the nodes that get the new flows of a group with a selection: its primary, active or regular nodes. */

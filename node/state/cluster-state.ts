@@ -31,13 +31,14 @@ import type { RestartLeases } from './restart-leases.ts'
 import type { IpBlock } from '../base/config/ip.ts'
 import type { Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isUnrouted } from './fitness.ts'
 import type { ClaimState, EjectionState, RequestState } from './inputs.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
 import type { IndexedMember, MemberIndex } from './member-index.ts'
 import type { OwnLinks, Routers } from '../host/links/own-links.ts'
-import type { AdvertisedState } from './own-record.ts'
+import { hasLocalClients, type AdvertisedState } from './own-record.ts'
 import { memberConditions } from './cluster-state-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import {
@@ -197,6 +198,8 @@ interface MemberBasis extends ServingNode {
   readonly allowedPaths: AllowedPaths
   /** Destination address of path probes; undefined if the node is not probed. */
   readonly probe: string | undefined
+  /** Whether the node accepts an address that this node steers, so that the path can carry clients. */
+  readonly sharesAddress: boolean
   /** Whether the node accepts the IPv4 addresses that all its services need. Always true for an IPv6-only host. */
   readonly acceptsOurs: boolean
   /** Whether the tunnel MTU to the node is below the minimum IPv6 MTU. */
@@ -210,6 +213,9 @@ interface MemberBasis extends ServingNode {
   readonly able: boolean
   readonly hash: readonly [number, number]
 }
+
+/** Each service needs a further datapath entry for each VIP that a peer lacks. Beyond this, the peer is not used. */
+const PER_VIP_ENTRIES_MAX = 1_024
 
 const NOTHING: ReadonlySet<string> = new Set()
 
@@ -240,7 +246,8 @@ export function makeMembershipState(
   // As destinations for path probes, prefer the addresses for which this host is the entry node, because those are the
   // addresses whose packets it redirects.
   const arriving = [...announced, ...ours.map(({ address }) => address)]
-  const reached = { arriving, probeTargets: [...arriving, ...addresses.map(({ address }) => address)] }
+  const all = [...arriving, ...addresses.map(({ address }) => address)]
+  const reached = { arriving, all, probeTargets: probeTargetsOf(all, facts) }
   const noIndex: string[] = []
   const bases: MemberBasis[] = []
   for (const member of members) {
@@ -293,13 +300,25 @@ export function makeMembershipState(
 interface Reached {
   /** Service addresses for which this host is the entry node. */
   arriving: readonly string[]
+  all: readonly string[]
   probeTargets: readonly string[]
+}
+
+/**
+ * Omits the VIPs that this host is still setting up: replies go to the probed VIP, and a peer replies only to nodes that
+ * it probes too. A starting node probes anyway, so that it uses no untested path. So does a host that may never accept
+ * the address (host-plan.ts).
+ */
+function probeTargetsOf(all: readonly string[], { members, own, config }: RoundFacts): readonly string[] {
+  if (!own.announces || isPlaceholder(config.nodeAddress)) return all
+  const steered = new Set(members.find(({ self }) => self)?.record.accepts)
+  return all.filter((address) => steered.has(address) || isAliasAddress(address))
 }
 
 function basisOf(
   member: Member,
   { index, generation, firstGeneration }: IndexedMember,
-  { arriving, probeTargets }: Reached,
+  { arriving, all, probeTargets }: Reached,
   { engine: datapath, links, config, stored }: RoundFacts,
   { index: indices, history, hashes }: Memory,
 ): MemberBasis {
@@ -310,10 +329,17 @@ function basisOf(
   const isLive = status === 'alive' || status === 'suspect'
   const accepted = new Set(record.accepts)
   const missing = self ? [] : arriving.filter((address) => !accepted.has(address))
-  // If every service lists its VIPs, a new VIP that a serving node does not accept yet affects only its own services.
-  const isPerVip = accepted.size > 0 && stored.table.listsVips
-  const refused = isPerVip ? [] : missing
   const hasIpv4 = !isPlaceholder(record.gossipAddress)
+  // A peer that does not accept a new VIP yet keeps the clients that this node sends it at other addresses.
+  const mayKeep = isLive && missing.length > 0 && missing.length * stored.table.all.length <= PER_VIP_ENTRIES_MAX
+  const kept = mayKeep
+    ? (hasLocalClients(config, stored.table) ? all : arriving).filter((one) => accepted.has(one))
+    : []
+  const isPerVip = (vip: string): boolean =>
+    stored.table.listsVips
+      ? accepted.size > 0
+      : !isAliasAddress(vip) && (isIpv6Text(vip) ? kept.some(isIpv6Text) : hasIpv4 && kept.length > 0)
+  const refused = missing.filter((vip) => !isPerVip(vip))
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
   // Dead peers are probed too, because their paths may work although gossip does not (../features/flows/resets/host-watch.ts).
   const probe = isPeer ? probeOf(record, allowedPaths, probeTargets) : undefined
@@ -328,13 +354,14 @@ function basisOf(
     firstGeneration,
     allowedPaths,
     probe,
+    sharesAddress: probeTargets.some((address) => accepted.has(address)),
     hasIpv4,
     acceptsOurs,
     isNarrow,
     hasIpv6: indices.followIpv6(member, record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text)),
     record,
-    missingVips: isPerVip ? missing : [],
-    ...(!self && record.unfit?.unrouted && { unroutedVips: probeTargets.filter((vip) => isUnrouted(record, vip)) }),
+    missingVips: missing.filter(isPerVip),
+    ...(!self && record.unfit?.unrouted && { unroutedVips: all.filter((vip) => isUnrouted(record, vip)) }),
     drainingSinceMs: history.drainingSinceMs(record.id),
     able: isLive && !record.draining && acceptsOurs,
     hash: hashes(record.id),
@@ -378,8 +405,11 @@ function conclude(
   const { index, acceptsOurs, hash, allowedPaths, probe } = basis
   const isPeer = !self && status !== 'left'
   const last = indices.workingMode(record.id)
-  const path = isPeer ? choosePath(allowedPaths, datapath.paths, probe !== undefined, basis, last) : undefined
+  let path = isPeer ? choosePath(allowedPaths, datapath.paths, probe !== undefined, basis, last) : undefined
   if (path?.probed !== undefined && path.open && path.mode !== undefined) indices.setWorkingMode(record.id, path.mode)
+  // IPv6 VIPs need no probes. When the first IPv4 VIP starts them, the path stays open until they have a result.
+  if (!isUnmet(status, path)) history.noteUnprobed(record.id, path?.open === true && !probe && basis.sharesAddress)
+  else if (history.wasUnprobed(record.id)) path = { ...path!, open: true }
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true
   const flows = datapath.flowsByMember[index] ?? 0

@@ -40,6 +40,7 @@ interface Remembered {
    */
   draining: { is: boolean; sinceMs: number } | undefined
   wasDrained?: boolean
+  wasUnprobed?: boolean
 }
 
 export class MemberHistory {
@@ -93,6 +94,15 @@ export class MemberHistory {
     if (accepts.length > 0) known.wasDrained = is
     if (known.draining?.is === is) return
     known.draining = { is, sinceMs: known.draining === undefined ? -Infinity : nowMs }
+  }
+
+  /** Records whether the path to a peer is in use without probes. */
+  noteUnprobed(id: string, isUnprobed: boolean): void {
+    this.#remembered(id).wasUnprobed = isUnprobed
+  }
+
+  wasUnprobed(id: string): boolean {
+    return this.#byId.get(id)?.wasUnprobed === true
   }
 
   /** Whether a node was draining when it last accepted addresses. The record of a starting node does not show this. */

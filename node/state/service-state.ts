@@ -33,7 +33,7 @@ export interface ServingNode {
    * too small a tunnel MTU.
    */
   readonly hasIpv6: boolean
-  /** This node's VIPs that the node does not accept yet, if that affects only the services that list them. */
+  /** This node's VIPs that the node does not accept yet, if it remains usable at the others. */
   readonly missingVips: readonly string[]
   /** The VIPs whose subnet a peer's replies would not reach. */
   readonly unroutedVips?: readonly string[]
@@ -60,6 +60,8 @@ export interface Backend {
   readonly share: number | undefined
   readonly endpoints: number | undefined
   readonly role?: Role
+  /** Set if the node does not accept the group's VIP yet. It keeps its role, so that no standby gets its clients. */
+  readonly lacksVip?: true
 }
 
 export interface ServiceGroup extends Pick<Service, 'policy' | 'affinity'> {
@@ -102,9 +104,19 @@ export function stateOn(
   { record, missingVips }: Pick<ServingNode, 'record' | 'missingVips'>,
 ): MemberService | undefined {
   const state = serviceOn(record, service, backends)
-  if (state?.runs !== true || missingVips.length === 0) return state
+  if (state?.runs !== true || missingVips.length === 0 || hasGate(entryOf(service))) return state
   const missing = service.vips?.filter((vip) => missingVips.includes(vip)) ?? []
   return missing.length === 0 ? state : { ...state, refusedAt: [...state.refusedAt, ...missing] }
+}
+
+/** Returns the VIPs of a service that a node runs, but does not accept yet. */
+export function lackedVips(
+  { vips }: Service,
+  { missingVips }: Pick<ServingNode, 'missingVips'>,
+  state: MemberService | undefined,
+): readonly string[] {
+  if (state?.runs !== true || missingVips.length === 0) return []
+  return vips?.filter((vip) => missingVips.includes(vip)) ?? missingVips
 }
 
 /** Returns the group for a service's connections to an address. */
@@ -169,7 +181,7 @@ export function deriveService(
     const members = new Map<number, Backend>()
     const key: unknown[] = [policy, affinity, isRemote, isSelective]
     if (selection !== undefined) key.push(JSON.stringify(selection))
-    nodes.forEach(({ id, index, record }, place) => {
+    nodes.forEach(({ id, index, record, missingVips }, place) => {
       const own = health[place]!
       if (own === 'refused') return
       const recoveredMs = (own === 'healthy' ? changed?.get(id)?.sinceMs : undefined) ?? -Infinity
@@ -186,6 +198,9 @@ export function deriveService(
       members.set(index, role ? { ...backend, role } : backend)
       key.push(isPlain ? index : `${index} ${isHung ? 'hung' : own} ${sinceMs} ${share} ${endpoints}`)
       if (role !== undefined) key.push(JSON.stringify(role))
+      if (vip === undefined || !missingVips.includes(vip)) return
+      members.set(index, { ...members.get(index)!, lacksVip: true })
+      key.push('lacks VIP')
     })
     const text = key.join()
     if (!groups.has(text))
@@ -204,6 +219,8 @@ export function deriveService(
   const refusedAt = new Set<string>()
   for (const state of states) for (const address of state?.refusedAt ?? []) refusedAt.add(address)
   for (const node of nodes) for (const address of node.unroutedVips ?? []) refusedAt.add(address)
+  for (const [place, node] of nodes.entries())
+    for (const vip of lackedVips(service, node, states[place])) refusedAt.add(vip)
   const byVip = new Map<string, ServiceGroup>()
   for (const vip of refusedAt) {
     if (context.reachable.has(vip) && service.vips?.includes(vip) !== false)

@@ -5,7 +5,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { isGossiped } from './services/service.ts'
 import type { StoredServices } from './services/store.ts'
-import { deriveService, idleGroup, stateOn } from './service-state.ts'
+import { deriveService, idleGroup, lackedVips, stateOn } from './service-state.ts'
 import type { ServiceContext, ServiceGroup, ServiceState, ServingNode } from './service-state.ts'
 
 export interface ServiceStates extends StoredServices {
@@ -150,6 +150,7 @@ function differs(state: ServiceState, a: ServingNode | undefined, b: ServingNode
   return (
     a.hasIpv4 !== b.hasIpv4 ||
     a.hasIpv6 !== b.hasIpv6 ||
+    lackedVips(state.service, b, now).length > 0 ||
     !isDeepStrictEqual([before, a.unroutedVips], [now, b.unroutedVips])
   )
 }

@@ -171,10 +171,9 @@ export class Services {
     const addresses = await check()
     if (this.#mode === 'floating-vip') {
       for (const vip of addresses) await this.untilOwned(vip)
-      // After the first VIP has been claimed, the nodes probe their paths again and may briefly refuse that VIP.
+      // Only a VIP's owner shows which backend nodes do not accept that VIP yet.
       await this.#daemons.untilConnected()
       await check()
-      await this.#daemons.untilPathsOpen()
     }
     return { ...service, addresses }
   }

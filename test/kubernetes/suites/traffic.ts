@@ -26,6 +26,8 @@ const GOSSIP_PORT = 7_600
 export function trafficTests(site: Site): void {
   test.each(['n3', 'n1'] as const)('Local: via %s, each pod gets its share and sees the client', async (node) => {
     const entry = await site.services.serveVia(node)
+    // Path probes begin with the first VIP, and a peer gets its full share only after its first reply.
+    await site.daemons.untilPathsOpen()
     // A suspect node rightly gets no connections, so sample again if a daemon stalled. A failed request throws.
     const sample = async (left: number): Promise<Response[]> => {
       const since = new Date()

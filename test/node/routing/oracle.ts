@@ -61,12 +61,14 @@ export function fullRouting(
     const byFamily = [healthIn('IPv4', false), all.some(isIpv6Text) ? healthIn('IPv6', true) : []]
     return stored.table.addressesOf(service, all).map((address): Expected => {
       const isIpv6 = isIpv6Text(address)
-      const health = refusedAt.flat().includes(address) ? healthIn(address, isIpv6) : byFamily[Number(isIpv6)]!
+      const lacks = known.map(({ missingVips }, node) => states[node]?.runs === true && missingVips.includes(address))
+      const hasOwnTable = refusedAt.flat().includes(address) || lacks.includes(true)
+      const health = hasOwnTable ? healthIn(address, isIpv6) : byFamily[Number(isIpv6)]!
       const table = (): Table => {
         const restrictions = ejections.restrictions.get(poolKey(service.name, isIpv6))
         const members = known.map(({ policy: member, id }, node) => ({
           ...member,
-          health: health[node]!.health,
+          health: lacks[node] ? 'refused' : health[node]!.health,
           eligibleForMs: Math.min(member.eligibleForMs, nowMs - health[node]!.sinceMs),
           ...(health[node]!.health !== 'refused' && {
             fixedShare: states[node]!.share,

@@ -1,0 +1,65 @@
+import { describe, expect, it } from 'vitest'
+import type { PathState } from '../../../datapath/paths/path-states.ts'
+import { VipRollout } from '../../../node/control/vip-rollout.ts'
+import { clusterStateOf, factsOf, found, memoryOf } from '../cluster-states.ts'
+import { memberOf } from '../members.ts'
+import { snapshotMaker } from '../snapshots.ts'
+
+const [V4, V6] = ['10.1.0.101', '2001:db8::1']
+const BOTH = [V4, V6]
+
+/** Returns a function that derives the next state of h1, which announces the VIPs that it accepts. */
+function rounds() {
+  const memory = memoryOf()
+  return (ours: string[], theirs: string[], probes: PathState) => {
+    const announces = ours.map((address) => ({ address, epoch: 1 }))
+    const members = [
+      memberOf('h1', { homes: BOTH, announces, accepts: ours, routesIpv6: true }, { self: true }),
+      memberOf('h2', { accepts: theirs, routesIpv6: true, protocol: { min: 1, max: 2 } }),
+    ]
+    const engine = { ...factsOf({ members }).engine, paths: found(probes, probes) }
+    const state = clusterStateOf({ members, engine, announced: new Set(ours) }, memory)
+    return { state, peer: state.known[1]! }
+  }
+}
+
+describe('the first IPv4 VIP', () => {
+  it('is not probed before this node accepts it', () => {
+    expect(rounds()([V6], BOTH, 'unknown').peer).toMatchObject({ probe: undefined, policy: { reachable: true } })
+  })
+
+  it('is the only VIP that avoids a peer that does not accept it yet', () => {
+    const { services, tables } = snapshotMaker()(rounds()(BOTH, [V6], 'unknown').state)
+    const uses = services.map(({ address, table }) => [address !== undefined, tables[table]!.hashTable.includes(1)])
+    expect(uses).toEqual([
+      [false, true],
+      [true, false],
+    ])
+  })
+
+  it('leaves a path that carries IPv6 open until its probes fail', () => {
+    const next = rounds()
+    next([V6], [V6], 'unknown')
+    const results = ['unknown', 'unknown', 'down', 'unknown'] as const
+    expect(results.map((probes) => next(BOTH, BOTH, probes).peer.path?.open)).toEqual([true, true, false, false])
+  })
+
+  it.each([
+    ['a peer lacks it', [V6], 'unknown', 30_000],
+    ['a peer has answered no probe', BOTH, 'unknown', 5_000],
+    ['all peers are ready', BOTH, 'up', 0],
+  ] as const)('limits the time without RSTs if %s', (_, theirs, probes, limitMs) => {
+    const { state } = rounds()(BOTH, [...theirs], probes)
+    const rollout = new VipRollout()
+    rollout.noteAccepted([V6], BOTH, 0)
+    let nowMs = 0
+    while (nowMs < 60_000 && rollout.isPending({ ...state, nowMs })) nowMs += 1_000
+    expect(nowMs).toBe(limitMs)
+  })
+
+  it('needs a probe reply on a path that has carried nothing', () => {
+    const next = rounds()
+    next([], [], 'unknown')
+    expect(next(BOTH, BOTH, 'unknown').peer.path?.open).toBe(false)
+  })
+})
