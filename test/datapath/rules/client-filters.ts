@@ -157,7 +157,8 @@ export function clientFilterRules(Kind: typeof Harness): void {
       const packet = ipPacket({ protocol: 60 }, Uint8Array.from([...chain, ...tcpPacket().subarray(40)]))
       const h = filtered({ allow: [] })
       for (const fromMember of [false, true]) expect(h.send(packet, { fromMember })).toBe('drop denied')
-      expect(h.send(ipipPacket({}, packet))).toBe('drop ipip-inner-protocol')
+      // The eBPF programs apply the filters before they punt a tunneled packet. The core validates the packet first.
+      expect(h.send(ipipPacket({}, packet))).toBe(Kind.isAlone ? 'drop ipip-inner-protocol' : 'drop denied')
     })
 
   it('a trace names the list that drops a client', () => {
