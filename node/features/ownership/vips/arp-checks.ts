@@ -395,6 +395,11 @@ export class AddressProbes {
     if (this.#sent === 0) this.#nextMs = Math.min(this.#nextMs, this.answeredMs + CEASING_RETRY_MS)
   }
 
+  /** Sends the next probe by this time, if the probes so far have no reply. */
+  repeatBy(atMs: number): void {
+    if (this.#sent >= PROBES) this.#nextMs = Math.min(this.#nextMs, atMs)
+  }
+
   /** Records an error while sending a probe or receiving its reply. */
   failed(nowMs: number): void {
     this.#restart(nowMs + FAILED_RETRY_MS)

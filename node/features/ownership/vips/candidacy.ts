@@ -108,12 +108,14 @@ export class Candidacy {
   }
 
   /** Returns the number of failover candidates ahead of this node; undefined if this node is not a candidate. */
-  place(vip: Vip, segment: string, withDraining: boolean, nowMs: number): number | undefined {
+  place(vip: Vip, claimants: Claimants, segment: string, withDraining: boolean, nowMs: number): number | undefined {
     const { rendezvous, verifier, claims } = this.#parts
     const { address } = vip
-    const candidates = this.input.members.filter(
-      (member) => !verifier.isIgnored(address, member.record.id) && !this.enforcement.excludes(address, member),
-    )
+    // A suspect may have requested the release, and would then claim the VIP without ARP probes. It keeps its turn.
+    const keepsTurn = ({ status }: Member): boolean => status === 'suspect' && this.#isReleased(address, claimants)
+    const candidates = this.input.members
+      .filter((member) => !verifier.isIgnored(address, member.record.id) && !this.enforcement.excludes(address, member))
+      .map((member): Member => (keepsTurn(member) ? { ...member, status: 'alive' } : member))
     const retained = this.#retainedOwner(vip)
     const line = successors(vip, new Set([segment]), candidates, rendezvous, withDraining, retained)
     const place = line.findIndex(({ self }) => self)
@@ -154,6 +156,13 @@ export class Candidacy {
     const isConcerned =
       isOurs || claims.has(address) || isNearFront(vip, segment, members, rendezvous, WATCHERS, claimant)
     return isConcerned ? { segment, isPreferredOwner: preferredOwners.some(({ self }) => self) } : undefined
+  }
+
+  /** Whether the VIP's latest owner is alive and has dropped its claim. */
+  #isReleased(address: string, { first, unverified }: Claimants): boolean {
+    if (first !== undefined || unverified.length > 0) return false
+    const id = this.#parts.history.lastOwner(address)
+    return this.input.members.some(({ record, status }) => record.id === id && status === 'alive')
   }
 
   #advantageOver({ record }: Member, address: string): number {

@@ -41,6 +41,8 @@ const SILENT_HOST_MS = 1_100
 const NO_MAJORITY_MS = 3_000
 /** A failover candidate starts its ARP checks this long before it may claim the VIP. */
 const AHEAD_MS = 4 * PROBE_WAIT_MS
+/** A waiting candidate probes again this long before its turn, because the candidate ahead may have claimed late. */
+const LAST_PROBE_MS = 2 * PROBE_WAIT_MS
 /** Interval at which a postponed failback is reconsidered. */
 const POSTPONED_MS = 200
 
@@ -261,7 +263,9 @@ export class ClaimAttempts {
     // candidates learn of a death together, but one of them can see a claim fail `RECHECK_MS` before the others.
     const delayMs = place * TURN_MS + (isUnverified && place > 0 ? RECHECK_MS : 0)
     const dueMs = Math.max(attempt.vacantMs, attempt.probes?.answeredMs ?? -Infinity) + delayMs
-    if (nowMs < dueMs - AHEAD_MS && attempt.probes === undefined) {
+    // The first candidate's turn begins only when the owner's kernel stops answering, so the second must observe that.
+    const isWatching = place <= 1 && gone?.deadReason === 'daemon-only' && !majority.applies
+    if (nowMs < dueMs - AHEAD_MS && attempt.probes === undefined && !isWatching) {
       actions.wake(dueMs - AHEAD_MS)
       return undefined
     }
@@ -287,6 +291,7 @@ export class ClaimAttempts {
       gone?.deadReason === 'daemon-only' &&
       gone.record.attachments.some(({ mac }) => mac === attempt.probes!.answeredBy)
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) attempt.probes.expectTimeout()
+    if (nowMs < dueMs - LAST_PROBE_MS) attempt.probes.repeatBy(dueMs - LAST_PROBE_MS)
     if (nowMs < dueMs) return undefined
     if (isGoingOn && !attempt.pulling) {
       attempt.pulling = true
@@ -407,6 +412,6 @@ export class ClaimAttempts {
 }
 
 /** @param withDraining whether draining nodes are candidates too, because no working owner is left */
-function placeOf({ candidacy, vip, segment, isWithheld }: Situation, withDraining: boolean, nowMs: number) {
-  return isWithheld ? 0 : candidacy.place(vip, segment, withDraining, nowMs)
+function placeOf({ candidacy, vip, claimants, segment, isWithheld }: Situation, withDraining: boolean, nowMs: number) {
+  return isWithheld ? 0 : candidacy.place(vip, claimants, segment, withDraining, nowMs)
 }

@@ -162,6 +162,30 @@ describe.each([VIP, VIP6])('the VIP %s of a crashed daemon', (vip) => {
     }
   })
 
+  it.each([300, 500, 700])('is left to the first candidate if its kernel answers for only %i ms', (answersMs) => {
+    const second = candidate('h3', vip)
+    second.update(owner('h1', [vip], CRASHED))
+    second.run(answersMs)
+    second.arp.delete(vip)
+    expect(second.untilOwner(vip)).toSatisfy((ms: number) => ms > 0.7 * TURN_MS && ms <= TURN_MS)
+  })
+
+  it('is left to a first candidate that answers late in its turn, before its claim arrives', () => {
+    const second = candidate('h3', vip)
+    second.update(owner('h1', [vip], CRASHED))
+    second.arp.delete(vip)
+    second.run(0.85 * TURN_MS)
+    second.arp.set(vip, macOf('h2'))
+    expect(second.untilOwner(vip)).toBe(Infinity)
+  })
+
+  it('does not wait for a suspect candidate', () => {
+    const second = candidate('h3', vip)
+    second.update(owner('h1', [vip], CRASHED), memberOf('h2', {}, { status: 'suspect' }))
+    second.arp.delete(vip)
+    expect(second.untilOwner(vip)).toBeLessThan(500)
+  })
+
   it('is not claimed while its owner keeps answering', () => {
     const node = candidate('h2', vip)
     node.update(owner('h1', [vip], CRASHED))
@@ -241,6 +265,21 @@ describe('a failback', () => {
     node.input.isPulledFromAll = () => true
     node.run(10_000)
     expect(node.failover.announced.size).toBe(40)
+  })
+
+  it.each([
+    ['h2', TURN_MS],
+    ['h3', 2 * TURN_MS],
+  ])('to a node that becomes suspect after the release leaves that node its turn before %s', (name, turnMs) => {
+    const node = new Driver(name, owner('h1', [VIP], CRASHED), memberOf('h2'), memberOf('h3'))
+    node.arp.delete(VIP)
+    node.run(500)
+    node.update(memberOf('h1', { homes: [VIP] }), memberOf('h2', { announces: [{ address: VIP, epoch: 2 }] }))
+    node.run(100)
+    expect(node.failover.announced.has(VIP)).toBe(name === 'h2')
+    expect(node.failover.release(VIP, 3, 'id-h1')).toBeUndefined()
+    node.update(memberOf('h1', { homes: [VIP] }, { status: 'suspect' }), memberOf('h2'))
+    expect(node.untilOwner()).toSatisfy((ms: number) => ms >= turnMs && ms < turnMs + 500)
   })
 
   it('respects a refusal, but takes the VIP from an owner that does not respond', () => {
