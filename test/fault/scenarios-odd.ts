@@ -34,6 +34,23 @@ async function restartWith(
   return restore
 }
 
+/**
+ * Extends a host's restart lease until the scenario ends. On a busy machine, a restart that only prepares a fault would
+ * otherwise outlast the lease and add a failover to the scenario.
+ */
+async function extendRestartLease(stage: Stage, host: string): Promise<void> {
+  const reloadWith = async (changes?: Record<string, unknown>): Promise<void> => {
+    stage.cluster.configure(host, changes)
+    const { code, stderr } = await stage.cluster.dpr(host, 'node', 'reload')
+    stage.expect(code === 0, `${host} did not reload: ${stderr}`)
+  }
+  stage.afterwards(async () => {
+    await stage.cluster.untilWhole()
+    await reloadWith()
+  })
+  await reloadWith({ exits: { restartLeaseMs: 120_000 } })
+}
+
 export const ODD_SCENARIOS: readonly Scenario[] = [
   {
     name: 'gateway-published',
@@ -90,10 +107,13 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
-      let set: (seconds: number) => Promise<void> = () => Promise.resolve()
-      const restore = await restartWith(stage, 'h2', undefined, async () => {
-        set = await startWithClock(cluster, 'h2')
+      await extendRestartLease(stage, 'h2')
+      await cluster.lab.terminateDaemon('h2')
+      stage.afterwards(async () => {
+        await cluster.restartDaemon('h2')
+        await stage.untilRecovered()
       })
+      const set = await startWithClock(cluster, 'h2')
       await cluster.untilWhole()
       const deaths = await stage.deathsDuring(async () => {
         for (const seconds of [3_600, -3_600, 0]) {
@@ -103,8 +123,6 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
         }
       })
       stage.expect(deaths.length === 0, `falsely declared dead: ${deaths.join(', ')}`)
-      await restore()
-      await stage.untilRecovered()
     },
   },
   {
@@ -113,6 +131,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
+      await extendRestartLease(stage, 'h3')
       await cluster.lab.killDaemon('h3', 'SIGTERM')
       const disk = await startOnSmallDisk(cluster, 'h3')
       stage.afterwards(async () => {
