@@ -79,7 +79,7 @@ export function takeDatapath(
   directory: string,
   bootId: string,
   nowMs: number,
-): SavedDatapath | undefined {
+): (SavedDatapath & Pick<Stored, 'untilMs'>) | undefined {
   const path = join(directory, FILE)
   let isTrusted = true
   try {

@@ -67,6 +67,22 @@ describe('failover', () => {
       ),
   )
 
+  it('during the slow start of a TUN datapath leaves the VIP one owner', LONG, () =>
+    inCluster({ nodes: 2, datapath: 'tun' }, async (c) => {
+      const start = c.terminate('h1')
+      await c.pass(8_000)
+      const previous = c.node('h1').daemon
+      start()
+      await c.within(1_500, async () => ![previous, undefined].includes(c.node('h1').daemon))
+      // The early start is complete, and the rest of the daemon is still loading.
+      await c.pass(400)
+      const resume = c.stall('h1')
+      await failover(c, 5_000)
+      resume()
+      expect(await succession(c, 8_000)).toEqual(['h2', 'h1'])
+    }),
+  )
+
   it('of several VIPs goes to live candidates', () =>
     inCluster({ nodes: 5, vips: 5 }, async (c) => {
       for (const name of ['h1', 'h2', 'h3']) c.powerOff(name)

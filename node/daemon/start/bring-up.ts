@@ -60,6 +60,7 @@ export class BringUp {
   #isServing = false
   /** Snapshot, host plan and MAC addresses to save for the next daemon during a restart. */
   #savedState: Omit<SavedDatapath, 'flows'> | undefined
+  #leaseUntilMs = 0
   #steering: 'on' | 'open' = 'open'
 
   constructor(options: BringUpOptions) {
@@ -271,7 +272,8 @@ export class BringUp {
     if (!this.#isServing) return
     const { control, datapath } = parts
     const { restartLeaseMs } = reloader.config.exits
-    datapath.renewLease(this.#nowMs() + restartLeaseMs)
+    this.#leaseUntilMs = this.#nowMs() + restartLeaseMs
+    datapath.renewLease(this.#leaseUntilMs)
     const links = control.clusterState.wanted
     const { snapshot } = control.published
     const macs = links.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
@@ -294,14 +296,11 @@ export class BringUp {
   async #saveFlows(datapath: DaemonParts['datapath']): Promise<void> {
     const { host, reloader, log } = this.#options
     if (this.#savedState === undefined || datapath.kind !== 'tun') return
-    const { runtimeDirectory, exits } = reloader.config
+    const { runtimeDirectory } = reloader.config
     const nowMs = this.#nowMs()
     try {
       const flows = await exportAll(datapath, nowMs)
-      saveDatapath(host.files, runtimeDirectory, host.bootId, nowMs + exits.restartLeaseMs, {
-        ...this.#savedState,
-        flows,
-      })
+      saveDatapath(host.files, runtimeDirectory, host.bootId, this.#leaseUntilMs, { ...this.#savedState, flows })
     } catch (error) {
       log.info(
         { event: 'restarting', error },

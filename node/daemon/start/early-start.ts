@@ -83,7 +83,8 @@ export async function startEarly(host: EarlyHost, configured: ConfigFile): Promi
     await Promise.all([setup.repair({ starting: true }), activeDatapath.open()])
     await setup.deviceReady()
     const { addresses, services, self } = left.snapshot
-    const leaseUntilMs = boottimeMs() + config.exits.restartLeaseMs
+    // Peers may take the VIPs when the previous daemon's lease expires, so the datapath must not answer ARP any longer.
+    const leaseUntilMs = left.untilMs
     // Hold unknown mid-stream packets (flow misses) until the rest of the daemon is up and can ask peers about their
     // flows.
     const held = addresses.map((one) => ({ ...one, flowMisses: { do: 'hold' as const } }))
