@@ -25,7 +25,9 @@ export function takersOf({ known }: ClusterState): string[] {
 export function lastServicesOf({ addresses, known, services }: ClusterState, among?: readonly string[]): string[] {
   const takers = known.filter((one) => one.member.self || mayServe(one))
   const isLast = ({ backends }: ServiceGroup): boolean => {
-    const healthy = takers.filter(({ index }) => backends.get(index)?.health === 'healthy')
+    const healthy = takers.filter(
+      ({ index }) => backends.get(index)?.health === 'healthy' && !backends.get(index)!.lacksVip,
+    )
     return healthy.length === 1 && healthy[0]!.member.self
   }
   // Clients cannot reach this node at a peer's alias address.

@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import type { PathState } from '../../../datapath/paths/path-states.ts'
 import { VipRollout } from '../../../node/control/vip-rollout.ts'
+import { lastServicesOf } from '../../../node/state/successors.ts'
 import { clusterStateOf, factsOf, found, memoryOf } from '../cluster-states.ts'
 import { memberOf } from '../members.ts'
 import { snapshotMaker } from '../snapshots.ts'
@@ -35,6 +36,11 @@ describe('the first IPv4 VIP', () => {
       [false, true],
       [true, false],
     ])
+  })
+
+  it('cannot be drained to a peer that does not accept it', () => {
+    expect(lastServicesOf(rounds()(BOTH, [V6], 'up').state)).toEqual([expect.stringContaining('over IPv4')])
+    expect(lastServicesOf(rounds()(BOTH, BOTH, 'up').state)).toEqual([])
   })
 
   it('leaves a path that carries IPv6 open until its probes fail', () => {
