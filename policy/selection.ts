@@ -47,7 +47,7 @@ function isUp({ status, forwarding, isLeased }: PolicyMember): boolean {
 
 /** A starting daemon advertises that it is draining. */
 function wantsFlows({ draining, forwarding, fixedShare }: PolicyMember): boolean {
-  return (!draining || forwarding === 'starting') && fixedShare !== 0
+  return (!draining || forwarding === 'starting' || forwarding === 'joining') && fixedShare !== 0
 }
 
 function byRank(a: PolicyMember, b: PolicyMember): number {

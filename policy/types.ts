@@ -65,8 +65,9 @@ export interface PolicyMember {
   /**
    * Set if the member's host is believed to accept forwarded packets, whatever its `status` and `reachable` are.
    * `starting`: its daemon or this node's daemon is starting, and the member will probably be eligible in a moment.
+   * `joining`: the same, but its host may not be set up yet, so it gets no sticky clients.
    */
-  forwarding?: 'yes' | 'starting'
+  forwarding?: 'yes' | 'starting' | 'joining'
   /** Set if the member is dead, but its daemon has been gone for less than the restart lease. */
   isLeased?: true
   /** Set for a dead node whose daemon still answers path probes. */

@@ -421,6 +421,8 @@ function conclude(
   const isPeerStarting = (peer: Member): boolean =>
     (leases.isReturning(peer, nowMs) && !history.wasDrained(record.id)) || (basis.able && isUnmet(peer.status, path))
   const isStarting = self ? !own.announces && !own.drained && own.isLeaving !== true : isPeerStarting(member)
+  const reachable = self || (mode !== undefined && isOpen && acceptsOurs)
+  const isJoining = !self && history.followJoining(member, basis.generation, last !== undefined, reachable)
   // A starting daemon on a busy host can miss gossip probes before it has answered a path probe.
   const isSlowToStart = status === 'suspect' && isPeerStarting({ ...member, status: 'alive' })
   // Only a daemon answers path probes, so after a crash the path that worked last is assumed to work still.
@@ -453,7 +455,7 @@ function conclude(
       status,
       health: primary.backends.get(index)?.health ?? 'refused',
       draining: record.draining,
-      reachable: self || (mode !== undefined && isOpen && acceptsOurs),
+      reachable,
       capacity: record.capacity,
       capacityFlows: record.capacityFlows,
       load: report.load,
@@ -461,7 +463,7 @@ function conclude(
       myFlows: self ? 0 : flows,
       myFlowsAtReport: self ? 0 : flowsAtReport + moved,
       eligibleForMs: ableForMs,
-      ...(isForwarding && { forwarding: isStarting ? ('starting' as const) : ('yes' as const) }),
+      ...(isForwarding && { forwarding: isStarting ? (isJoining ? 'joining' : 'starting') : 'yes' }),
       ...(isLeased && { isLeased }),
       ...(lacksOnlyGossip && { lacksOnlyGossip }),
       ...(isAnycast && { served: history.served(member, nowMs) }),

@@ -41,6 +41,8 @@ interface Remembered {
   draining: { is: boolean; sinceMs: number } | undefined
   wasDrained?: boolean
   wasUnprobed?: boolean
+  generation?: number
+  isJoining?: boolean
 }
 
 export class MemberHistory {
@@ -103,6 +105,20 @@ export class MemberHistory {
 
   wasUnprobed(id: string): boolean {
     return this.#byId.get(id)?.wasUnprobed === true
+  }
+
+  /**
+   * Returns whether a peer has not been reachable since its first start, a stop or a reboot. Unlike during a restart,
+   * its host may drop redirected packets.
+   * @param hadPath whether this daemon or its predecessor has had a working path to the peer
+   */
+  followJoining({ record: own, status }: Member, generation: number, hadPath: boolean, isReachable: boolean): boolean {
+    const known = this.#remembered(own.id)
+    known.isJoining ??= !hadPath && own.draining && own.accepts.length === 0
+    if (status === 'left' || generation !== (known.generation ?? generation)) known.isJoining = true
+    if (isReachable && own.accepts.length > 0) known.isJoining = false
+    known.generation = generation
+    return known.isJoining
   }
 
   /** Whether a node was draining when it last accepted addresses. The record of a starting node does not show this. */

@@ -1,5 +1,6 @@
 /** `keepStickyClients` with whole daemons: where a client's next connection goes while it has a session. */
-import { expect, it } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { SimulatedSetup } from '../../lab/world/datapath/host-setup.ts'
 import { addressesOf } from '../../lab/world/spec.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
@@ -66,6 +67,24 @@ it('a client stays while a stalled peer delays the table that makes its pin need
     resume()
     expect(await cluster.watch(1_000, visit)).toEqual(['h2'])
   }))
+
+it.each(['stop', 'reboot'])('after a %s, a client returns only when the host is set up', { tags: 'long' }, (kind) =>
+  inCluster({ ...FTP, nodes: 2 }, async (cluster) => {
+    const { visit } = await clientOfH2(cluster)
+    const start = kind === 'stop' ? cluster.node('h2').hold('daemon') : cluster.powerOff('h2')
+    if (kind === 'stop') await cluster.post('h2', 'stop', { drainMs: 0 })
+    await cluster.pass(10_000)
+    const prepare = vi.spyOn(SimulatedSetup.prototype, 'prepare')
+    onTestFinished(() => prepare.mockRestore())
+    prepare.mockImplementation(async function (this: SimulatedSetup, plan) {
+      await new Promise((resolve) => setTimeout(resolve, 3_000))
+      prepare.mockRestore()
+      return this.prepare(plan)
+    })
+    start()
+    expect(await cluster.watch(12_000, visit)).toEqual(['h1', 'h2'])
+  }),
+)
 
 it('a drain lasts until the entry node uses the new table', () =>
   inCluster(FTP, async (cluster) => {

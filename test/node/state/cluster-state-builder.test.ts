@@ -137,7 +137,7 @@ it.each<[what: string, before: object, now: object, path: PathState]>([
     return builder.make(facts).known[1]!.policy.forwarding
   }
   forwarding(before, 'alive', 0)
-  expect(forwarding(now, 'alive')).toBe('starting')
+  expect(forwarding(now, 'alive')).toBe(before === STARTING ? 'joining' : 'starting')
   expect(forwarding(now, 'suspect')).toBe('yes')
   expect(forwarding(now, 'dead')).toBeUndefined()
 })
