@@ -104,8 +104,11 @@ export function stateOn(
   { record, missingVips }: Pick<ServingNode, 'record' | 'missingVips'>,
 ): MemberService | undefined {
   const state = serviceOn(record, service, backends)
-  if (state?.runs !== true || missingVips.length === 0 || hasGate(entryOf(service))) return state
+  if (state?.runs !== true || missingVips.length === 0) return state
   const missing = service.vips?.filter((vip) => missingVips.includes(vip)) ?? []
+  // A standby may replace only a node that accepts no VIP of the service, or both would be active.
+  const entry = entryOf(service)
+  if (entry.mode === 'single-primary' || (hasGate(entry) && missing.length !== service.vips?.length)) return state
   return missing.length === 0 ? state : { ...state, refusedAt: [...state.refusedAt, ...missing] }
 }
 

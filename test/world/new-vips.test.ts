@@ -36,3 +36,15 @@ it.each([
     expect(await cluster.request(NEW)).toBe('h2')
   }),
 )
+
+it.each([
+  ['serves if the active node accepts no VIP of the service', [NEW], 'h1'],
+  ['does not become a second active node', [OLD, NEW], 'h2'],
+])('a standby %s', { tags: 'long' }, (_, vips, backend) => {
+  const config = web({ nodes: ['h2', 'h1'], mode: 'active-passive', vips, check: { type: 'http' } })
+  return inCluster({ nodes: 2, config }, async (cluster) => {
+    await addSlowly(cluster, [OLD, NEW])
+    await cluster.pass(5_000)
+    expect(await cluster.request(NEW)).toBe(backend)
+  })
+})
