@@ -95,6 +95,7 @@ export interface ControlPlaneOptions {
   before?: Snapshot | undefined
   /** Whether the previous daemon's TUN datapath has ended without saving its flows. */
   hasLostFlows?: boolean
+  isJoining?: boolean
   membership: Membership
   datapath: Datapath & Pick<FlowAccess, 'traceFlow'>
   /** Measures this host's load. */

@@ -13,6 +13,7 @@ import { aliasAddressOf } from '../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { Claim, FloatingIpsRecord, Member, OwnAddress, OwnRecord, Unfit } from '../../gossip/types.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
+import { hasGate } from '../base/config/gates.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
 import { type Config, flowsFullAt, NODE_VIPS_MAX } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
@@ -30,6 +31,8 @@ export type AdvertisedDns = Required<Pick<OwnRecord, 'names' | 'witnessed'>>
 
 export interface OwnState {
   stage: Stage
+  /** Whether the daemon found its host not set up: at the first start, or after a stop or a reboot. */
+  isJoining?: boolean | undefined
   /** Whether the operator has drained this node. */
   drained: boolean
   /** Service addresses that the host currently accepts and steers. */
@@ -112,6 +115,7 @@ export function ownRecord(
   const { stage, drained, accepts, routes, claims, withheld, routesIpv6, wireguardKey, dns, floatingIps } = own
   const drains = [own.drainedServices ?? [], own.yielded ?? []].flat()
   const [paused, withdrawn] = [drains.flatMap((one) => one.paused), drains.flatMap((one) => one.withdrawn)]
+  if (stage === 'starting' && own.isJoining === true) paused.push(...failbackServices(services))
   const shares = new Map([...(own.shares ?? []), ...paused.map((name) => [name, 0] as const)])
   const isServing = stage === 'serving' || stage === 'restarting'
   const keptVips = (config.keptVips ?? [])
@@ -178,6 +182,13 @@ export function ownRecord(
     capacityFlows: flowsFullAt(config.load),
     configured: clusterWideSettings(config),
   }
+}
+
+/** Returns the services for which peers select a starting node at once. In the others, terms protect the active node. */
+function failbackServices({ all }: ServiceTable): string[] {
+  return all
+    .filter((one) => hasGate(one) && one.mode !== 'single-primary' && one.failback !== false)
+    .map(({ name }) => name)
 }
 
 /** A node with a public seed reaches the internet, and may be behind 1:1 NAT. */

@@ -1,6 +1,7 @@
 /** Who has a service's role after partitions, restarts and promotions, and what happens to the loser's sessions. */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
+import { SimulatedSetup } from '../../lab/world/datapath/host-setup.ts'
 import { hasPort } from '../../lab/world/network/frames.ts'
 import { addressesOf, PORTS } from '../../lab/world/spec.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
@@ -95,6 +96,34 @@ describe('active-passive without failback', () => {
       expect([await active(c), session?.backend, session?.end]).toEqual(['h3', 'h3', undefined])
     }),
   )
+})
+
+describe('a preferred node that takes 3 s to set up its host', () => {
+  const ORDERED = { mode: 'active-passive', nodes: ['h2', 'h1'] }
+  it.each([
+    ['leaves its clients on the standby', 'stop', ORDERED, ['h1', 'h2']],
+    ['leaves its clients on the standby', 'reboot', ORDERED, ['h1', 'h2']],
+    ['leaves its clients on the backup', 'reboot', { nodes: ['h2'], backups: ['h1'] }, ['h1', 'h2']],
+    ['keeps its clients', 'restart', ORDERED, ['h2']],
+  ])('%s after a %s', { tags: 'long' }, (_, kind, keys, backends) => {
+    const services = [{ name: 'db', protocol: 'tcp', port: PORTS.db, check: { type: 'http' }, ...keys }]
+    return inCluster({ ...ACTIVE_PASSIVE, nodes: 2, config: { services } }, async (c) => {
+      const open = clientOf(c)
+      const start =
+        kind === 'reboot' ? c.powerOff('h2') : kind === 'stop' ? c.node('h2').hold('daemon') : c.terminate('h2')
+      if (kind === 'stop') await c.post('h2', 'stop', { drainMs: 0 })
+      await c.pass(kind === 'restart' ? 500 : 10_000)
+      const prepare = vi.spyOn(SimulatedSetup.prototype, 'prepare')
+      onTestFinished(() => prepare.mockRestore())
+      prepare.mockImplementation(async function (this: SimulatedSetup, plan) {
+        await new Promise((resolve) => setTimeout(resolve, 3_000))
+        prepare.mockRestore()
+        return this.prepare(plan)
+      })
+      start()
+      expect(await c.watch(12_000, async () => (await open())?.backend)).toEqual(backends)
+    })
+  })
 })
 
 describe('the sessions of a drained node', () => {

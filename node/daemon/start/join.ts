@@ -80,12 +80,14 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   // was already in the cluster must keep advertising its node IP, because peers are still serving connections to that
   // address.
   const isReachAsked = identity.created && isAnybodyThere && isReachOpen(config) && !reloader.isReachLearned
+  const isRestart = new MemberIndexFile(files, config.runtimeDirectory, bootId).read().length > 0
   // Only a TUN datapath starts early.
-  const hasPrograms = !context.early && new MemberIndexFile(files, config.runtimeDirectory, bootId).read().length > 0
+  const hasPrograms = !context.early && isRestart
   const recordBy = (by: Config) =>
     ownRecord(by, reloader.services.current.table, attachments, bootId, {
       ...STARTING,
       hasPrograms,
+      isJoining: !isRestart,
       document: documents.record,
       ...advertisedOf(readVerdicts(files, config.runtimeDirectory, bootId)),
       wireguardKey: mesh?.publicKeyBefore,

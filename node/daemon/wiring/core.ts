@@ -50,6 +50,7 @@ export function wireCore(wiring: Wiring) {
     bootId,
     left,
     before: early?.left.snapshot,
+    isJoining: !isRestart,
     hasLostFlows: choice.programs === undefined && early === undefined && isRestart,
     programs: choice.programs && delivery && (isRestart ? 'inherited' : 'new'),
     membership,

@@ -35,6 +35,7 @@ export interface RecordPublisherOptions {
   verdicts?: Pick<OwnState, 'health' | 'ipv6Health' | 'terms'> | undefined
   floatingIps?: FloatingIpsRecord | undefined
   document?: OwnState['document']
+  isJoining?: boolean
   /** With the eBPF datapath: whether the previous daemon has left its programs on the host. */
   programs?: 'inherited' | 'new' | undefined
   /** Public key of the WireGuard device, if there is one. */
@@ -64,13 +65,13 @@ export class RecordPublisher {
   #published: OwnRecord | undefined
 
   constructor(options: RecordPublisherOptions) {
-    const { config, services, attachments, drained, wireguardKey, floatingIps, document } = options
+    const { config, services, attachments, drained, wireguardKey, floatingIps, document, verdicts, isJoining } = options
     this.#options = options
     this.#services = services
     this.#config = config
     this.#attachments = attachments
     const hasPrograms = options.programs === 'inherited'
-    this.#own = { ...STARTING, ...options.verdicts, drained, wireguardKey, floatingIps, document, hasPrograms }
+    this.#own = { ...STARTING, ...verdicts, drained, wireguardKey, floatingIps, document, hasPrograms, isJoining }
   }
 
   get config(): Config {
