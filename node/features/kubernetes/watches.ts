@@ -145,17 +145,17 @@ export class Watches {
     if (this.#owner === undefined || this.isUninstalled) return this.isUninstalled
     const startedMs = nowMs()
     let limitMs = CHECK_MS_MAX
-    void Promise.all([
-      this.#read<IDaemonSet>(`/apis/apps/v1/namespaces/${this.#client.namespace}/daemonsets`, this.#resourceName),
-      this.#read<INode>('/api/v1/nodes', this.#node),
-    ])
-      .then(([daemonSet, node]) => {
-        this.#isUninstallConfirmed = !daemonSet || !node || !selects(selectorOf(daemonSet), node.metadata?.labels)
-        limitMs = 0
-      })
-      .catch((error: unknown) => {
-        if (hasStatus(error, 401, 403)) limitMs = REFUSED_CHECK_MS_MAX
-      })
+    const readDirectly = async (): Promise<void> => {
+      const [daemonSet, node] = await Promise.all([
+        this.#read<IDaemonSet>(`/apis/apps/v1/namespaces/${this.#client.namespace}/daemonsets`, this.#resourceName),
+        this.#read<INode>('/api/v1/nodes', this.#node),
+      ])
+      this.#isUninstallConfirmed = !daemonSet || !node || !selects(selectorOf(daemonSet), node.metadata?.labels)
+      limitMs = 0
+    }
+    readDirectly().catch((error: unknown) => {
+      if (hasStatus(error, 401, 403)) limitMs = REFUSED_CHECK_MS_MAX
+    })
     const isDecided = (): boolean => this.isUninstalled || nowMs() - startedMs >= limitMs
     while (!isDecided()) await sleep(POLL_MS)
     return this.isUninstalled
