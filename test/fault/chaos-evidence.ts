@@ -17,6 +17,21 @@ export function markEvidence({ lab }: FaultCluster): EvidenceMark {
   return { atMs: Date.now(), logBytes: new Map(ALL.map((host) => [host, statSync(lab.paths(host).daemonLog).size])) }
 }
 
+/** Returns the events that the running daemons have recorded since a mark, in order of time. */
+export async function eventLines(cluster: FaultCluster, from: EvidenceMark): Promise<string[]> {
+  const linesOf = async (host: string) =>
+    (await eventsOf(cluster, host))
+      .filter(({ at }) => at >= from.atMs)
+      .map(({ at, type, address, member, epoch, why }) => {
+        const subject = [host, type, address, member, epoch && `epoch ${epoch}`].filter(Boolean).join(' ')
+        return `${new Date(at).toISOString()} ${subject}: ${why}`
+      })
+  const lines = await Promise.all(
+    ALL.map((host) => linesOf(host).catch((error: unknown) => [`no events from ${host}: ${describeError(error)}`])),
+  )
+  return lines.flat().toSorted()
+}
+
 /** Saves each daemon's log, events, status, peers and flows, and the observer's RSTs and gratuitous ARPs. */
 export async function saveStep(
   cluster: FaultCluster,

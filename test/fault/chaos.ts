@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { describeError } from '../../lab/errors.ts'
 import { SteadyClient, type SteadyLoad } from '../../lab/load/clients.ts'
 import { expectRecovery, PATIENCE_MS, startedMs, type StepContext } from './chaos-checks.ts'
-import { markEvidence, saveLogs, saveStep } from './chaos-evidence.ts'
+import { eventLines, markEvidence, saveLogs, saveStep } from './chaos-evidence.ts'
 import { ChaosHistory } from './chaos-history.ts'
 import { ChaosLedger, type ChaosTotals } from './chaos-ledger.ts'
 import { ALL, chaosSteps, describeStep, SURVIVORS, type Step, type StepKind } from './chaos-plan.ts'
@@ -117,7 +117,9 @@ export async function chaos(
       for (const text of [...owners.words, ...history.judge()]) context.violated(text)
       return hasRecovered
     } finally {
-      if (plan.evidence !== undefined && violations.length > known && !stop.aborted) {
+      const isViolated = violations.length > known && !stop.aborted
+      if (isViolated) for (const line of await eventLines(cluster, mark)) context.note(line)
+      if (isViolated && plan.evidence !== undefined) {
         const summary = {
           ...step,
           startedMs: mark.atMs,
