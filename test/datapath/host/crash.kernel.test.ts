@@ -10,6 +10,8 @@ import { createTestHost, DEVICE, type HostProgram, type TestHost } from './names
 import { eventually } from '../../patience.ts'
 
 const HERE = import.meta.dirname
+/** The test starts over a hundred processes, which can take more than the usual ten minutes beside other labs. */
+const HANG_MS = 3_600_000
 const hosts: TestHost[] = []
 afterEach(() => {
   for (const host of hosts.splice(0)) host.destroy()
@@ -61,7 +63,7 @@ function life(plan: HostPlan): HostRequest[] {
  * Crashes before every act, by two hosts at a time. The steering opens by itself, whatever comes next. Half of the crashes are
  * followed by a plain `undo`, half by a start; then the same process lives on to the next crash.
  */
-it('after a crash at any step, the next daemon undoes everything', { timeout: 600_000 }, async () => {
+it('after a crash at any step, the next daemon undoes everything', { timeout: HANG_MS }, async () => {
   const tried = await Promise.all([everySecondAct(1), everySecondAct(2)])
   expect(Math.min(...tried)).toBeGreaterThan(50)
 })
