@@ -13,7 +13,14 @@ import { ipNumber } from '../../../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP } from '../../../../system/ip/protocols.ts'
 import type { PreviousVipOwner } from '../../../state/claims.ts'
 import { claimsOf } from '../../../state/floating-ips.ts'
-import { acceptedFlows, CannotAnswer, REPORT_MS, SUBSCRIPTION_MS, type PulledFlows } from './flow-messages.ts'
+import {
+  acceptedFlows,
+  CannotAnswer,
+  REPORT_MS,
+  SUBSCRIPTION_MS,
+  SUBSCRIPTION_MS_MAX,
+  type PulledFlows,
+} from './flow-messages.ts'
 import { exceedsLimits, PULL_MS, pullFrom, type PullProgress } from './flow-pull.ts'
 import type { OwnFlows } from './own-flows.ts'
 import { PeerQuota } from './peer-quota.ts'
@@ -54,6 +61,8 @@ interface Sync {
   previous: PreviousVipOwner | undefined
   hasOwnFlows: boolean
   isRepeated?: true
+  /** Whether a peer's flows were missing after `HOLD_MS`, which delays a failback. */
+  isSlow?: boolean
   /** The figures for the event that ends the sync; undefined afterwards. */
   progress: { flows: number; members: number } | undefined
   claims: PulledClaims | undefined
@@ -142,6 +151,7 @@ export class EntryFlows {
     const names = left.map((id) => nameOf(this.#context, id)).join(', ')
     const synced = `synced ${sync.progress.flows} flows from ${sync.progress.members} nodes in ${Math.round(ms)} ms`
     sync.progress = undefined
+    sync.isSlow = left.length > 0
     const why = left.length === 0 ? synced : `${synced}; timed out waiting for ${names}`
     this.#context.record({ type: 'handoff-ended', address, why })
     return true
@@ -197,7 +207,9 @@ export class EntryFlows {
 
   #isSubscribed(pair: Pair | undefined): boolean {
     if (pair === undefined || pair.flows === 'wanted') return false
-    return this.#context.now() <= pair.awaitedUntilMs + SUBSCRIPTION_MS + REPORT_MS
+    const forMs =
+      pair.flows === 'pulled' && this.#syncs.get(pair.address)?.isSlow ? SUBSCRIPTION_MS_MAX : SUBSCRIPTION_MS
+    return this.#context.now() <= pair.awaitedUntilMs + forMs + REPORT_MS
   }
 
   #start(address: string, kept: Pick<Sync, 'epoch' | 'previous' | 'stale' | 'progress' | 'isRepeated'>): void {

@@ -40,6 +40,8 @@ const ACK_BYTES = 1_024
 export const REPORT_MS = 1_000
 /** How long after a pull new flows are reported. Packets reach the old VIP owner until the routers learn the new one. */
 export const SUBSCRIPTION_MS = 10_000
+/** The same if the VIP moves late. A failback waits up to 17 s for an unreachable peer and the release (vip-transfer.ts). */
+export const SUBSCRIPTION_MS_MAX = 20_000
 
 /** Whether a request has failed because the peer's version does not know it. */
 export function isUnsupported(error: unknown): boolean {

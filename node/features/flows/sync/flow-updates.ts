@@ -31,6 +31,7 @@ import {
   MESSAGE_FLOWS_MAX,
   REPORT_MS,
   SUBSCRIPTION_MS,
+  SUBSCRIPTION_MS_MAX,
   TOPIC_LATE,
   TOPIC_OVER,
 } from './flow-messages.ts'
@@ -39,6 +40,8 @@ import { ALL_ADDRESSES, Backlogs, type Peer } from './reconciler.ts'
 import type { SyncContext } from './sync-context.ts'
 
 const SUBSCRIPTIONS_MAX = 256
+/** How long a subscription outlasts a late VIP move. */
+const AFTER_MOVE_MS = 3_000
 /** A flow lookup finds the new flows beyond this rate. */
 const NEW_PER_SECOND_MAX = 2_000
 /** Equal to the datapath's largest batch. */
@@ -72,7 +75,7 @@ export class FlowUpdates {
   readonly #ended: Backlogs<number[]>
   readonly #idle: Backlogs<FlowTuples>
   readonly #endedQuota = new PeerQuota(() => ENDED_PER_SECOND_MAX)
-  readonly #subscriptions = new Map<string, { id: string; address: number; untilMs: number }>()
+  readonly #subscriptions = new Map<string, { id: string; address: number; untilMs: number; limitMs: number }>()
   /** When the check of a rebooted peer's flows has ended or is abandoned. */
   readonly #checkedMs = new WeakMap<Peer, number>()
   /** Addresses for which the datapath reports new flows; undefined during an update or after a failed one. */
@@ -105,7 +108,12 @@ export class FlowUpdates {
   tick(): void {
     const { reconciler, datapath, reportError, now } = this.#context
     const nowMs = now()
-    for (const [key, { untilMs }] of this.#subscriptions) if (untilMs <= nowMs) this.#subscriptions.delete(key)
+    for (const [key, one] of this.#subscriptions) {
+      // Until the subscriber has the address, only a report shows it that a client has reused a pulled flow's port.
+      if (this.#context.view().othersAnnouncing(one.address).includes(one.id)) one.limitMs = one.untilMs
+      one.untilMs = Math.min(one.limitMs, Math.max(one.untilMs, nowMs + AFTER_MOVE_MS))
+      if (one.untilMs <= nowMs) this.#subscriptions.delete(key)
+    }
     if (this.#watched !== '') this.#watch().catch((error: unknown) => reportError(error, 'late flows'))
     for (const peer of reconciler.peers) {
       if (this.#checkedMs.has(peer) || !this.isRebootUnchecked(peer.id)) continue
@@ -122,8 +130,14 @@ export class FlowUpdates {
   /** Subscribes a peer to the new flows of an address. Resolves once the datapath reports them. */
   async subscribe(id: string, address: number): Promise<void> {
     const key = `${address} ${id}`
+    const nowMs = this.#context.now()
     if (this.#subscriptions.has(key) || this.#subscriptions.size < SUBSCRIPTIONS_MAX)
-      this.#subscriptions.set(key, { id, address, untilMs: this.#context.now() + SUBSCRIPTION_MS })
+      this.#subscriptions.set(key, {
+        id,
+        address,
+        untilMs: nowMs + SUBSCRIPTION_MS,
+        limitMs: nowMs + SUBSCRIPTION_MS_MAX,
+      })
     await this.#watch()
   }
 

@@ -46,6 +46,19 @@ describe('the flow sync for an address', () => {
     expect(a.handoff.figures()).toMatchObject({ pulls: 3, pullsGivenUp: 1, pullsAnswered: 2 })
   })
 
+  it('learns of a reused client port while a failback waits for an unreachable peer', async () => {
+    a.asks.prepare('id-c', 'pull', () => pageOf([flowOf(1)]))
+    a.set('d', 'alive')
+    a.asks.prepare('id-d', 'pull', refuse)
+    a.handoff.begin(VIP, 1)
+    await a.pass(17_000)
+    expect(await a.flows()).toEqual(['1 c established'])
+    await a.asks.ask('id-b', 'late', pageOf([flowOf(1, 'half-open')]))
+    expect(await a.flows()).toEqual([])
+    await a.pass(5_000)
+    await expect(a.asks.ask('id-b', 'late', pageOf())).rejects.toThrow('has already ended')
+  })
+
   it('stops pulling from a peer that sends endless pages', async () => {
     a.asks.prepare('id-b', 'pull', (_, bytes) => pageOf([], { next: decodePullRequest(bytes)!.page + 1 }))
     a.handoff.begin(VIP, 1)

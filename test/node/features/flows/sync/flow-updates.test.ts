@@ -132,4 +132,20 @@ describe('a pull subscribes to new flows', () => {
     await a.pass(SUBSCRIPTION_MS + 100)
     expect(watch.mock.calls.flat()).toEqual([[ADDRESS], [ADDRESS], []])
   })
+
+  it.each([
+    [1_000, 10_000],
+    [15_000, 18_000],
+    [19_000, 20_000],
+  ])('and a peer that gets the address after %i ms gets reports for %i ms', async (movedMs, endMs) => {
+    a.view.othersAnnouncing = () => (Date.now() > movedMs ? ['id-b'] : [])
+    a.asks.prepare('id-b', 'late', acknowledge)
+    void pull('id-b')
+    for (const ms of [endMs - 100, 200]) {
+      await a.pass(ms)
+      a.emit('new', Uint32Array.of(CLIENT, ADDRESS, (1 << 16) | 80), 0)
+    }
+    await a.pass(100)
+    expect(a.sent('late').map(({ atMs }) => atMs)).toEqual([endMs - 100])
+  })
 })
