@@ -16,7 +16,7 @@ new StoreFeed(configOf(), STORE).replace({
   nodes: [nodeOf('n1'), nodeOf('n2')],
 })
 
-/** Returns n2's share of the new connections of each frontend, when n1 owns all VIPs. */
+/** Returns n2's share of the new connections in each table of each frontend, when n1 owns all VIPs. */
 function sharesOf(accepts: string[], store = STORE): number[] {
   const own = { homes: VIPS, accepts: VIPS, announces: VIPS.map((address) => ({ address, epoch: 1 })) }
   const members = [
@@ -26,7 +26,8 @@ function sharesOf(accepts: string[], store = STORE): number[] {
   const { services, tables } = snapshotMaker()(
     clusterStateOf({ members, announced: new Set(VIPS), stored: store.current }),
   )
-  return services.map(({ table }) => {
+  const used = services.flatMap(({ table, ipv6Table }) => (ipv6Table === undefined ? [table] : [table, ipv6Table]))
+  return used.map((table) => {
     const { ring } = tables[table]!
     return ring.filter((index) => index === 1).length / ring.length
   })
@@ -41,10 +42,11 @@ it.each([
   expect(sharesOf(accepts)).toEqual(shares)
 })
 
-it('a service without a list of VIPs requires all of them', () => {
+it('a service without a list of VIPs avoids the node only at the VIPs that it lacks', () => {
   const first = { ...STORE.current.table.all[0]!, backends: STORE.current.backends[0]! }
   const everywhere = { ...first, name: 'everywhere', vips: undefined, protocol: 'udp' as const }
-  expect(sharesOf([A], new ServiceStore([first, everywhere]))).toEqual([0, 0])
+  // The first service at A, then the second at A, at the IPv6 VIPs and at B.
+  expect(sharesOf([A], new ServiceStore([first, everywhere]))).toEqual([0.75, 0.75, 0, 0])
 })
 
 it('a cluster without Services has no frontends', () => {
