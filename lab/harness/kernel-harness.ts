@@ -51,6 +51,8 @@ export interface KernelHarnessOptions extends HarnessOptions {
   deliveryMaps?: Readonly<Record<string, number>>
   /** For benchmarks: loads the unmodified programs, whose clock also advances in real time. */
   hasRealClock?: boolean
+  /** Freezes the clock of the request meter and the load push at this time. */
+  preciseNs?: number
 }
 
 export class KernelHarness extends Harness {
@@ -78,9 +80,11 @@ export class KernelHarness extends Harness {
     before?: KernelHarness | PredecessorMaps,
   ) {
     const isSame = before instanceof KernelHarness
-    const { deliveryMaps, hasRealClock = false } = options
+    const { deliveryMaps, hasRealClock = false, preciseNs } = options
     const isAttached = options.link !== undefined
-    const loaded = isSame ? undefined : loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached, hasRealClock })
+    const loaded = isSame
+      ? undefined
+      : loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached, hasRealClock, preciseNs })
     const { programs, maps: own } = isSame ? { programs: before.programs, maps: before.memory.maps } : loaded!
     const maps = isSame || before === undefined ? own : { ...own, predecessor: before }
     const clock = { nowMs: options.nowMs ?? 1_000 }

@@ -22,6 +22,7 @@ export interface ProgramsWanted {
   /** Whether the test may attach the programs to an interface. */
   isAttached: boolean
   hasRealClock: boolean
+  preciseNs: number | undefined
 }
 
 /** Unused programs, by the delivery maps that they share, and then by table size, hook and clock. */
@@ -30,8 +31,8 @@ const WALK_ENTRIES = 4_096
 
 /** Returns programs with empty maps. The caller resets the delivery maps. */
 export function loadPrograms(wanted: ProgramsWanted): LoadedPrograms {
-  const { flowTableEntries, hook, deliveryMaps, isAttached, hasRealClock } = wanted
-  const key = `${flowTableEntries} ${hook} ${hasRealClock}`
+  const { flowTableEntries, hook, deliveryMaps, isAttached, hasRealClock, preciseNs } = wanted
+  const key = `${flowTableEntries} ${hook} ${hasRealClock} ${preciseNs}`
   const free = pools.get(deliveryMaps) ?? new Map<string, LoadedPrograms[]>()
   pools.set(deliveryMaps, free)
   const pool = isAttached ? undefined : (free.get(key) ?? [])
@@ -42,7 +43,7 @@ export function loadPrograms(wanted: ProgramsWanted): LoadedPrograms {
     const programs = new Programs({ flowTableEntries, hook, deliveryMaps, path, log: { warn: () => undefined } })
     return [programs, programs.open().kernel]
   }
-  const [programs, maps] = hasRealClock ? load() : withFrozenClock(load)
+  const [programs, maps] = hasRealClock ? load() : withFrozenClock(load, preciseNs)
   const loaded: LoadedPrograms = {
     programs,
     maps,

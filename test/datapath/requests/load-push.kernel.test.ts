@@ -30,20 +30,23 @@ const [NONCE, OTHER_NONCE] = ['0123456789abcdef', 'fedcba9876543210']
 const [SET, SERVICE, IFINDEX] = [3, 77, 20]
 const EXACT = { isSending: true, openBase: 0, liveSlack: 0, openRest: 0, openSlack: 0 }
 const TC_ACT_SHOT = 2
-const MS = 1_000_000n
+/** This node's frozen clock. */
+const NOW_NS = 2_000_000_000n
+const AGE_MAX_NS = 250_000_000n
 
 let delivery: Delivery
 let memory: Mapping
 let table: PushTable
 let h: KernelHarness
 let wire: NeighbourSocket
+/** The peer's clock, which advances with each message. */
+let peerNs = 1n << 50n
 
 const sh = (script: string) => execFileSync('sh', ['-ec', script])
 const counts = () => delivery.meter.sets[SET]!
 
 function fields() {
-  // The echo is nearly as far ahead as allowed, which leaves a slow machine the most time.
-  const times = { sent: process.hrtime.bigint(), echo: process.hrtime.bigint() + 249n * MS }
+  const times = { sent: ++peerNs, echo: NOW_NS }
   return { service: SERVICE, live: 2, open: 5, opened: 0, ...times, key: KEY, from: NONCE, to: table.nonce }
 }
 type Fields = Partial<ReturnType<typeof fields>>
@@ -119,7 +122,7 @@ describe('load push', { tags: ['long'] }, () => {
     delivery.attach({ device: 'dpr0', interfaces: [loopback], vips: [], clamps: [] })
     memory = new Mapping(delivery.maps.meter, at.METER.bytes)
     const link = { name: 'eth0', ifindex: IFINDEX, mac: OWN_MAC, address: parseIpv4(OWN) }
-    h = new KernelHarness({}, 1_024, { link, deliveryMaps: delivery.maps })
+    h = new KernelHarness({}, 1_024, { link, deliveryMaps: delivery.maps, preciseNs: Number(NOW_NS) })
     const [vip, ipv6] = [h.snapshot.addresses[0]!, parseIpv6(VIP_IPV6)!]
     const addresses = [vip, { ...vip, address: ipv6Number(ipv6, 0), ipv6 }]
     h.change({ addresses, services: [{ protocol: 6, port: 80, table: 0, slot: 1 }] })
@@ -152,6 +155,8 @@ describe('load push', { tags: ['long'] }, () => {
     ['by MAC', () => push()],
     ['in a tunnel', () => receive(ipipPacket({ source: PEER, destination: OWN }, packetOf(message())))],
     ['with the other key of a rotation', () => push({ key: OLD_KEY })],
+    ['with the longest allowed delay', () => push({ echo: NOW_NS - AGE_MAX_NS })],
+    ['with the largest allowed clock drift', () => push({ echo: NOW_NS + AGE_MAX_NS })],
   ])('stores a push %s', ([, send]) => {
     expect([send(), stored()]).toEqual([true, { live: 2, open: 5, underWay: 0 }])
   })
@@ -164,8 +169,9 @@ describe('load push', { tags: ['long'] }, () => {
     ['that is reflected', () => push({ from: table.nonce, to: NONCE })],
     ['from a node that advertises none', () => receive(packetOf(message({ from: '0'.repeat(16) }), '10.2.0.1'))],
     ['from a client', () => receive(packetOf(message(), '10.9.0.9'))],
-    ['that was delayed', () => push({ echo: process.hrtime.bigint() - 251n * MS })],
-    ['from the future', () => push({ echo: process.hrtime.bigint() + 3_600_000n * MS })],
+    ['that was delayed', () => push({ echo: NOW_NS - AGE_MAX_NS - 1n })],
+    ['from the future', () => push({ echo: NOW_NS + AGE_MAX_NS + 1n })],
+    ['whose echo matches only in 32 bits', () => push({ echo: NOW_NS + (1n << 32n) })],
     ['with a negative count', () => push({ live: -1 })],
     ['with too large a count', () => push({ open: at.PUSH_COUNT_MAX + 1 })],
   ])('rejects a push %s', ([, send]) => {
@@ -231,7 +237,7 @@ describe('load push', { tags: ['long'] }, () => {
     expect(sentBy(() => socket.end(pattern(10_000)))).toBe(1)
     expect(await buffer(client)).toEqual(Buffer.from(pattern(10_000)))
     const frame = Buffer.from((await eventually('a push', nextPush, Boolean))!)
-    const times = { sent: frame.readBigUInt64LE(58), echo: frame.readBigUInt64LE(66) }
+    const times = { sent: NOW_NS, echo: peerNs }
     const payload = Buffer.concat([message({ ...times, live: 0, open: 7, from: table.nonce, to: NONCE })], 76)
     const header = { source: OWN, destination: PEER, protocol: 253, id: 0, ttl: 64, dontFragment: true }
     expect(frame.subarray(14)).toEqual(Buffer.from(ipPacket(header, payload)))
