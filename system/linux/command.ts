@@ -67,7 +67,7 @@ export async function findTool(path: string, tool: Tool): Promise<string | undef
   return undefined
 }
 
-export function createCommands(path: string = systemPath()): Commands {
+export function createCommands(path: string = systemPath(), timeoutMs = COMMAND_TIMEOUT_MS): Commands {
   const found = new Map<Tool, string>()
 
   /** Cached `findTool`. */
@@ -82,7 +82,7 @@ export function createCommands(path: string = systemPath()): Commands {
     async run(tool, args, input) {
       const file = await locate(tool)
       if (file === undefined) throw toolMissing(tool, path)
-      return execute(tool, file, args, path, input)
+      return execute(tool, file, args, path, timeoutMs, input)
     },
     async missing(tools = NEEDED) {
       const lacks: HostError[] = []
@@ -114,12 +114,13 @@ async function execute(
   file: string,
   args: readonly string[],
   path: string,
+  timeoutMs: number,
   input?: string,
 ): Promise<string> {
   const options = {
     env: { PATH: path, LC_ALL: 'C' },
     input,
-    timeoutMs: COMMAND_TIMEOUT_MS,
+    timeoutMs,
     outputBytesMax: OUTPUT_BYTES_MAX,
   }
   for (let attempt = 1; ; attempt++) {
@@ -130,7 +131,7 @@ async function execute(
     if (end.code === 0) return end.stdout
     if (end.signal === 'SIGTERM' && attempt < ATTEMPTS) continue
     const reason = end.killed
-      ? `killed after exceeding ${COMMAND_TIMEOUT_MS} ms or ${OUTPUT_BYTES_MAX} bytes of output`
+      ? `killed after exceeding ${timeoutMs} ms or ${OUTPUT_BYTES_MAX} bytes of output`
       : end.stderr.trim().replaceAll(/\s*\n\s*/g, '; ') || `exited with ${end.signal ?? end.code}`
     throw commandFailed(tool, args, input, end.stderr, reason)
   }

@@ -160,7 +160,7 @@ export class BringUp {
     const { datapath, control, deliveryWatch, handoff, mesh } = parts
     deliveryWatch?.configure(plan.vips)
     control.runRound()
-    if (deliveryWatch !== undefined) await deliveryWatch.followFirewall()
+    if (deliveryWatch !== undefined) await deliveryWatch.applyFirewall(asked)
     // Recover local flows before steering starts, so that their packets are not treated as flow misses.
     const scope = control.record.scopeOf(plan.vips)
     const flows = await handoff.recover(scope)

@@ -2,9 +2,10 @@
  * Reads the host firewall rules from nftables, iptables-nft and iptables-legacy. A host may use several of these at
  * once.
  */
-import { execFile } from 'node:child_process'
+import { execFile, type ExecFileException } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { systemPath, type Commands } from '../../../system/linux/command.ts'
+import { HostError } from '../../../system/errors.ts'
+import { createCommands, systemPath } from '../../../system/linux/command.ts'
 import { iptablesTables } from './iptables-rules.ts'
 import { nftTables } from './nft-rules.ts'
 import type { FirewallTable } from './rules.ts'
@@ -13,10 +14,13 @@ const TIMEOUT_MS = 5_000
 /** Maximum output size, enough for the rules of a host with several thousand containers. */
 const OUTPUT_BYTES_MAX = 32 * 1_024 * 1_024
 
-/** @throws HostError E_HOST_COMMAND if nft cannot list the rules */
-export async function readFirewall(commands: Commands): Promise<FirewallTable[]> {
-  const listed = nftTables(await commands.run('nft', ['-j', 'list', 'ruleset']))
-  const written = [...(await readIptables('ip')), ...(await readIptables('ip6'))]
+/**
+ * @param timeoutMs for each program
+ * @throws HostError E_HOST_COMMAND if nft fails, or a listing does not finish
+ */
+export async function readFirewall(timeoutMs = TIMEOUT_MS): Promise<FirewallTable[]> {
+  const listed = nftTables(await createCommands(systemPath(), timeoutMs).run('nft', ['-j', 'list', 'ruleset']))
+  const written = [...(await readIptables('ip', timeoutMs)), ...(await readIptables('ip6', timeoutMs))]
   const names = new Set(written.map(({ name }) => name))
   // DPR's copy of the access lists ignores the packets that a datapath delivers.
   names.add('table inet dpr_access')
@@ -26,11 +30,19 @@ export async function readFirewall(commands: Commands): Promise<FirewallTable[]>
   return [...listed.filter((table) => !names.has(table.name) && !isForRoutedClients(table)), ...written]
 }
 
-async function readIptables(family: 'ip' | 'ip6'): Promise<FirewallTable[]> {
+async function readIptables(family: 'ip' | 'ip6', timeoutMs: number): Promise<FirewallTable[]> {
   const tool = `${family}tables`
-  const legacy = hasLegacyTables(family) ? ((await ask(`${tool}-legacy-save`)) ?? (await ask(`${tool}-save`))) : ''
+  const list = async (program: string): Promise<string | undefined> => {
+    const { error, stdout } = await run(program, [], timeoutMs)
+    if (error === null) return stdout
+    // The program is optional, and exits with an error if the kernel or the ruleset does not suit it.
+    if (typeof error.code === 'number' || error.code === 'ENOENT' || error.code === 'EACCES') return undefined
+    const what = `${program} did not finish: ${error.code ?? error.signal}`
+    throw new HostError('E_HOST_COMMAND', what, 'Run the command by hand, and check its duration and output size.')
+  }
+  const legacy = hasLegacyTables(family) ? ((await list(`${tool}-legacy-save`)) ?? (await list(`${tool}-save`))) : ''
   return [
-    ...iptablesTables((await ask(`${tool}-nft-save`)) ?? '', `table ${family}`, family),
+    ...iptablesTables((await list(`${tool}-nft-save`)) ?? '', `table ${family}`, family),
     ...iptablesTables(legacy ?? '', `${tool}-legacy table`, family),
   ]
 }
@@ -48,14 +60,19 @@ export function hasLegacyTables(family: 'ip' | 'ip6'): boolean {
  * Runs an optional program that the host may not have.
  * @returns its standard output; undefined if the program is missing, fails or times out
  */
-export function ask(program: string, ...args: string[]): Promise<string | undefined> {
+export async function ask(program: string, ...args: string[]): Promise<string | undefined> {
+  const { error, stdout } = await run(program, args, TIMEOUT_MS)
+  return error === null ? stdout : undefined
+}
+
+function run(program: string, args: string[], timeoutMs: number) {
   const options = {
     env: { PATH: systemPath(), LC_ALL: 'C' },
-    timeout: TIMEOUT_MS,
+    timeout: timeoutMs,
     killSignal: 'SIGKILL',
     maxBuffer: OUTPUT_BYTES_MAX,
   } as const
-  return new Promise((resolve) => {
-    execFile(program, args, options, (error, stdout) => resolve(error === null ? stdout : undefined))
+  return new Promise<{ error: ExecFileException | null; stdout: string }>((resolve) => {
+    execFile(program, args, options, (error, stdout) => resolve({ error, stdout }))
   })
 }

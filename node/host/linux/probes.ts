@@ -47,7 +47,7 @@ function serverProbes(stopped: AbortSignal): ServerProbes {
     portProbe: (endpoint) => outside.portProbe(endpoint),
     loopback: probeByLoopback,
     translations: () => readTranslations(commands),
-    firewall: () => readFirewall(commands),
+    firewall: readFirewall,
     close: async () => {
       containers.close()
       try {

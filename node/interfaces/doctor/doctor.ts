@@ -209,7 +209,7 @@ async function examineServices(
   await check('gossip port', () => checkGossipPort(config))
   await check('encryption', () => checkEncryption(commands, config))
   await check('firewall', async () => {
-    tables = await readFirewall(commands)
+    tables = await readFirewall()
     return evaluateFirewall({ tables, attachments, inSubnets: subject.attachments, device, isTransparent, config })
   })
   const readIsFiltered = async () => (await readSysctl('net/bridge/bridge-nf-call-iptables')) === 1

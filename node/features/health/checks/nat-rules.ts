@@ -1,7 +1,13 @@
 /** Reads and caches the host's DNAT rules, which tell port-probe.ts whether clients may reach a server that it misses. */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { PROBE_ORIGIN } from '../../../../datapath/tun/hairpin-device.ts'
-import { mayBeTranslated, targetsMissedBy, type FirewallPacket, type NatTarget } from '../../../host/firewall/rules.ts'
+import {
+  mayBeTranslated,
+  targetsMissedBy,
+  type FirewallPacket,
+  type FirewallTable,
+  type NatTarget,
+} from '../../../host/firewall/rules.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { Endpoint } from './port-probe.ts'
 
@@ -11,23 +17,25 @@ const READ_SHARE = 0.005
 
 export class NatRules {
   readonly translations: ServerProbes['translations']
-  readonly #tables: ServerProbes['firewall']
+  /** Resolves to undefined if the rules cannot be read. */
+  readonly #tables: () => Promise<FirewallTable[] | undefined>
 
   constructor({ translations, firewall }: Pick<ServerProbes, 'translations' | 'firewall'>, nowMs: () => number) {
     this.translations = cached(translations, nowMs)
-    // If the rules cannot be read, `translations` reports that they may hide a server.
-    this.#tables = cached(() => firewall().catch(() => []), nowMs)
+    this.#tables = cached(() => firewall().catch(() => undefined), nowMs)
   }
 
   async mayTranslate(endpoint: Endpoint): Promise<boolean> {
-    return mayBeTranslated(await this.#tables(), packetTo(endpoint))
+    return mayBeTranslated((await this.#tables()) ?? [], packetTo(endpoint))
   }
 
   async missedTargets(endpoint: Endpoint): Promise<(NatTarget | 'unknown')[]> {
+    const tables = await this.#tables()
+    if (tables === undefined) return ['unknown']
     const isIpv6 = isIpv6Text(endpoint.address)
     const client = packetTo(endpoint)
     // An IPv6 probe uses loopback, so it misses all rules in prerouting.
-    return targetsMissedBy(await this.#tables(), client, isIpv6 ? undefined : { ...client, ...PROBE_ORIGIN })
+    return targetsMissedBy(tables, client, isIpv6 ? undefined : { ...client, ...PROBE_ORIGIN })
   }
 }
 

@@ -153,8 +153,8 @@ export class DeliveryWatch {
   }
 
   /** Applies the firewall's rules to translated flows. Await it before steering starts, once the services have slots. */
-  followFirewall(): Promise<void> {
-    return this.overrides.update(this.#options.subject(), this.#own)
+  applyFirewall(stop: AbortSignal): Promise<void> {
+    return this.overrides.start(this.#options.subject(), this.#own, stop)
   }
 
   /**
@@ -188,7 +188,7 @@ export class DeliveryWatch {
     const { delivery, subject } = this.#options
     delivery.tick(nowMs)
     this.configure(subject().accepted)
-    void this.followFirewall()
+    void this.overrides.update(subject(), this.#own)
     if (!delivery.canObserve) return
     for (const route of delivery.slots.sampledRoutes()) this.#readSample(this.#watch(route), nowMs)
     for (const watched of this.#watched.values()) {

@@ -6,7 +6,6 @@ import { writeOverrides, type Override } from '../../../../datapath/delivery/ove
 import { isSharedSlot } from '../../../../datapath/delivery/service-slots.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import { createCommands } from '../../../../system/linux/command.ts'
 import { boottimeMs } from '../../../../system/linux/libc.ts'
 import type { InterfaceIdentity } from '../../../../system/linux/links.ts'
 import { nftGeneration } from '../../../../system/linux/nft-generation.ts'
@@ -16,6 +15,7 @@ import type { Config } from '../../../base/config/keys.ts'
 import { errorLines } from '../../../base/errors.ts'
 import { Memo } from '../../../base/memo.ts'
 import { hasLegacyTables, readFirewall } from '../../../host/firewall/read-firewall.ts'
+import { aborted } from '../../../host/process/exits.ts'
 import { runsOn } from '../../../state/services/service.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 import { planOverrides, type Translation } from './override-plan.ts'
@@ -23,8 +23,17 @@ import { planOverrides, type Translation } from './override-plan.ts'
 const POLL_MS = 200
 /** Interval between reads if changes may be unannounced, as those of iptables-legacy and of sets with timeouts. */
 const REREAD_MS = 5_000
-/** A refresh is followed by a pause this many times as long, up to REREAD_MS, in case the rules change all the time. */
+/**
+ * A refresh is followed by a pause this many times as long, in case the rules change all the time. The limit is
+ * REREAD_MS, or the duration of a longer refresh.
+ */
 const PAUSE_FACTOR = 10
+/** Only catches hangs. A large ruleset would exceed the usual command timeout at every attempt. */
+const LISTING_TIMEOUT_MS = 300_000
+/** How long a start waits for the first overrides: a third of systemd's start timeout. */
+const START_WAIT_MS = 30_000
+/** A restart has the previous daemon's overrides, and must end within its lease. */
+const RESTART_WAIT_MS = 5_000
 const OWN_TABLE = / dpr(?:_\w+)?$/u
 
 export interface OverrideSubject {
@@ -55,6 +64,18 @@ export class OverrideWatch {
     return this.#anchored.some(({ name, local }) => name === service && local.address === anchor)
   }
 
+  /** Runs the first update, which continues in the background if it takes too long or `stop` is aborted. */
+  async start(subject: OverrideSubject, nodeIps: readonly string[], stop: AbortSignal): Promise<void> {
+    const overdue = Promise.withResolvers<void>()
+    const waitMs = this.#delivery.isContinued ? RESTART_WAIT_MS : START_WAIT_MS
+    const timer = setTimeout(() => {
+      this.#warn('they are still being read')
+      overdue.resolve()
+    }, waitMs)
+    await Promise.race([this.update(subject, nodeIps), overdue.promise, aborted(stop)])
+    clearTimeout(timer)
+  }
+
   /** Refreshes the overrides if the rules or the services have changed. Never rejects. */
   async update(subject: OverrideSubject, nodeIps: readonly string[]): Promise<void> {
     if (this.#running !== undefined) {
@@ -76,7 +97,8 @@ export class OverrideWatch {
     const nowMs = boottimeMs()
     const mustReread = !isStable || hasLegacyTables('ip') || hasLegacyTables('ip6')
     this.#applied = { watched, ruleset, untilMs: mustReread ? nowMs + REREAD_MS : Infinity }
-    this.#dueMs = nowMs + Math.min(REREAD_MS, PAUSE_FACTOR * (nowMs - startMs))
+    const tookMs = nowMs - startMs
+    this.#dueMs = nowMs + Math.min(Math.max(REREAD_MS, tookMs), PAUSE_FACTOR * tookMs)
     this.#running = undefined
   }
 
@@ -111,7 +133,7 @@ export class OverrideWatch {
    */
   async #refresh(watched: readonly Watched[]): Promise<boolean> {
     try {
-      const listed = watched.length === 0 ? [] : await readFirewall(createCommands())
+      const listed = watched.length === 0 ? [] : await readFirewall(LISTING_TIMEOUT_MS)
       const tables = listed.filter(({ name }) => !OWN_TABLE.test(name))
       const plans = []
       for (const one of tables.length === 0 ? [] : watched) {
@@ -128,10 +150,14 @@ export class OverrideWatch {
       this.conditions = [...new Map(found.map((one) => [one.subject, one])).values()]
       return plans.every(({ isUncertain }) => isUncertain !== true)
     } catch (error) {
-      const text = `cannot apply the firewall's rules to translated connections: ${errorLines(error)[0]}`
-      this.conditions = [{ code: 'firewall-rule-hidden', text }]
+      this.#warn(errorLines(error)[0])
       return false
     }
+  }
+
+  #warn(reason: string | undefined): void {
+    const text = `cannot apply the firewall's rules to translated connections: ${reason}`
+    this.conditions = [{ code: 'firewall-rule-hidden', text }]
   }
 }
 
