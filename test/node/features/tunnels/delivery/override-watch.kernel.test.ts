@@ -22,7 +22,7 @@ const config = parseConfig(
   `{ name: h1, nodeAddress: 10.1.0.1, publishedRanges: [10.1.0.96/28],
      services: [{ protocol: tcp, port: 80, targetPort: 8080 }] }`,
   'c.yaml',
-) as OverrideSubject['config']
+)
 const SUBJECT: OverrideSubject = { config, services: serviceTableOf(config), accepted: [VIP], interfaces: [] }
 const BLOCKED = { hasOverride: true, warnings: 0 }
 const root = temporaryDirectory('override-watch')
