@@ -74,7 +74,7 @@ export function makeParts(wiring: Wiring) {
     endConnections,
     localClients: core.localClients,
     localClientUse: core.localClientUse,
-    isRestart: core.isRestart,
+    isRestart: wiring.isRestart,
     ender: core.ender,
     failover,
     floatingIps,

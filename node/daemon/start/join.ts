@@ -44,6 +44,8 @@ export interface Joined {
   /** Whether a seed has accepted this node's cluster key. */
   hasSeed: boolean
   isNewId: boolean
+  /** Whether a previous daemon has left the host set up. False at the first start, and after a stop or a reboot. */
+  isRestart: boolean
   vips: ReturnType<typeof storedVips>
 }
 
@@ -132,6 +134,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     documents,
     hasSeed: isAnybodyThere,
     isNewId: identity.created,
+    isRestart,
     vips,
   }
 }

@@ -42,7 +42,7 @@ export function wireCore(wiring: Wiring) {
     () => pins.close(),
     () => pins.leave(),
   )
-  const isRestart = saved.indexFile.read().length > 0
+  const { isRestart } = wiring
   const control = new ControlPlane({
     config,
     services: reloader.services,
@@ -115,7 +115,6 @@ export function wireCore(wiring: Wiring) {
     sockets,
     localClients,
     localClientUse,
-    isRestart,
     saved,
     ...wireEnder(wiring, datapath, control),
   }
