@@ -1,13 +1,13 @@
 /** Who has a service's role after partitions, restarts and promotions, and what happens to the loser's sessions. */
-import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
-import { SimulatedSetup } from '../../lab/world/datapath/host-setup.ts'
 import { hasPort } from '../../lab/world/network/frames.ts'
 import { addressesOf, PORTS } from '../../lab/world/spec.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
+import { delayNextSetup } from './slow-setup.ts'
 
 type Fault = (c: Cluster) => () => void
 
@@ -113,13 +113,7 @@ describe('a preferred node that takes 3 s to set up its host', () => {
         kind === 'reboot' ? c.powerOff('h2') : kind === 'stop' ? c.node('h2').hold('daemon') : c.terminate('h2')
       if (kind === 'stop') await c.post('h2', 'stop', { drainMs: 0 })
       await c.pass(kind === 'restart' ? 500 : 10_000)
-      const prepare = vi.spyOn(SimulatedSetup.prototype, 'prepare')
-      onTestFinished(() => prepare.mockRestore())
-      prepare.mockImplementation(async function (this: SimulatedSetup, plan) {
-        await new Promise((resolve) => setTimeout(resolve, 3_000))
-        prepare.mockRestore()
-        return this.prepare(plan)
-      })
+      delayNextSetup(3_000)
       start()
       expect(await c.watch(12_000, async () => (await open())?.backend)).toEqual(backends)
     })

@@ -1,11 +1,11 @@
 /** `keepStickyClients` with whole daemons: where a client's next connection goes while it has a session. */
-import { expect, it, onTestFinished, vi } from 'vitest'
-import { SimulatedSetup } from '../../lab/world/datapath/host-setup.ts'
+import { expect, it } from 'vitest'
 import { addressesOf } from '../../lab/world/spec.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
+import { delayNextSetup } from './slow-setup.ts'
 
 const FTP = { services: ['ftp'] } as const
 
@@ -74,13 +74,7 @@ it.each(['stop', 'reboot'])('after a %s, a client returns only when the host is 
     const start = kind === 'stop' ? cluster.node('h2').hold('daemon') : cluster.powerOff('h2')
     if (kind === 'stop') await cluster.post('h2', 'stop', { drainMs: 0 })
     await cluster.pass(10_000)
-    const prepare = vi.spyOn(SimulatedSetup.prototype, 'prepare')
-    onTestFinished(() => prepare.mockRestore())
-    prepare.mockImplementation(async function (this: SimulatedSetup, plan) {
-      await new Promise((resolve) => setTimeout(resolve, 3_000))
-      prepare.mockRestore()
-      return this.prepare(plan)
-    })
+    delayNextSetup(3_000)
     start()
     expect(await cluster.watch(12_000, visit)).toEqual(['h1', 'h2'])
   }),
