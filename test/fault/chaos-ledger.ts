@@ -31,7 +31,10 @@ export interface ChaosTotals {
   /** Limits of invariants 2 to 6 that were missed while the machine was overloaded. */
   lateWhileStarved: number
   unopened: number
-  /** UDP sessions that survived although other backends answered for a while, those responses, and the longest series. */
+  /**
+   * UDP sessions that other backends answered for a while although their entry path and backend stayed alive, those
+   * responses, and the longest series.
+   */
   strayedSessions: number
   strayDatagrams: number
   strayMsMax: number
@@ -162,7 +165,8 @@ export class ChaosLedger {
     const { totals } = this
     const flow = this.#client.opened.get(end.id)
     totals.verifiedBytes += end.verifiedBytes
-    if (end.how === 'closed' && end.strays !== undefined && end.strays > 0) {
+    const hadOutage = flow !== undefined && this.#isExcused(flow, flow.atMs, end.atMs)
+    if (end.how === 'closed' && end.strays !== undefined && end.strays > 0 && !hadOutage) {
       totals.strayDatagrams += end.strays
       totals.strayedSessions += 1
       totals.strayMsMax = Math.max(totals.strayMsMax, end.strayMsMax ?? 0)

@@ -130,7 +130,7 @@ async function main(): Promise<number> {
   const redirected = report.redirectedShare === null ? '' : `; ${Math.round(report.redirectedShare * 100)} % redirected`
   console.log(
     `of these, ${report.udpSessions} UDP sessions, ${report.lostUdpSessions} lost, ${report.lostWithDaemon} moved while their ` +
-      `backend's daemon was down; ${report.strayedSessions} reached another ` +
+      `backend's daemon was down; ${report.strayedSessions} left a live ` +
       `backend for at most ${report.strayMsMax} ms (${report.strayDatagrams} datagrams)${redirected}; the load generator was at most ${report.lagMsMax} ms late`,
   )
   console.log(

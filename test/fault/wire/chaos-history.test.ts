@@ -9,6 +9,7 @@ import type { FaultCluster } from '../cluster.ts'
 const address = '10.1.0.101'
 const FLOW = { id: 1, kind: 'idle', port: 999, address, host: 'h2', startedMs: 0, atMs: 1 }
 const LATE = { startedMs: 30_000, atMs: 37_000 }
+const STRAYED = { kind: 'udp', strays: 10, strayMsMax: 4_000 } as const
 
 interface Script {
   flow?: Partial<SteadyEnded>
@@ -32,6 +33,8 @@ it.each<[string, Script, string[], Partial<ChaosTotals>]>([
   ],
   ['a slow handshake', { flow: LATE }, ['new connections succeed'], {}],
   ['a slow handshake of a starved client', { flow: LATE, lagMs: 9_000 }, [], { lateWhileStarved: 1 }],
+  ['a UDP session that left a live backend', { flow: STRAYED, down: 'h1' }, [], { strayMsMax: 4_000 }],
+  ['a UDP session that left a dead backend', { flow: STRAYED, down: 'h2' }, [], { strayMsMax: 0 }],
   ['a flapping VIP', { owners: ['h2', 'h1', 'h2', 'h1'] }, ['moves are bounded'], {}],
 ])('%s', (_, { flow, how = 'closed', down, lagMs = 0, owners = [] }, verdicts, totals) => {
   const client = {
