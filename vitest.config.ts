@@ -10,6 +10,9 @@ import { BaseSequencer, type TestSpecification } from 'vitest/node'
  */
 const NO_TIERING = '--wasm-wrapper-tiering-budget=2147483647'
 
+/** V8's top compiler tier costs more than it saves for most code under test, so it waits as long as in cli/dpr. */
+const LATE_TURBOFAN = '--invocation-count-for-turbofan=30000'
+
 /**
  * Enables the compile cache, as cli/dpr does. Hundreds of datapath threads load the sources, and the cache halves that
  * work.
@@ -108,7 +111,10 @@ const FOR_HANGING = { testTimeout: 900_000, hookTimeout: 900_000 }
  * Node.js imports the sources itself, as in production. Vite's module runner would transform every file, bypass the
  * compile cache, and turn each use of an import into a getter call. `vi.mock` is unavailable.
  */
-const NATIVE_IMPORTS = { experimental: { viteModuleRunner: false, nodeLoader: false }, execArgv: [NO_TIERING] }
+const NATIVE_IMPORTS = {
+  experimental: { viteModuleRunner: false, nodeLoader: false },
+  execArgv: [NO_TIERING, LATE_TURBOFAN],
+}
 
 const UNPRIVILEGED = {
   // Reloading modules for each file would be a quarter of the work. A test that changes module state must restore it.

@@ -8,7 +8,7 @@
  *   --part NAME    run only this part; may be repeated
  *   --list         run nothing; print the results so far, and what has not run
  */
-import { execFileSync, spawn, type SpawnOptions } from 'node:child_process'
+import { execFileSync, spawn, type SpawnOptions, type StdioOptions } from 'node:child_process'
 import { closeSync, mkdtempSync, openSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, relative, resolve } from 'node:path'
@@ -30,9 +30,9 @@ interface VitestPart extends Pick<RunningPart, 'long'> {
   isBundled?: true
   /** The part is skipped without these programs, or without the privileges for a lab. */
   labPrograms?: readonly string[]
-  /** Whether the part runs beside the following parts, on the CPU time that they leave. Not for tests with labs. */
+  /** Whether the part runs beside the following parts. Unless it is crowded, it gets the CPU time that they leave. */
   isBackground?: true
-  /** Whether several labs share the CPU. */
+  /** Whether the part's labs share the CPU with other labs or tests, and so need a raised priority. */
   isCrowded?: true
 }
 
@@ -44,20 +44,23 @@ interface TestFile {
 }
 
 const QUICK: readonly Part[] = [
-  { name: 'unit', projects: ['unit', 'simulated-clusters'], long: false },
   {
     name: 'cluster',
     projects: ['cluster'],
     long: false,
     labPrograms: ['ip', 'tc', 'nft', 'sysctl', 'tcpdump', 'nginx', 'curl'],
+    isBackground: true,
+    isCrowded: true,
   },
+  { name: 'unit', projects: ['unit', 'simulated-clusters'], long: false },
 ]
 /** vitest.config.ts selects the files of these projects for CI. */
 const SHARED: readonly Part[] = [
   ...QUICK,
   // The static checks and the fault tests leave almost a core idle.
   { name: 'simulation', projects: ['simulation'], long: false, isBackground: true },
-  { name: 'types', command: ['tsc', '--noEmit'] },
+  // Each further checker repeats much of the work, which would take CPU time from the simulations.
+  { name: 'types', command: ['tsc', '--noEmit', '--checkers', '1'] },
   { name: 'console-types', command: ['tsc', '--noEmit', '-p', 'node/interfaces/console/page'] },
   { name: 'lint', command: ['oxlint', '--type-aware'] },
   { name: 'slow-unit', projects: ['slow-unit'], long: false },
@@ -116,7 +119,7 @@ function run([command, ...args]: readonly string[], options: SpawnOptions = { st
  * value of its own (sched(7)). A lower priority would let the tests time out on a busy machine. Ctrl-C does not reach
  * that session, so its shell ends it when this process exits.
  */
-function runInBackground(argv: readonly string[], logFile: string, doneFile: string): Promise<boolean> {
+function runOnSpareTime(argv: readonly string[], stdio: StdioOptions, doneFile: string): Promise<boolean> {
   const script = `trap 'kill -KILL 0' TERM
     set_nice() { renice "$1" -g $$ >/dev/null; [ ! -e /proc/$$/autogroup ] || echo "$1" >/proc/$$/autogroup; }
     set_nice 10
@@ -124,23 +127,19 @@ function runInBackground(argv: readonly string[], logFile: string, doneFile: str
     while kill -0 $! 2>/dev/null && [ ! -e "$0" ]; do sleep 1; done
     set_nice 0
     wait $!`
-  const log = openSync(logFile, 'a')
   const command = ['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, doneFile, ...argv]
-  return run(command, { detached: true, stdio: ['ignore', log, log] }).finally(() => closeSync(log))
+  return run(command, { detached: true, stdio })
 }
 
 /**
  * Runs a command in a session with a raised priority, which the labs' servers inherit. Daemons run at nice -10, so the
  * start of one lab would otherwise leave the other labs' clients and servers a twentieth of a core.
  */
-function runWithPriority(argv: readonly string[]): Promise<boolean> {
+function runWithPriority(argv: readonly string[], stdio: StdioOptions = 'inherit'): Promise<boolean> {
   const script = `trap 'trap "" TERM; kill -TERM 0' TERM
     echo -5 2>/dev/null >/proc/$$/autogroup
     "$@" & wait $!`
-  return run(['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, 'sh', ...argv], {
-    detached: true,
-    stdio: 'inherit',
-  })
+  return run(['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, 'sh', ...argv], { detached: true, stdio })
 }
 
 const outputOf = (command: string, ...args: string[]): string =>
@@ -163,7 +162,12 @@ function obstacleOf(part: Part): string | undefined {
   return programs.length > 0 ? `needs ${programs.join(', ')}` : undefined
 }
 
-async function runPart(part: Part, paths: readonly string[], resultFile: string, start = run): Promise<void> {
+async function runPart(
+  part: Part,
+  paths: readonly string[],
+  resultFile: string,
+  start: (argv: readonly string[]) => Promise<boolean>,
+): Promise<void> {
   const startedMs = performance.now()
   const earlier = readResults(resultFile).length
   const hasPassed = await start('command' in part ? part.command : await vitestCommand(part, paths, resultFile))
@@ -275,6 +279,8 @@ async function main(directory: string): Promise<number> {
   const files = JSON.parse(outputOf('vitest', 'list', '--filesOnly', '--json')) as TestFile[]
   const remaining = (part: Part): string[] => remainingOf(part, files, readResults(resultFile))
   const [log, done] = [join(directory, 'background'), join(directory, 'foreground-done')]
+  const logFd = openSync(log, 'a')
+  const toLog: StdioOptions = ['ignore', logFd, logFd]
   let background = Promise.resolve()
   for (const part of parts) {
     if (!chosen.includes(part.name) || remaining(part).length === 0) continue
@@ -287,12 +293,15 @@ async function main(directory: string): Promise<number> {
     } else if ('isBackground' in part) {
       console.log('runs in the background; its output follows the last part')
       background = background.then(() =>
-        runPart(part, remaining(part), resultFile, (argv) => runInBackground(argv, log, done)),
+        runPart(part, remaining(part), resultFile, (argv) =>
+          'isCrowded' in part ? runWithPriority(argv, toLog) : runOnSpareTime(argv, toLog, done),
+        ),
       )
     } else await runPart(part, remaining(part), resultFile, 'isCrowded' in part ? runWithPriority : run)
   }
   writeFileSync(done, '')
   await background
+  closeSync(logFd)
   printList('── output of the background parts', linesOf(log))
   const incomplete = parts.filter((part) => remaining(part).length > 0)
   const notRun = incomplete.map((part) => `  ${part.name}${'command' in part ? '' : `: ${shortList(remaining(part))}`}`)
