@@ -13,7 +13,7 @@ export interface SeededBug {
   faulty: string
   /** What users would suffer. */
   harm: string
-  /** A test file that CI runs and that fails with this bug. */
+  /** A file with a directed test that CI runs and that fails with this bug. Random seeds are too fragile. */
   caughtBy: string
   /** A seed of `npm run simulate` that fails with this bug. CI runs it too. */
   seed?: number
@@ -80,7 +80,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: '?? -Infinity)',
     harm: 'All failover candidates claim a vacant VIP at once, so it has several owners until gossip converges.',
     caughtBy: 'test/node/features/ownership/vips/failover.test.ts',
-    seed: 2413,
+    seed: 148_307,
   },
   {
     name: 'old-incarnation-wins',
@@ -99,7 +99,6 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'const stale = !isResumed ?',
     harm: 'After a failback, stale flow entries send connections on reused client ports to the wrong backend node.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
-    seed: 5143,
   },
   {
     name: 'lookup-skips-suspect-peers',
@@ -117,7 +116,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'clientPort: ports & 0xffff, servicePort: ports >>> 16',
     harm: 'The flow sync loses UDP sessions and redirected flows, so UDP sessions change servers when a VIP moves.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
-    seed: 543,
+    seed: 32_840,
   },
   {
     name: 'previous-owner-state-inverted',
@@ -206,8 +205,7 @@ const REVERTS: readonly SeededBug[] = [
     correct: 'this.#blockedMs, refutedMs)',
     faulty: 'this.#blockedMs)',
     harm: 'A floating IP moves again when a partition heals.',
-    caughtBy: 'test/world/seeds-odd.test.ts',
-    seed: 4371,
+    caughtBy: 'test/world/floating-ips.test.ts',
   },
   {
     name: 'revert-65f46cb5',
@@ -215,7 +213,7 @@ const REVERTS: readonly SeededBug[] = [
     correct: 'TIMEOUT_MS = 5_000',
     faulty: 'TIMEOUT_MS = 1_000',
     harm: 'Sticky clients leave a node whose daemon is slow to report them.',
-    caughtBy: 'test/world/seeds-even.test.ts',
+    caughtBy: 'test/node/features/flows/affinity/pinned-table.test.ts',
     seed: 1848,
   },
   {

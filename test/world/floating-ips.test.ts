@@ -187,6 +187,31 @@ describe('a loss of contact', () => {
       await expectAgreement(c, 'h2')
     }))
 
+  it("causes no second move if the new owner's claim arrives before that node counts as alive again", () =>
+    inCloud({ nodes: 3 }, async (c) => {
+      // The drain makes h2 the new owner, and h1 the first candidate after it.
+      await c.post('h3', 'drain')
+      await c.pass(1_000)
+      const heal = c.partition(['h1'])
+      await c.pass(20_000)
+      heal()
+      // h1 reconnects to h3 first, which relays the claim. h2 stalls at that moment, so it cannot refute its death.
+      let resume: (() => void) | undefined
+      const reconnect = c.drop(({ from, to }, frame) => {
+        const ends = new Set([from, to])
+        if (!ends.has('h1') || !hasPort(frame, GOSSIP_PORT)) return false
+        if (ends.has('h3')) resume ??= c.stall('h2')
+        return ends.has('h2')
+      })
+      await c.within(30_000, () => resume !== undefined)
+      await c.pass(1_000)
+      resume!()
+      reconnect()
+      await c.pass(10_000)
+      expect(movers(c)).toEqual(['h2'])
+      await expectAgreement(c, 'h2')
+    }))
+
   it('that leaves the address on a dead node ends when that node is forgotten', () =>
     inCloud({}, async (c) => {
       c.partition(['h1'])
