@@ -198,8 +198,12 @@ describe('probes', { tags: 'long' }, () => {
     }))
 
   it('follow up a request that got no answer, and notice the repair', () =>
-    inCluster({ ...TWO_NICS, config: { probeAddresses: undefined } }, async (cluster) => {
-      const repair = deadPort('h1')(cluster)
+    inCluster({ mode: 'node-ip', nodes: 2, config: { probeAddresses: undefined } }, async (cluster) => {
+      // Silence is an outage only at an address that has answered before.
+      await cluster.post('h2', 'evidence', {})
+      const repair = closedPort(80)(cluster)
+      await cluster.pass(10_000)
+      expect(await alarms(cluster)).toBe('')
       await cluster.post('h2', 'evidence', {})
       await cluster.pass(10_000)
       expect(await alarms(cluster)).toContain('h2 address-failing')
