@@ -215,8 +215,10 @@ function hostPlan(spec: LabSpec, host: LabHostPlan): NamespacePlan {
   }
 }
 
+/** Without `nodad`, an IPv6 address is tentative until a kernel worker has run, even with `accept_dad=0`. */
 function up(device: string, ...addresses: string[]): string[] {
-  return [...addresses.map((address) => `addr add ${address} dev ${device}`), `link set ${device} up`]
+  const add = (address: string): string => `addr add ${address} dev ${device}${address.includes(':') ? ' nodad' : ''}`
+  return [...addresses.map(add), `link set ${device} up`]
 }
 
 function isRented({ network }: LabSpec): boolean {

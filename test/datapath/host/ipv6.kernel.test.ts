@@ -143,7 +143,7 @@ it('outgoing connections never use a VIP as their source', async () => {
   expect(source(), 'only a link-local one').toMatch(/^fe80/)
   host.run('ip -6 address flush dev eth0 scope link; ip -6 route replace default via fe80::9 dev eth0')
   expect(source(), 'none').toBeUndefined()
-  host.run('ip address add 2001:db8:5::1/128 dev lo')
+  host.run('ip address add 2001:db8:5::1/128 dev lo nodad')
   await program.must({ do: 'update', plan })
   expect(settings('conf/eth0/use_oif_addrs_only')).toBe('0')
   expect(source(), 'one of its own, wherever that is').toBe('2001:db8:5::1')
@@ -232,7 +232,7 @@ it.each([
 ])('the rejection of %s is suppressed, also by a restored ruleset', { tags: 'long' }, async (_, to, isOwn, option) => {
   const six = to === P6 ? '6' : ''
   await settledState()
-  host.run(`ip -6 route add 2001:db8:77::/64 dev eth0; ip address add ${to} dev lo`)
+  host.run(`ip -6 route add 2001:db8:77::/64 dev eth0; ip address add ${to} dev lo nodad`)
   host.runInClient(`ip neigh replace ${to} lladdr ${HOST_MAC} dev eth0 nud permanent`)
   const nodePorts = [{ protocol: 'tcp', port: 81 }] as const
   const own = { vips: ['10.77.0.109', ELSEWHERE6], clamps: [], ownAddresses: [to], nodePorts }
@@ -252,7 +252,7 @@ s.send(bytes(3000))`
 
 it('the kernel answers NDP for a VIP while no daemon runs, until another host announces it', async () => {
   await settledState()
-  host.run(`ip address add ${P6}/128 dev lo`)
+  host.run(`ip address add ${P6}/128 dev lo nodad`)
   const run: Commands['run'] = async (tool, args, input = '') =>
     host.run(`${tool} ${args.join(' ')} <<'END'\n${input}END\n`)
   const placeholder = createKernelArpFallback({ path: '', run, missing: async () => [] })

@@ -87,7 +87,7 @@ beforeEach(async () => {
     atClient(`ip link set far${i + 1} master br0 up`)
   }
   // The addresses are on `lo`, as on every host of a cluster.
-  here(`for a in ${P} ${UNANNOUNCED}; do ip address add $a/128 dev lo; done`)
+  here(`for a in ${P} ${UNANNOUNCED}; do ip address add $a/128 dev lo nodad; done`)
   hosts = MACS.map((mac, i) => new TestArpResponder(`host${i + 1}`, mac))
   const isReady = (text: string) => text.includes('fe80') && !text.includes('tentative')
   // A node ignores solicitations for an address that is still tentative.

@@ -30,7 +30,7 @@ export function nodeIpsOf(cluster: Cluster, host: LabHostPlan): string[] {
 export async function addInterfaces(lab: Lab, cluster: Cluster): Promise<void> {
   for (const host of lab.hosts) {
     if (lab.spec.network === 'own')
-      await sh(lab, host.name, `ip address add ${addressesOn('eth0', host)[1]}/64 dev eth0`)
+      await sh(lab, host.name, `ip address add ${addressesOn('eth0', host)[1]}/64 dev eth0 nodad`)
     if (cluster.kind === 'second NIC') await addNic(lab, host, !isFloatingIp(cluster))
     if (cluster.kind === 'VPN') await replaceByVpn(lab, host)
   }
@@ -48,7 +48,7 @@ async function addNic(lab: Lab, host: LabHostPlan, hasDefaultRoute: boolean): Pr
   if (lab.hosts.find(({ segment }) => segment === host.segment) === host) {
     await sh(lab, 'switch', `ip link add ${bridge} up type bridge mcast_snooping 0; ${plug('router', uplink)}`)
     await sh(lab, 'router', `ip link set ${uplink} up; ip address add ${router}/24 dev ${uplink}`)
-    if (hasDefaultRoute) await sh(lab, 'router', `ip address add ${router6}/64 dev ${uplink}`)
+    if (hasDefaultRoute) await sh(lab, 'router', `ip address add ${router6}/64 dev ${uplink} nodad`)
   }
   await sh(lab, 'switch', plug(host.name, 'eth1'))
   await sh(lab, host.name, `ip link set eth1 up; ip address add ${own}/24 dev eth1`)
@@ -56,7 +56,7 @@ async function addNic(lab: Lab, host: LabHostPlan, hasDefaultRoute: boolean): Pr
   await sh(
     lab,
     host.name,
-    `ip address add ${own6}/64 dev eth1
+    `ip address add ${own6}/64 dev eth1 nodad
     ip route add 10.0.0.0/12 via ${host.gateway} dev eth0; ip route add 2001:db8::/60 via ${ROUTER_LINK_ADDRESS} dev eth0
     ip route replace default via ${router}; ip route replace default via ${router6}`,
   )

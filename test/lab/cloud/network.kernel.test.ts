@@ -37,7 +37,7 @@ async function bench(options: Partial<CloudNetworkOptions>): Promise<Bench> {
       // A new link may miss the first neighbor solicitation, so resolve the neighbors with a connection.
       await sh(lab, node, `curl -s http://[${CLIENT_ADDRESS_IPV6}]/ || [ $? = 7 ]`)
       // A host accepts its own hairpinned packets only with accept_local.
-      const setUp = addresses.map(({ address }) => `ip address add ${blockOfOne(address)} dev lo`)
+      const setUp = addresses.map(({ address }) => `ip address add ${blockOfOne(address)} dev lo nodad`)
       await sh(lab, node, [...setUp, 'sysctl -qw net.ipv4.conf.all.accept_local=1'].join('\n'))
     }
     const listed = await sh(lab, node, 'ip -o address show scope global')

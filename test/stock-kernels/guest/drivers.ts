@@ -96,7 +96,7 @@ const BUILD: Check = {
   run: async (machine) => {
     const stage = await machine.build()
     for (const [i, host] of HOSTS.entries()) {
-      await stage.run(host, `ip address add ${nodeIpv6Of(host)}/64 dev eth0`)
+      await stage.run(host, `ip address add ${nodeIpv6Of(host)}/64 dev eth0 nodad`)
       for (const nic of nicsOf(machine.wiring)) {
         assert.match(await stage.run(host, `ethtool -i ${nic}`), new RegExp(`^driver: ${DRIVERS[i]}$`, 'mu'))
         if (DRIVERS[i] === 'igb') await stage.run(host, `ethtool -K ${nic} ${TUNNEL_OFFLOADS.join(' ')}`)

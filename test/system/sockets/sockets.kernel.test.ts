@@ -227,7 +227,7 @@ describe('a reader', () => {
 
 describe('listeners', () => {
   const P6 = 'fd00:9::1'
-  execFileSync('ip', ['address', 'add', `${P6}/128`, 'dev', 'lo'])
+  execFileSync('ip', ['address', 'add', `${P6}/128`, 'dev', 'lo', 'nodad'])
   const table = new ListenerTable()
   afterAll(() => table.close())
   const fromText = async () => {

@@ -64,6 +64,6 @@ test.each(['10.1.0.101', '2001:db8::101'])('a health check of %s runs only while
   const run = checkRunner({ use: () => Promise.resolve(undefined) }, new WebCheck({ signal }))
   const spec = { type: 'tcp', path: '/', intervalMs: 1, timeoutMs: 60_000, rise: 1, fall: 1, insecure: false } as const
   expect(await run(spec, address, 80, signal)).toMatchObject({ why: 'the address is not configured on this host' })
-  execFileSync('ip', ['-batch', '-'], { input: `link set lo up\naddress add ${address} dev lo\n` })
+  execFileSync('ip', ['-batch', '-'], { input: `link set lo up\naddress add ${address} dev lo nodad\n` })
   expect(await run(spec, address, 80, signal)).toMatchObject({ outcome: 'refused' })
 })
