@@ -196,6 +196,9 @@ function npmPackage(name: string): string {
     }
     execFileSync('tar', ['-xzf', archive!, '--no-same-owner'], { cwd: work })
     renameSync(join(work, 'package'), kept)
+  } catch (error) {
+    // A concurrent build may have fetched the same package.
+    if (!existsSync(kept)) throw error
   } finally {
     rmSync(work, { recursive: true, force: true })
   }

@@ -6,6 +6,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { TRAEFIK } from '../../lab/conda-programs.ts'
 import { parse } from 'yaml'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { Page } from '../docs/page.ts'
@@ -23,7 +24,7 @@ import {
   untilRaised,
 } from './harness/services.ts'
 import { composeUp, DockerSite, server } from './harness/site.ts'
-import { canRunTraefik, importTraefik } from './harness/traefik.ts'
+import { importTraefik } from './harness/traefik.ts'
 
 const page = new Page('docker.md')
 const example = (name: string): string => readFileSync(join(import.meta.dirname, '../../examples/docker', name), 'utf8')
@@ -47,7 +48,7 @@ describe.each([
   })
 
   describe('Compose', composeTests)
-  describe.skipIf(!canRunTraefik())('Traefik (needs micromamba to fetch it from conda-forge)', traefikTests)
+  describe.skipIf(!TRAEFIK.isAvailable)('Traefik (needs micromamba to fetch it from conda-forge)', traefikTests)
   describe('Swarm', swarmTests)
 })
 

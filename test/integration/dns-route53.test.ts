@@ -4,7 +4,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Route53, type RRType } from '@aws-sdk/client-route-53'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { canRunMoto, installMoto } from '../../lab/cloud/api/moto.ts'
+import { MOTO } from '../../lab/conda-programs.ts'
 import { enterOwnNetworkNamespace } from '../../lab/harness/own-namespace.ts'
 import { openProvider, type NamesSettings } from '../../node/host/dns/open.ts'
 import { dnsProviderSuite, named, NEVER, setAddresses, ZONE_RECORDS } from '../compliance/dns-provider-suite.ts'
@@ -14,7 +14,7 @@ import { temporaryDirectory } from '../temporary.ts'
 const endpoint = 'http://127.0.0.1:5000'
 const credentials = { accessKeyId: 'AKIAEXAMPLE0123456789', secretAccessKey: 'the/secret+access+key/0123456789' }
 
-describe.skipIf(!canRunMoto())('Route 53 (needs micromamba to fetch moto from conda-forge)', () => {
+describe.skipIf(!MOTO.isAvailable)('Route 53 (needs micromamba to fetch moto from conda-forge)', () => {
   const keyFile = join(temporaryDirectory('route53'), 'credentials')
   const api = new Route53({ endpoint, credentials, region: 'us-east-1', maxAttempts: 1 })
   let moto: ChildProcess | undefined
@@ -37,7 +37,7 @@ describe.skipIf(!canRunMoto())('Route 53 (needs micromamba to fetch moto from co
   const allSets = async () => (await api.listResourceRecordSets({ HostedZoneId: zoneId })).ResourceRecordSets!
 
   beforeAll(async () => {
-    const program = installMoto()
+    const program = MOTO.fetch()
     enterOwnNetworkNamespace()
     execFileSync('ip', ['link', 'set', 'lo', 'up'])
     moto = spawn(program, ['-H', '127.0.0.1', '-p', '5000'], { stdio: 'ignore' })

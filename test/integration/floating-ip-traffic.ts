@@ -1,7 +1,7 @@
 /** Verified client traffic to the floating IPs of a cluster on the emulated cloud, and the measurements of a move. */
 import { readFileSync } from 'node:fs'
 import { expect, onTestFinished } from 'vitest'
-import { canRunMoto } from '../../lab/cloud/api/moto.ts'
+import { MOTO } from '../../lab/conda-programs.ts'
 import type { Move } from '../../lab/cloud/network.ts'
 import { PUBLIC_CLIENT_ADDRESS } from '../../lab/cloud/rules.ts'
 import { ProbeClient, SteadyClient } from '../../lab/load/clients.ts'
@@ -26,7 +26,7 @@ const LOG_TAIL_CHARACTERS = 6_000
 
 /** Starts a cluster that is removed after the test. A failed test prints the moves and the daemons' logs. */
 export async function cloudCluster(options: CloudClusterOptions): Promise<CloudCluster> {
-  if (options.cloud.startsWith('aws') && !canRunMoto()) {
+  if (options.cloud.startsWith('aws') && !MOTO.isAvailable) {
     throw new Error('the AWS cases need micromamba, to fetch moto from conda-forge')
   }
   const cluster = await CloudCluster.create(uniqueName(), options)

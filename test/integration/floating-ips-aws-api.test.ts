@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { text } from 'node:stream/consumers'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { canRunMoto, installMoto } from '../../lab/cloud/api/moto.ts'
+import { MOTO } from '../../lab/conda-programs.ts'
 import { enterOwnNetworkNamespace } from '../../lab/harness/own-namespace.ts'
 import {
   failureOf,
@@ -13,9 +13,9 @@ import {
   serve,
 } from '../compliance/floating-ip-provider-suite.ts'
 
-describe.skipIf(!canRunMoto())('AWS (needs micromamba to fetch moto from conda-forge)', () => {
+describe.skipIf(!MOTO.isAvailable)('AWS (needs micromamba to fetch moto from conda-forge)', () => {
   beforeAll(() => {
-    installMoto()
+    MOTO.fetch()
     enterOwnNetworkNamespace()
     execFileSync('ip', ['link', 'set', 'lo', 'up'])
   })

@@ -1,9 +1,9 @@
 /** The servers of the matrix. Each answers with its host's name and the client address that it sees. */
 import { randomBytes } from 'node:crypto'
 import { existsSync, writeFileSync } from 'node:fs'
-import { homedir } from 'node:os'
 import { join } from 'node:path'
-import { isInstalled, runOk } from '../../../lab/command.ts'
+import { isInstalled } from '../../../lab/command.ts'
+import { CADDY } from '../../../lab/conda-programs.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { endpoint, siteAddresses, startProcess } from './site.ts'
 import { sh } from '../hosts.ts'
@@ -41,23 +41,11 @@ export function nginxCommand(directory: string, name: string, sites: readonly st
   return ['nginx', '-e', 'stderr', '-p', directory, '-c', file]
 }
 
-const CADDY_PREFIX = join(homedir(), '.cache/dpr/caddy')
-const CACHED_CADDY = join(CADDY_PREFIX, 'bin/caddy')
-
 export function canRunCaddy(): boolean {
-  return isInstalled('caddy') || existsSync(CACHED_CADDY) || isInstalled('micromamba')
+  return isInstalled('caddy') || CADDY.isAvailable
 }
 
-/** The installed Caddy, or else conda-forge's, which is fetched once. */
-async function caddy(): Promise<string> {
-  if (isInstalled('caddy')) return 'caddy'
-  if (!existsSync(CACHED_CADDY)) {
-    await runOk(['micromamba', 'create', '-qy', '-p', CADDY_PREFIX, '-c', 'conda-forge', 'caddy'], {
-      timeoutMs: 500_000,
-    })
-  }
-  return CACHED_CADDY
-}
+const caddy = (): string => (isInstalled('caddy') ? 'caddy' : CADDY.fetch())
 
 /** Writes a self-signed certificate for `name` into the host's work directory. */
 export async function makeCertificate(lab: Lab, host: string, name: string): Promise<{ cert: string; key: string }> {
@@ -79,6 +67,6 @@ export async function startCaddySite(lab: Lab, host: string, site: string): Prom
   const options = `{\nadmin off\nauto_https off\nlog {\noutput file ${work}/caddy.log\n}\n}`
   writeFileSync(join(work, 'Caddyfile'), `${options}\n${site}\n`)
   const home = ['HOME', 'XDG_DATA_HOME', 'XDG_CONFIG_HOME'].map((name) => `${name}=${work}`)
-  const command = ['env', ...home, await caddy(), 'run', '--config', join(work, 'Caddyfile')]
+  const command = ['env', ...home, caddy(), 'run', '--config', join(work, 'Caddyfile')]
   startProcess(lab, host, ['sh', '-c', `exec "$@" 2>>${work}/caddy.log`, 'caddy', ...command])
 }

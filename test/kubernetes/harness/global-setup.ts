@@ -4,9 +4,10 @@ import { createRequire } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { TestProject } from 'vitest/node'
+import { CADDY } from '../../../lab/conda-programs.ts'
 import { findHelm, HELM_MISSING } from '../../../lab/package/helm.ts'
 import type { buildKubernetesArtifacts, KubernetesArtifacts } from '../../../lab/package/kubernetes.ts'
-import { fetchCaddy, fetchPrograms, missingInstaller } from './programs.ts'
+import { fetchPrograms, missingInstaller } from './programs.ts'
 
 declare module 'vitest' {
   export interface ProvidedContext {
@@ -22,7 +23,8 @@ export default async function setUp(project: TestProject): Promise<(() => void) 
     return undefined
   }
   await fetchPrograms()
-  await fetchCaddy()
+  // A running test is in a namespace without a route to the internet.
+  CADDY.fetch()
   // Node.js must load the build itself, because vitest lacks `import.meta.resolve` in a global setup.
   const packaging = createRequire(import.meta.url)('../../../lab/package/kubernetes.ts') as {
     buildKubernetesArtifacts: typeof buildKubernetesArtifacts

@@ -6,13 +6,13 @@ import { existsSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync 
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { isInstalled, runOk, systemPath } from '../../../lab/command.ts'
+import { CADDY } from '../../../lab/conda-programs.ts'
 
 const VERSION = '1.34.3'
 const CACHE = join(homedir(), '.cache', 'dpr-kubernetes')
 const BIN = join(CACHE, 'bin')
 const DEBIAN_ROOT = join(CACHE, 'root')
 const COMPLETE = join(CACHE, 'done')
-const CADDY_PREFIX = join(homedir(), '.cache', 'dpr', 'caddy')
 const DOWNLOAD = { timeoutMs: 1_800_000 }
 
 const CONDA_PACKAGES = [...['server', 'node', 'client'].map((part) => `kubernetes-${part}=${VERSION}`), 'etcd']
@@ -23,14 +23,12 @@ const DEBIAN_PROGRAMS = 'bin/containerd bin/containerd-shim-runc-v2 bin/ctr sbin
 /** These programs need the unpacked libraries, so each gets a wrapper script. */
 const WRAPPED_PROGRAMS = 'conntrack iptables iptables-save iptables-restore ip6tables ip6tables-save ip6tables-restore'
 
-/** conda-forge's Caddy needs no library. */
-export const CADDY = join(CADDY_PREFIX, 'bin', 'caddy')
 export const CNI_PLUGINS = join(DEBIAN_ROOT, 'usr/lib/cni')
 export const PROGRAMS_PATH = `${BIN}:${systemPath()}`
 
 /** The program that is needed to fetch the others, if it is missing. */
 export function missingInstaller(): string | undefined {
-  return existsSync(COMPLETE) && existsSync(CADDY)
+  return existsSync(COMPLETE) && CADDY.isAvailable
     ? undefined
     : ['micromamba', 'apt-get'].find((program) => !isInstalled(program))
 }
@@ -51,12 +49,6 @@ export async function fetchPrograms(): Promise<void> {
   }
   for (const name of WRAPPED_PROGRAMS.split(' ')) writeFileSync(join(BIN, name), wrapperOf(name), { mode: 0o755 })
   writeFileSync(COMPLETE, '')
-}
-
-/** The global set-up calls this, because a running test is in a namespace without a route to the internet. */
-export async function fetchCaddy(): Promise<void> {
-  if (!existsSync(CADDY))
-    await runOk(['micromamba', 'create', '-qy', '-p', CADDY_PREFIX, '-c', 'conda-forge', 'caddy'], DOWNLOAD)
 }
 
 function wrapperOf(name: string): string {

@@ -6,10 +6,10 @@ import { request as httpsRequest } from 'node:https'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { expect, onTestFinished, test } from 'vitest'
+import { CADDY } from '../../../lab/conda-programs.ts'
 import { buildImage } from '../harness/application-image.ts'
 import { CLIENT } from '../harness/network.ts'
 import { createDeployment, untilDeployed } from '../harness/pods.ts'
-import { CADDY } from '../harness/programs.ts'
 import { SERVICES } from '../harness/services.ts'
 import type { Site } from '../harness/site.ts'
 
@@ -66,7 +66,7 @@ export function ingressTests(site: Site): void {
       key: readFileSync(cluster.credentials.key, 'utf8'),
     }
     await api('POST', '/api/v1/namespaces/default/secrets', { metadata: { name: 'caddy' }, stringData })
-    await cluster.importImage(await buildImage(join(cluster.directory, 'caddy'), IMAGE, CADDY), NODES)
+    await cluster.importImage(await buildImage(join(cluster.directory, 'caddy'), IMAGE, CADDY.path), NODES)
     const container = {
       image: IMAGE,
       args: ['run', '--config', '/site/Caddyfile'],
