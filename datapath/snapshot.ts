@@ -223,7 +223,10 @@ export interface SnapshotTable {
    * lease has expired. If no backend node is available, the flow is refused.
    */
   isRemote?: true
-  /** True if local clients leave this node: it must not serve them, or it is not eligible and a peer is. */
+  /**
+   * True if local clients leave this node: it must not serve them, or it is not eligible and a peer is. The table then
+   * also outlasts the lease, for all clients.
+   */
   sendsLocalClients?: true
   /** True if their UDP sessions leave too, because the local server is unhealthy. */
   sendsLocalSessions?: true

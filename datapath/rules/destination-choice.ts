@@ -36,8 +36,11 @@ const RECENT_FLOWS = 4_096
 const CROWDED_MS = 1_000
 /** Maximum ring slots searched for an alternative backend node. Limits the work per packet. */
 const ALTERNATIVE_SLOTS_MAX = 64
-/** Client affinity still applies for this long after the lease has expired, so that a daemon restart moves no client. */
-const AFFINITY_GRACE_MS = 60_000
+/**
+ * Some tables still apply for this long after the lease has expired, so that a stall or restart of the daemon moves no
+ * sticky client, and sends no client to a drained or unhealthy server.
+ */
+const LEASE_GRACE_MS = 60_000
 const BEST_RANK = 4
 /** The client's own node comes after all other nodes with a working server. */
 const CLIENT_RANK = 2
@@ -121,7 +124,8 @@ export class DestinationChoice {
     const packet = this.#packet
     const { affinity, isRemote, stateless, fixed } = table
     if (!this.leaseFresh && !isRemote) {
-      const isInGrace = affinity && nowMs <= this.#values[COUNTER.leaseUntilMs]! + AFFINITY_GRACE_MS
+      const hasGrace = affinity || table.sendsLocalClients
+      const isInGrace = hasGrace && nowMs <= this.#values[COUNTER.leaseUntilMs]! + LEASE_GRACE_MS
       if (!isInGrace) return packet.local(REASON['lease-expired'])
     }
     // A stopping entry node resets the flows that it redirects from its node IP. The local server outlasts the stop.

@@ -164,11 +164,11 @@ function slotsOf(list: readonly number[], known: Uint16Array | undefined): Uint1
 
 /**
  * Returns a routing table that keeps all new flows local. A stateless table is returned unchanged, because it also
- * routes the packets of existing flows. So is a table whose flows must not be served by just any node.
+ * routes the packets of existing flows. So is a table whose flows must not be served by just any node, or by this one.
  */
 export function keepingLocal(table: SnapshotTable): SnapshotTable {
   const { fixed: _fixed, ...shared } = table
-  return table.stateless || table.affinity || table.isRemote
+  return table.stateless || table.affinity || table.isRemote || table.sendsLocalClients
     ? table
     : { ...shared, localLimit: Infinity, ring: new Uint16Array(0) }
 }

@@ -166,6 +166,9 @@ describe.each([
       expect([await deploy(h1, bad), await deploy(h2, bad)]).toEqual([100, 102])
       await untilServedBy('new-h2')
       expect([await deploy(h1, {}), await deploy(h2, {})]).toEqual([0, 0])
+    }).catch(async (error: unknown) => {
+      for (const engine of [h1, h2]) console.error(engine.host, await engine.sh('docker logs -t --tail 80 dpr 2>&1'))
+      throw error
     })
     expect(await starts()).toEqual(before)
   })

@@ -248,3 +248,18 @@ it.each([1, 2, 3, 4, 5, 6])(
       expect(await deployAll(c)).toEqual(c.names.map(() => 'done'))
     }),
 )
+
+it.each([800, 3_000, 20_000])('a node without a server keeps redirecting when its daemon stalls for %i ms', (stallMs) =>
+  inCluster({ nodes: 2, mode: 'node-ip', policy: 'above-average' }, async (c) => {
+    void deploy(c, 'h1', { commandMs: 60_000 })
+    await untilPhase(c, 'running')
+    c.node('h1').kill('server')
+    const requests: Promise<string | undefined>[] = []
+    const send = () => requests.push(c.request())
+    const resume = c.stall('h1')
+    await c.watch(stallMs, send)
+    resume()
+    await c.watch(3_000, send)
+    expect(new Set(await Promise.all(requests))).toEqual(new Set(['h2']))
+  }),
+)

@@ -182,6 +182,15 @@ export function serviceRules(Kind: typeof Harness): void {
     })
   })
 
+  it.each([tcpPacket, datagram])('a drained or unhealthy node redirects for a minute after the lease: %#', (build) => {
+    const h = new Kind({ sendsLocalClients: true, localLimit: 0, ring: slots(B) })
+    h.expireLease()
+    h.nowMs += 58_000
+    expect(h.send(build({ sourcePort: 1 }))).toBe('mac b')
+    h.nowMs += 4_000
+    expect(h.send(build({ sourcePort: 2 }))).toBe('local')
+  })
+
   describe('a service that this node does not run', () => {
     const remote = { isRemote: true, ring: slots(B), refusing: slots(SELF) } as const
     const cases: Record<string, [Partial<SnapshotTable>, ((h: Harness) => void)?]> = {

@@ -296,7 +296,7 @@ inline_always __u32 place_by_load(const struct config *config, struct per_cpu *p
 inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, const struct table *table,
 			  const struct packet *packet)
 {
-	__u32 grace = table->options & OPTION_AFFINITY ? AFFINITY_GRACE : 0;
+	__u32 grace = table->options & (OPTION_AFFINITY | OPTION_SENDS_LOCAL_CLIENTS) ? LEASE_GRACE : 0;
 	__u32 destination = HERE;
 
 	if (is_lease_expired(packet->now - grace) && !is_remote(table)) {

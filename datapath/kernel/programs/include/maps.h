@@ -41,8 +41,8 @@
  * New flows are placed by Maglev hash for this long after half-open entries were evicted early: 1 s. See flow-table.ts.
  */
 #define CROWDED 953
-/* Client affinity still applies for this long after the lease has expired: 60 s. See destination-choice.ts. */
-#define AFFINITY_GRACE 57220
+/* Some tables still apply for this long after the lease has expired: 60 s. See destination-choice.ts. */
+#define LEASE_GRACE 57220
 /* The worker is considered gone after this time without a heartbeat: 1 s. An idle worker runs every 250 ms. */
 #define WORKER_TIMEOUT 953
 /* The worker's clock can be ahead of the programs' coarse clock by up to one jiffy. */
