@@ -3,7 +3,7 @@
  * connections show the impact, first without DPR and then with DPR. All results are measured, and every claim is
  * checked.
  */
-import { run, runOk } from '../command.ts'
+import { inNamespace, run, runOk } from '../command.ts'
 import { LabError } from '../errors.ts'
 import type { Lab } from '../lab.ts'
 import { SteadyClient, startLoad, type LoadProcess } from '../load/clients.ts'
@@ -29,6 +29,8 @@ const PATIENCE_MS = 120_000
 const AFTERMATH_MS = 4_000
 /** Smallest share of the connections that an event must send to other hosts to count. */
 const MOVED_SHARE_MIN = 0.25
+/** Most failed new connections that are described per event, so that the table stays readable. */
+const FAILURES_SHOWN = 5
 const HOSTS = ['h1', 'h2', 'h3', 'h4'] as const
 const HEADINGS = ['moved', 'broke', 'on node', 'max stall', 'new failed']
 const LEGEND = 'moved: to another entry node. on node: lost with the disconnected node, and not counted in "broke".'
@@ -180,6 +182,7 @@ class DemoScript {
     const beganMs = Date.now()
     const before = await this.#arrivals()
     await happen()
+    const sockets = cut === undefined ? '' : await this.#sockets(cut)
     await pause(AFTERMATH_MS, this.#options.signal)
     this.#options.signal.throwIfAborted()
     if (withDpr) await client.untilMoving(cut === undefined ? [] : [cut], PATIENCE_MS)
@@ -187,17 +190,25 @@ class DemoScript {
     await this.#newOnes?.stop(PATIENCE_MS)
     const ended = [...client.ended.values()].filter(({ atMs }) => atMs >= beganMs)
     const silent = client.stalls.filter(({ toMs, last }) => toMs >= beganMs && !last)
+    const failed = failures.filter((failure) => cut === undefined || !isLostWith(cut, sockets, failure))
     const event: SpreadEvent = {
       what,
       withDpr,
       moved: before.filter((hop, i) => hop !== after[i]).length / before.length,
       lost: ended.filter(({ host }) => host !== cut).length,
       withHost: [...client.opened.values()].filter(({ host }) => host === cut).length,
-      refused: failures.filter(({ host }) => cut === undefined || host !== cut).map(({ kind }) => kind),
+      refused: failed.map(({ kind }) => kind),
       stallMs: Math.round(Math.max(0, ...silent.map(({ fromMs, toMs }) => toMs - fromMs))),
     }
     this.#events.push(event)
     say(this.#options, eventRow(event))
+    if (withDpr) for (const failure of failed.slice(0, FAILURES_SHOWN)) say(this.#options, failureRow(failure, beganMs))
+  }
+
+  /** Lists the service's open connections on a host. */
+  #sockets(host: string): Promise<string> {
+    const filter = ['state', 'connected', 'exclude', 'time-wait', 'sport', '=', `:${SERVICE_PORT}`]
+    return runOk(inNamespace(this.#lab.namespace(host), ['ss', '-Htn', ...filter]))
   }
 
   /** Returns the next hop to which the router sends packets of each connection. */
@@ -263,6 +274,21 @@ class DemoScript {
   async #sh(host: string, script: string): Promise<void> {
     await runOk(['ip', 'netns', 'exec', this.#lab.namespace(host), 'sh', '-ec', script])
   }
+}
+
+/**
+ * Whether a failed request was established on the disconnected host. Until the response headers arrive, only that
+ * host's sockets show this.
+ * @param sockets output of `ss` on that host after the disconnection
+ */
+export function isLostWith(cut: string, sockets: string, { host, clientPort }: LoadFailure): boolean {
+  if (host !== null) return host === cut
+  return clientPort !== undefined && sockets.split(/\s+/u).includes(`${CLIENT_ADDRESS}:${clientPort}`)
+}
+
+/** Times count from the start of the event. */
+function failureRow({ kind, host, startedMs, failedMs }: LoadFailure, beganMs: number): string {
+  return `    ${kind} on ${host ?? 'an unknown node'}: opened at ${startedMs - beganMs} ms, failed at ${failedMs - beganMs} ms`
 }
 
 function eventRow({ what, moved, lost, withHost, refused, stallMs }: SpreadEvent): string {

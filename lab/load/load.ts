@@ -7,7 +7,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { LabError } from '../errors.ts'
 import { RequestReport, type LoadLine } from './report.ts'
-import { requestOnce } from './request.ts'
+import { type Outcome, requestOnce } from './request.ts'
 
 /** Most connections that are open at any time; requests that are due beyond it fail as `overload` and are not sent. */
 const IN_FLIGHT_MAX = 20_000
@@ -81,12 +81,13 @@ export async function runLoad(plan: LoadPlan, signals: LoadSignals, emit: (line:
     const startedMs = Date.now()
     const overload = report.inFlight >= IN_FLIGHT_MAX
     report.start()
-    const outcome = overload
-      ? { ok: false as const, kind: 'overload', host: null }
+    const outcome: Outcome = overload
+      ? { ok: false, kind: 'overload', host: null }
       : await requestOnce(url, plan.timeoutMs + holdMs, signals.abort)
     if (outcome.ok) report.answered(outcome.host, performance.now() - dueMs - holdMs)
     else {
-      const line = report.failed({ startedMs, failedMs: Date.now(), kind: outcome.kind, host: outcome.host })
+      const { kind, host, clientPort } = outcome
+      const line = report.failed({ startedMs, failedMs: Date.now(), kind, host, clientPort })
       if (line !== undefined) emit(line)
     }
   }

@@ -52,6 +52,8 @@ export interface LoadFailure {
   kind: string
   /** Host that served the request, if its headers had arrived. */
   host: string | null
+  /** Source port of the request's new connection, if the handshake had completed. */
+  clientPort?: number | undefined
 }
 
 export interface LoadSummary extends LoadCounts {

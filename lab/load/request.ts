@@ -12,7 +12,8 @@ export function addressOf({ hostname }: URL): string {
   return hostname.replace(/^\[|\]$/g, '')
 }
 
-export type Outcome = { ok: true; host: string } | { ok: false; kind: string; host: string | null }
+export type Outcome =
+  { ok: true; host: string } | { ok: false; kind: string; host: string | null; clientPort?: number | undefined }
 
 /**
  * Sends a request; the promise always resolves. Aborting ends it with the kind `stopped`.
@@ -22,6 +23,7 @@ export function requestOnce(url: URL, timeoutMs: number, abort: AbortSignal, age
   return new Promise((resolve) => {
     let host: string | null = null
     let kind: string | undefined
+    let clientPort: number | undefined
     const request = httpRequest(
       url,
       agent === undefined ? { agent: false, headers: { connection: 'close' } } : { agent },
@@ -36,8 +38,11 @@ export function requestOnce(url: URL, timeoutMs: number, abort: AbortSignal, age
     const settle = (outcome: Outcome) => {
       clearTimeout(timer)
       abort.removeEventListener('abort', onAbort)
-      resolve(outcome)
+      resolve(outcome.ok ? outcome : { ...outcome, clientPort })
     }
+    request.on('socket', (socket) => {
+      if (socket.connecting) socket.once('connect', () => (clientPort = socket.localPort))
+    })
     request.on('error', (error: NodeJS.ErrnoException) => {
       settle({ ok: false, kind: kind ?? error.code ?? error.message, host })
     })

@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { createServer, type AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import { AnswerReader, getOnce } from '../../../lab/load/request.ts'
+import { AnswerReader, getOnce, requestOnce } from '../../../lab/load/request.ts'
 
 const ANSWER = 'HTTP/1.1 200 OK\r\nDate: today\r\nX-Dpr-Host: h3\r\nContent-Length: 5\r\n\r\nhello'
 
@@ -55,4 +55,17 @@ test('over real connections: success, truncation, timeout, refusal and abort', a
   expect(await get(silent, 50)).toEqual({ ok: false, kind: 'timeout', host: null })
   expect(await get(silent, 10_000, AbortSignal.timeout(50))).toEqual({ ok: false, kind: 'stopped', host: null })
   expect(await get(1, 10_000)).toEqual({ ok: false, kind: 'ECONNREFUSED', host: null })
+})
+
+test('a request that is reset before the response reports its client port', async () => {
+  let clientPort: number | undefined
+  const server = createServer((socket) => {
+    clientPort = socket.remotePort
+    socket.once('data', () => socket.resetAndDestroy())
+  })
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void server.close())
+  const url = new URL(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`)
+  const outcome = await requestOnce(url, 120_000, wait)
+  expect(outcome).toEqual({ ok: false, kind: 'ECONNRESET', host: null, clientPort })
 })
