@@ -14,13 +14,19 @@ const TIMEOUT_MS = 5_000
 /** Maximum output size, enough for the rules of a host with several thousand containers. */
 const OUTPUT_BYTES_MAX = 32 * 1_024 * 1_024
 
+/** Returns the listing to use for an iptables-save program. `output` is undefined if it exited with an error. */
+export type ChooseListing = (program: string, output: string | undefined) => string | undefined
+
 /**
  * @param timeoutMs for each program
  * @throws HostError E_HOST_COMMAND if nft fails, or a listing does not finish
  */
-export async function readFirewall(timeoutMs = TIMEOUT_MS): Promise<FirewallTable[]> {
+export async function readFirewall(
+  timeoutMs = TIMEOUT_MS,
+  choose: ChooseListing = (_, output) => output,
+): Promise<FirewallTable[]> {
   const listed = nftTables(await createCommands(systemPath(), timeoutMs).run('nft', ['-j', 'list', 'ruleset']))
-  const written = [...(await readIptables('ip', timeoutMs)), ...(await readIptables('ip6', timeoutMs))]
+  const written = [...(await readIptables('ip', timeoutMs, choose)), ...(await readIptables('ip6', timeoutMs, choose))]
   const names = new Set(written.map(({ name }) => name))
   // DPR's copy of the access lists ignores the packets that a datapath delivers.
   names.add('table inet dpr_access')
@@ -30,13 +36,14 @@ export async function readFirewall(timeoutMs = TIMEOUT_MS): Promise<FirewallTabl
   return [...listed.filter((table) => !names.has(table.name) && !isForRoutedClients(table)), ...written]
 }
 
-async function readIptables(family: 'ip' | 'ip6', timeoutMs: number): Promise<FirewallTable[]> {
+async function readIptables(family: 'ip' | 'ip6', timeoutMs: number, choose: ChooseListing): Promise<FirewallTable[]> {
   const tool = `${family}tables`
   const list = async (program: string): Promise<string | undefined> => {
     const { error, stdout } = await run(program, [], timeoutMs)
-    if (error === null) return stdout
+    if (error === null) return choose(program, stdout)
     // The program is optional, and exits with an error if the kernel or the ruleset does not suit it.
-    if (typeof error.code === 'number' || error.code === 'ENOENT' || error.code === 'EACCES') return undefined
+    if (typeof error.code === 'number') return choose(program, undefined)
+    if (error.code === 'ENOENT' || error.code === 'EACCES') return undefined
     const what = `${program} did not finish: ${error.code ?? error.signal}`
     throw new HostError('E_HOST_COMMAND', what, 'Run the command by hand, and check its duration and output size.')
   }

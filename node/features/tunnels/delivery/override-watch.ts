@@ -14,7 +14,8 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { errorLines } from '../../../base/errors.ts'
 import { Memo } from '../../../base/memo.ts'
-import { hasLegacyTables, readFirewall } from '../../../host/firewall/read-firewall.ts'
+import { hasLegacyTables, readFirewall, type ChooseListing } from '../../../host/firewall/read-firewall.ts'
+import type { FirewallTable } from '../../../host/firewall/rules.ts'
 import { aborted } from '../../../host/process/exits.ts'
 import { runsOn } from '../../../state/services/service.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
@@ -34,6 +35,8 @@ const LISTING_TIMEOUT_MS = 300_000
 const START_WAIT_MS = 30_000
 /** A restart has the previous daemon's overrides, and must end within its lease. */
 const RESTART_WAIT_MS = 5_000
+/** An iptables-save that fails this often without ever listing rules does not suit the host, and is not polled. */
+const LISTING_ATTEMPTS = 3
 const OWN_TABLE = / dpr(?:_\w+)?$/u
 
 export interface OverrideSubject {
@@ -48,6 +51,9 @@ type Watched = Translation & Pick<Override, 'ifindex' | 'slot'> & { name: string
 
 export class OverrideWatch {
   readonly #delivery: Delivery
+  readonly #nowMs: () => number
+  /** The last output of each iptables-save program, and its failures since then. */
+  readonly #listings = new Map<string, { output: string | undefined; failures: number }>()
   readonly #watched = new Memo<Watched[]>(isDeepStrictEqual)
   #applied: { watched: Watched[]; ruleset: number | undefined; untilMs: number } | undefined
   #anchored: readonly Watched[] = []
@@ -55,8 +61,9 @@ export class OverrideWatch {
   #running: Promise<boolean> | undefined
   conditions: readonly Condition[] = []
 
-  constructor(delivery: Delivery) {
+  constructor(delivery: Delivery, nowMs: () => number = boottimeMs) {
     this.#delivery = delivery
+    this.#nowMs = nowMs
   }
 
   /** Whether the firewall's rules send clients of a service to this anchor. */
@@ -69,7 +76,7 @@ export class OverrideWatch {
     const overdue = Promise.withResolvers<void>()
     const waitMs = this.#delivery.isContinued ? RESTART_WAIT_MS : START_WAIT_MS
     const timer = setTimeout(() => {
-      this.#warn('they are still being read')
+      this.conditions = [unapplied('they are still being read')]
       overdue.resolve()
     }, waitMs)
     await Promise.race([this.update(subject, nodeIps), overdue.promise, aborted(stop)])
@@ -86,7 +93,7 @@ export class OverrideWatch {
     const watched = this.#watched.get([config, services, accepted, interfaces, nodeIps], () =>
       this.#list(subject, nodeIps),
     )
-    const [applied, startMs] = [this.#applied, boottimeMs()]
+    const [applied, startMs] = [this.#applied, this.#nowMs()]
     const isSame = watched === applied?.watched
     if (isSame && (watched.length === 0 || startMs < this.#dueMs)) return
     this.#dueMs = startMs + POLL_MS
@@ -94,7 +101,7 @@ export class OverrideWatch {
     if (isSame && ruleset === applied.ruleset && startMs < applied.untilMs) return
     this.#running = this.#refresh(watched)
     const isStable = await this.#running
-    const nowMs = boottimeMs()
+    const nowMs = this.#nowMs()
     const mustReread = !isStable || hasLegacyTables('ip') || hasLegacyTables('ip6')
     this.#applied = { watched, ruleset, untilMs: mustReread ? nowMs + REREAD_MS : Infinity }
     const tookMs = nowMs - startMs
@@ -133,7 +140,7 @@ export class OverrideWatch {
    */
   async #refresh(watched: readonly Watched[]): Promise<boolean> {
     try {
-      const listed = watched.length === 0 ? [] : await readFirewall(LISTING_TIMEOUT_MS)
+      const { listed, stale, mustRetry } = await this.#read(watched)
       const tables = listed.filter(({ name }) => !OWN_TABLE.test(name))
       const plans = []
       for (const one of tables.length === 0 ? [] : watched) {
@@ -147,17 +154,41 @@ export class OverrideWatch {
       if (!writeOverrides(this.#delivery.maps.overrides, entries)) throw new Error('they name too many clients')
       this.#anchored = plans.filter(({ overrides }) => overrides.some(({ action }) => action === 'anchor'))
       const found = plans.flatMap((one) => (one.lost === undefined ? [] : conditionOf(one, one.lost)))
+      if (stale.length > 0) found.push(unapplied(`${stale.join(' and ')} failed, so earlier rules stay in effect`))
       this.conditions = [...new Map(found.map((one) => [one.subject, one])).values()]
-      return plans.every(({ isUncertain }) => isUncertain !== true)
+      return !mustRetry && plans.every(({ isUncertain }) => isUncertain !== true)
     } catch (error) {
-      this.#warn(errorLines(error)[0])
+      this.conditions = [unapplied(errorLines(error)[0])]
       return false
     }
   }
 
-  #warn(reason: string | undefined): void {
-    const text = `cannot apply the firewall's rules to translated connections: ${reason}`
-    this.conditions = [{ code: 'firewall-rule-hidden', text }]
+  /** Uses the last output of a failing iptables-save, so that its blocks remain and other rules are still followed. */
+  async #read(watched: readonly Watched[]): Promise<{ listed: FirewallTable[]; stale: string[]; mustRetry: boolean }> {
+    const stale: string[] = []
+    let mustRetry = false
+    const choose: ChooseListing = (program, output) => {
+      const last = this.#listings.get(program)
+      const failures = output === undefined ? (last?.failures ?? 0) + 1 : 0
+      const chosen = output ?? last?.output
+      this.#listings.set(program, { output: chosen, failures })
+      if (failures === 0) return chosen
+      if (chosen) stale.push(program)
+      if (chosen || failures < LISTING_ATTEMPTS) mustRetry = true
+      return chosen
+    }
+    const listed = watched.length === 0 ? [] : await readFirewall(LISTING_TIMEOUT_MS, choose)
+    return { listed, stale, mustRetry }
+  }
+}
+
+function unapplied(reason: string | undefined): Condition {
+  return {
+    code: 'firewall-rule-hidden',
+    text: `cannot apply the firewall's rules to translated connections: ${reason}`,
+    remedy:
+      'blocked clients may reach the server; check `nft list ruleset` and `iptables-save`, ' +
+      "or write the rules for the server's address and port",
   }
 }
 

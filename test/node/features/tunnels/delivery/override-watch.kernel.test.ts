@@ -25,12 +25,15 @@ const config = parseConfig(
 )
 const SUBJECT: OverrideSubject = { config, services: serviceTableOf(config), accepted: [VIP], interfaces: [] }
 const BLOCKED = { hasOverride: true, warnings: 0 }
+const OPEN = { hasOverride: false, warnings: 0 }
+const RULE = '-A INPUT -s 10.9.0.9/32 -p tcp -m tcp --dport 80 -j DROP'
 const root = temporaryDirectory('override-watch')
 
 let delivery: Delivery
 let directory: string
 
 const nft = (script: string) => execFileSync(NFT, [script])
+const saving = (rule: string) => `echo '*filter\n:INPUT ACCEPT [0:0]\n${rule}\nCOMMIT'`
 const replace = (program: string, script: string) =>
   writeFileSync(join(directory, program), `#!/bin/sh\n${script}`, { mode: 0o755 })
 
@@ -59,6 +62,18 @@ async function stateAfterUpdate() {
   const watch = new OverrideWatch(delivery)
   await watch.update(SUBJECT, NODE_IPS)
   return stateOf(watch)
+}
+
+/** Returns a function that replaces iptables-save, lets 5 s pass, and updates the same watch. */
+function follower() {
+  let nowMs = 0
+  const watch = new OverrideWatch(delivery, () => nowMs)
+  return async (script: string) => {
+    replace('iptables-nft-save', script)
+    nowMs += 5_000
+    await watch.update(SUBJECT, NODE_IPS)
+    return stateOf(watch)
+  }
 }
 
 beforeAll(() => {
@@ -101,13 +116,12 @@ it.for([
 it('a stop ends the wait', async () => {
   const { started, stop } = await slowStart(false)
   stop.abort()
-  expect(await started).toEqual({ hasOverride: false, warnings: 0 })
+  expect(await started).toEqual(OPEN)
 })
 
 it('a killed iptables-save leaves the overrides in effect', async () => {
   nft('flush ruleset')
-  const rule = '-A INPUT -s 10.9.0.9/32 -p tcp -m tcp --dport 80 -j DROP'
-  replace('iptables-nft-save', `echo '*filter\n:INPUT ACCEPT [0:0]\n${rule}\nCOMMIT'`)
+  replace('iptables-nft-save', saving(RULE))
   expect(await stateAfterUpdate()).toEqual(BLOCKED)
   replace('iptables-nft-save', 'kill -KILL $$')
   expect(await stateAfterUpdate()).toEqual({ hasOverride: true, warnings: 1 })
@@ -116,6 +130,38 @@ it('a killed iptables-save leaves the overrides in effect', async () => {
 it('an iptables-save that rejects the ruleset does not hide the nftables rules', async () => {
   replace('iptables-nft-save', 'exit 1')
   expect(await stateAfterUpdate()).toEqual(BLOCKED)
+})
+
+it('a failing iptables-save keeps its blocks, with a warning, until it works again', async () => {
+  const after = follower()
+  await after(saving(RULE))
+  nft('flush ruleset')
+  for (let i = 0; i < 4; i++) expect(await after('exit 4')).toEqual({ hasOverride: true, warnings: 1 })
+  expect(await after(saving(''))).toEqual(OPEN)
+})
+
+it('nftables rules are followed while iptables-save fails', async () => {
+  const after = follower()
+  expect(await after(saving(''))).toEqual(BLOCKED)
+  nft('flush ruleset')
+  expect(await after('exit 1')).toEqual({ hasOverride: false, warnings: 1 })
+})
+
+it.for([
+  [2, 'is retried', BLOCKED],
+  [3, 'is no longer polled', OPEN],
+] as const)('an iptables-save whose first %i runs fail %s', async ([failures, , state]) => {
+  nft('flush ruleset')
+  const after = follower()
+  for (let i = 0; i < failures; i++) expect(await after('exit 1')).toEqual(OPEN)
+  expect(await after(saving(RULE))).toEqual(state)
+})
+
+it('a failed first listing warns that blocks are missing', async () => {
+  replace('nft', 'exit 1')
+  const watch = new OverrideWatch(delivery)
+  await watch.start(SUBJECT, NODE_IPS, new AbortController().signal)
+  expect(watch.conditions[0]?.remedy).toContain('blocked clients may reach the server')
 })
 
 it('port probes do not take a killed listing for one without DNAT', async () => {
