@@ -38,7 +38,8 @@ export async function fetchPrograms(): Promise<void> {
   rmSync(CACHE, { recursive: true, force: true })
   const [conda, downloads] = [join(CACHE, 'conda'), join(CACHE, 'downloads')]
   for (const directory of [BIN, downloads]) mkdirSync(directory, { recursive: true })
-  await runOk(['micromamba', 'create', '-qy', '-p', conda, '-c', 'conda-forge', ...CONDA_PACKAGES], DOWNLOAD)
+  const channel = ['--override-channels', '-c', 'conda-forge']
+  await runOk(['micromamba', 'create', '-qy', '-p', conda, ...channel, ...CONDA_PACKAGES], DOWNLOAD)
   await runOk(['env', '-C', downloads, 'apt-get', 'download', '-qq', ...DEBIAN_PACKAGES.split(/\s+/u)], DOWNLOAD)
   for (const file of readdirSync(downloads)) await runOk(['dpkg', '-x', join(downloads, file), DEBIAN_ROOT], DOWNLOAD)
   rmSync(downloads, { recursive: true })
