@@ -94,7 +94,7 @@ async function replaceByVpn(lab: Lab, host: LabHostPlan): Promise<void> {
   await sh(
     lab,
     name,
-    `${own.map((block) => `ip address add ${block} dev eth0`).join('\n')}
+    `${own.map((block) => `ip address add ${block} dev eth0 nodad`).join('\n')}
     ip route add ${gateway} dev eth0; ip route add default dev eth0; ip -6 route add default dev eth0`,
   )
 }

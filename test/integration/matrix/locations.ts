@@ -77,8 +77,8 @@ async function addClient(lab: Lab, device: 'docker0' | 'lan0', networks: readonl
       ? `ip link add ${device} up type bridge; ip link add ct0 master ${device}`
       : `ip link add ${device}`
   const addresses = (net: string, length: number): string =>
-    `ip address add ${net}1/${length} dev ${device}
-    ${inside} ip address add ${net}2/${length} dev eth0; ${inside} ip route add default via ${net}1`
+    `ip address add ${net}1/${length} dev ${device} nodad
+    ${inside} ip address add ${net}2/${length} dev eth0 nodad; ${inside} ip route add default via ${net}1`
   // As with Docker, the MTU is set by hand to that of the uplink.
   await sh(
     lab,

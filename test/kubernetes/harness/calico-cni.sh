@@ -21,7 +21,7 @@ ip link set "$veth" up
 nsenter --net="$CNI_NETNS" ip -batch - <<END
 link set $CNI_IFNAME up
 address add $ipv4/32 dev $CNI_IFNAME
-address add $ipv6/128 dev $CNI_IFNAME
+address add $ipv6/128 dev $CNI_IFNAME nodad
 route add 169.254.1.1 dev $CNI_IFNAME
 route add default via 169.254.1.1
 route add default via fe80::ecee:eeff:feee:eeee dev $CNI_IFNAME

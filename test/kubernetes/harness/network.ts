@@ -48,10 +48,10 @@ export class Network {
     await this.#ip('router', [
       'link add switch address 02:77:00:00:00:fe up type bridge mcast_snooping 0',
       'address add 10.77.0.254/22 dev switch',
-      'address add 2001:db8:77::fe/64 dev switch',
+      'address add 2001:db8:77::fe/64 dev switch nodad',
       `link add client up type veth peer eth0 netns ${this.namespace('client')}`,
       'address add 198.51.100.1/24 dev client',
-      'address add 2001:db8:c::1/64 dev client',
+      'address add 2001:db8:c::1/64 dev client nodad',
     ])
     const addresses = [...[CLIENT.ipv4, ...OTHER_CLIENTS].map((address) => `${address}/24`), `${CLIENT.ipv6}/64`]
     await this.#configure('client', addresses, ['198.51.100.1', '2001:db8:c::1'])
@@ -104,7 +104,7 @@ export class Network {
 
   async #configure(host: Host, addresses: readonly string[], gateways: readonly string[]): Promise<void> {
     await this.#ip(host, [
-      ...addresses.map((address) => `address add ${address} dev eth0`),
+      ...addresses.map((address) => `address add ${address} dev eth0${address.includes(':') ? ' nodad' : ''}`),
       'link set eth0 up',
       ...gateways.map((gateway) => `route add default via ${gateway}`),
     ])

@@ -57,7 +57,7 @@ function flannel(node: NodeName, family: Family): string[] {
   const tunnel = `id 1 local ${ipOf(node)} dev eth0 dstport 8472 nolearning`
   return [
     `ip link add ${vxlan} address ${macOf(node)} up type vxlan ${tunnel}`,
-    `ip address add ${gatewayOf(node)} dev ${vxlan}`,
+    `ip address add ${gatewayOf(node)} dev ${vxlan} nodad`,
     ...othersThan(node).flatMap((other) => [
       `ip neighbor add ${gatewayOf(other)} lladdr ${macOf(other)} dev ${vxlan} nud permanent`,
       `bridge fdb add ${macOf(other)} dev ${vxlan} dst ${ipOf(other)}`,
