@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { hostConfig } from '../../../lab/files.ts'
+import { serviceAddressesOf } from '../../../lab/spec.ts'
 import { labUp } from '../../../lab/up.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { hostState, startNode, stopNode, writeConfig, type End, type TestDaemon } from '../../integration/hosts.ts'
@@ -30,7 +31,7 @@ export const nodeIpv6Of = (host: string): string => `2001:db8:0:1::${host.slice(
 export class Stage {
   readonly lab: Lab
   readonly #daemons = new Map<string, TestDaemon>()
-  /** IPv4 VIPs in each host's configuration. */
+  /** VIPs in each host's configuration, IPv4 first. Each address family fails back separately. */
   readonly #vips = new Map<string, readonly string[]>()
   /** Pictures of the hosts before the first daemon. */
   readonly #pictures: ReadonlyMap<string, object>
@@ -70,7 +71,7 @@ export class Stage {
       const file = this.lab.paths(host).config
       const plan = this.lab.host(host)
       const settings = typeof changes === 'function' ? changes(host) : changes
-      this.#vips.set(host, (settings['published'] as string[] | undefined) ?? plan.published)
+      this.#vips.set(host, (settings['published'] as string[] | undefined) ?? serviceAddressesOf(plan))
       writeFileSync(file, hostConfig(this.lab.spec, plan))
       const config = writeConfig(this.lab, host, file, { policy, datapath: {}, ...settings })
       this.#daemons.set(host, startNode(this.lab, host, { ...SUPERVISED, config }))
