@@ -9,9 +9,9 @@
  *   --list         run nothing; print the results so far, and what has not run
  */
 import { execFileSync, spawn, type SpawnOptions, type StdioOptions } from 'node:child_process'
-import { closeSync, mkdtempSync, openSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { closeSync, existsSync, mkdtempSync, openSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { join, relative, resolve } from 'node:path'
+import { dirname, join, relative, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
 import { isInstalled } from '../lab/command.ts'
 import { missingPrivileges } from '../lab/privileges.ts'
@@ -105,6 +105,8 @@ const OPTIONS = {
   part: { type: 'string', multiple: true },
   list: { type: 'boolean' },
 } as const
+const USAGE = `usage: npm test -- [--tally FILE] [--part NAME]... [--list]
+to run one folder or file: npx vitest run --project unit PATH`
 
 function run([command, ...args]: readonly string[], options: SpawnOptions = { stdio: 'inherit' }): Promise<boolean> {
   return new Promise((done) => {
@@ -256,9 +258,21 @@ function refuse(message: string): number {
   return 2
 }
 
+/** Returns undefined if an argument is wrong. */
+function readArguments() {
+  try {
+    const { values, positionals } = parseArgs({ options: OPTIONS, allowPositionals: true })
+    const [tier = 'quick', ...others] = positionals
+    return Object.hasOwn(TIERS, tier) && others.length === 0 ? { values, tier } : undefined
+  } catch {
+    return undefined
+  }
+}
+
 async function main(directory: string): Promise<number> {
-  const { values, positionals } = parseArgs({ options: OPTIONS, allowPositionals: true })
-  const [tier = 'quick'] = positionals
+  const request = readArguments()
+  if (request === undefined) return refuse(USAGE)
+  const { values, tier } = request
   const parts = TIERS[tier]!
   const names = parts.map(({ name }) => name)
   const chosen = values.list === true ? [] : (values.part ?? names)
@@ -266,10 +280,14 @@ async function main(directory: string): Promise<number> {
   if (unknown !== undefined) return refuse(`unknown part ${unknown}; the parts are ${names.join(', ')}`)
 
   const resultFile = resolve(values.tally ?? join(directory, 'results'))
+  if (!existsSync(dirname(resultFile))) return refuse(`the folder of ${resultFile} does not exist`)
   const id = values.tally === undefined ? 'this run' : sourcesId()
   const [recorded] = linesOf(resultFile)
   if (recorded === undefined) writeFileSync(resultFile, `${id}\n`)
   else if (recorded !== id) return refuse(`${resultFile} does not hold results of ${id}; use another file`)
+  // The line may record a failure, so it is not dropped silently.
+  if (!readFileSync(resultFile, 'utf8').endsWith('\n'))
+    return refuse(`the last line of ${resultFile} is truncated; delete that line to resume`)
 
   process.env['TEST_TIER'] = tier
   process.env['PROCESSOR_TIMES'] = join(directory, 'processor')
