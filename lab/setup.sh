@@ -112,7 +112,7 @@ what=${1:-default}
 case $what in
   demo)
     needed=$demo unprivileged=
-    case " $* " in *' --anycast '*) needed="$demo bird:bird2" ;; esac
+    case " $* " in *' --simulated '* | *' --help '*) needed= ;; *' --anycast '*) needed="$demo bird:bird2" ;; esac
     ;;
   test) needed="$unit $cluster" unprivileged=$unit ;;
   faults) needed=$faults ;;
