@@ -4,8 +4,6 @@
  * `packages/apt`, which holds all Debian packages built so far. Builds are reproducible for a given commit and state of
  * the Debian archive.
  *
- *     npm run package -- [ARTIFACT...] [--machine x64|arm64|all] [--key GPG-KEY] [--fast] [--version V] [--out DIRECTORY]
- *
  * The default is all `ARTIFACTS`; `tar` and `apt` are made from `deb`. `--fast` compresses little, reuses the image's base
  * layer, and makes `deb` the default. `--kubernetes` is the same as the artifact `kubernetes`, which includes `image`.
  */
@@ -34,6 +32,8 @@ const OPTIONS = {
   version: { type: 'string' },
   out: { type: 'string', default: join(PROJECT, 'packages') },
 } as const
+const USAGE = `usage: npm run package -- [${ARTIFACTS.join('|')}]... [--machine x64|arm64|all]
+       [--key GPG-KEY] [--fast] [--version VERSION] [--out DIRECTORY]`
 
 const { values, positionals } = readArguments()
 const unknown = positionals.find((name) => !ARTIFACTS.some((artifact) => artifact === name))
@@ -64,8 +64,8 @@ try {
 function readArguments() {
   try {
     return parseArgs({ options: OPTIONS, allowPositionals: true })
-  } catch (error) {
-    return refuse((error as Error).message)
+  } catch {
+    return refuse(USAGE)
   }
 }
 
