@@ -63,8 +63,9 @@ it('redirects nothing while each node in turn rises slightly above the average l
     flows = wanted
   }
   for (const host of hosts()) {
-    const { activeFlows, counters } = await settledStatus(lab, host)
-    expect([activeFlows, counters.redirected], host).toEqual([flows, 0])
+    expect((await settledStatus(lab, host)).counters.redirected, host).toBe(0)
+    // Each socket scan sets the count, so connections that open during one scan are missing until the next.
+    await untilStatus(lab, host, ({ activeFlows }) => activeFlows === flows)
   }
 })
 
