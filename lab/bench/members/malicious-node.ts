@@ -11,7 +11,7 @@ import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { count, fixed, percent } from '../format.ts'
 import { Crowd, CROWD_LAB } from '../hosts/crowd.ts'
 import { processSeconds } from '../kernel-counts.ts'
-import { benchLab, daemonPid, metricValue, readPage, untilConverged } from '../labs.ts'
+import { benchLab, daemonPid, logEvents, metricValue, readPage, untilConverged } from '../labs.ts'
 import { difference } from '../statistics.ts'
 import { type BenchResult, LIMIT_COLUMNS, tableOf } from '../tables.ts'
 import { clusterKeyFile } from '../../files.ts'
@@ -19,7 +19,6 @@ import type { Lab } from '../../lab.ts'
 import { GOSSIP_PORT } from '../../spec.ts'
 import { pause } from '../../waiting.ts'
 import { CPU_SHARE } from '../../../gossip/links/rpc.ts'
-import type { ClusterEventsJson } from '../../../node/base/schema/cluster-api.ts'
 import { controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
 
 const HISTORIES = 1_000
@@ -139,14 +138,23 @@ async function observe(lab: Lab, task: () => Promise<void>) {
     const { seconds, cpu, requests } = difference(before[i]!, after)
     return { seconds, cpu: cpu / seconds, requests: requests / seconds, requestMsMax: after.requestMsMax }
   })
-  const deathsSeenBy = async (host: string): Promise<string[]> => {
-    const events = await controlGet<ClusterEventsJson['events']>(lab.paths(host).socket, '/v1/events')
-    return events.flatMap(({ type, member, why, at }) => {
-      const isDeath = at >= sinceMs && type === 'member-dead' && HONEST.some((name) => name === member)
-      return isDeath ? [`${host} declared ${member} dead after ${((at - sinceMs) / 1_000).toFixed(1)} s: ${why}`] : []
+  const ids = await Promise.all(HONEST.map(async (host) => (await lab.status(host)).id))
+  const deaths = HONEST.flatMap((host) =>
+    deathsInLog(readFileSync(lab.paths(host).daemonLog, 'utf8'), ids, sinceMs).map((death) => `${host} ${death}`),
+  )
+  return { usage, deaths }
+}
+
+/**
+ * Describes the deaths of the given members in a daemon's log. Members are matched by id, because the malicious node
+ * copies the names of honest nodes to fake identities, which never respond and are rightly declared dead.
+ */
+export function deathsInLog(log: string, ids: readonly string[], sinceMs: number): string[] {
+  return logEvents(log, 'member-status')
+    .filter(({ id, status, atMs }) => atMs >= sinceMs && status === 'dead' && ids.includes(String(id)))
+    .map(({ member, deadReason, atMs }) => {
+      return `declared ${String(member)} dead after ${((atMs - sinceMs) / 1_000).toFixed(1)} s: ${String(deadReason)}`
     })
-  }
-  return { usage, deaths: (await Promise.all(HONEST.map(deathsSeenBy))).flat() }
 }
 
 /** Runs cluster queries on h2 and occasionally drains h3, so that nodes send requests, also to the malicious node. */

@@ -17,9 +17,9 @@ export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
     }
     case 'status': {
       const { record, status, deadReason } = event.member
-      const { name, incarnation } = record
+      const { name, id, incarnation } = record
       log.info(
-        { event: 'member-status', member: name, from: event.from, status, deadReason, incarnation },
+        { event: 'member-status', member: name, id, from: event.from, status, deadReason, incarnation },
         `${name}: ${status}`,
       )
       break
