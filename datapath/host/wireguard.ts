@@ -13,7 +13,7 @@ import { connect } from 'node:net'
 import { randomBytes } from 'node:crypto'
 import { HostError } from '../../system/errors.ts'
 import { deleteDevices, readDevice, type Device } from '../../system/linux/ip.ts'
-import { runBatch, type Commands } from '../../system/linux/command.ts'
+import { KilledCommandError, runBatch, type Commands } from '../../system/linux/command.ts'
 import { WG_INGRESS_PRIORITY } from '../kernel/wg-ingress-drops.ts'
 import { filterProgram, putFilter } from '../kernel/loader/tc-filter.ts'
 import { formatMac, parseMac } from '../../system/ip/bytes.ts'
@@ -33,6 +33,8 @@ export const WIREGUARD_BYTES = 80
  * packets. wireguard-go loses the packets that do not fit into the queue.
  */
 const QUEUE_PACKETS = 8_192
+/** Loading WireGuard and its cipher modules can take seconds on a busy host, because modprobe has normal priority. */
+const MODULE_TIMEOUT_MS = 30_000
 
 export type WireguardKind = 'kernel' | 'wireguard-go'
 
@@ -138,13 +140,23 @@ async function findDevice(commands: Commands, name: string): Promise<Found | und
   }
 }
 
-async function makeDevice(commands: Commands, name: string): Promise<Found> {
+/**
+ * Creates a kernel WireGuard device, which may load the module.
+ * @returns false if the kernel refuses
+ * @throws HostError E_HOST_COMMAND after a timeout, which does not show that the kernel lacks WireGuard
+ */
+export async function addKernelDevice(commands: Commands, name: string): Promise<boolean> {
   try {
-    await commands.run('ip', ['link', 'add', 'dev', name, 'type', 'wireguard'])
+    await commands.run('ip', ['link', 'add', 'dev', name, 'type', 'wireguard'], undefined, MODULE_TIMEOUT_MS)
+    return true
   } catch (error) {
-    if (!isFailure(error)) throw error
-    await startWireguardGo(commands, name)
+    if (!isFailure(error) || error instanceof KilledCommandError) throw error
+    return false
   }
+}
+
+async function makeDevice(commands: Commands, name: string): Promise<Found> {
+  if (!(await addKernelDevice(commands, name))) await startWireguardGo(commands, name)
   const device = await readDevice(commands, name)
   if (device !== undefined) return { device, state: await readWireguard(commands, name) }
   throw new HostError('E_WIREGUARD', `${name} disappeared right after it was created`, howToSeeWhy(name))

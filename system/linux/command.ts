@@ -35,6 +35,9 @@ const TOOLS = {
 } as const
 const NEEDED: readonly Tool[] = ['ip', 'tc', 'nft']
 
+/** E_HOST_COMMAND for a command that exceeded its time or output limit. Its effect is unknown. */
+export class KilledCommandError extends HostError {}
+
 export interface Commands {
   /** Search path in PATH format. It is also passed to child processes that run the same commands. */
   readonly path: string
@@ -43,7 +46,7 @@ export interface Commands {
    * @param input the command's stdin, for `-batch -` and `-f -`.
    * @throws HostError E_TOOL_MISSING_*, or E_HOST_COMMAND with the command's error output.
    */
-  run(tool: Tool, args: readonly string[], input?: string): Promise<string>
+  run(tool: Tool, args: readonly string[], input?: string, timeoutMs?: number): Promise<string>
   /** Returns an E_TOOL_MISSING_* error for each tool that is not installed. By default it checks ip, tc and nft. */
   missing(tools?: readonly Tool[]): Promise<HostError[]>
 }
@@ -67,7 +70,7 @@ export async function findTool(path: string, tool: Tool): Promise<string | undef
   return undefined
 }
 
-export function createCommands(path: string = systemPath(), timeoutMs = COMMAND_TIMEOUT_MS): Commands {
+export function createCommands(path: string = systemPath(), defaultTimeoutMs = COMMAND_TIMEOUT_MS): Commands {
   const found = new Map<Tool, string>()
 
   /** Cached `findTool`. */
@@ -79,7 +82,7 @@ export function createCommands(path: string = systemPath(), timeoutMs = COMMAND_
 
   return {
     path,
-    async run(tool, args, input) {
+    async run(tool, args, input, timeoutMs = defaultTimeoutMs) {
       const file = await locate(tool)
       if (file === undefined) throw toolMissing(tool, path)
       return execute(tool, file, args, path, timeoutMs, input)
@@ -133,7 +136,8 @@ async function execute(
     const reason = end.killed
       ? `killed after exceeding ${timeoutMs} ms or ${OUTPUT_BYTES_MAX} bytes of output`
       : end.stderr.trim().replaceAll(/\s*\n\s*/g, '; ') || `exited with ${end.signal ?? end.code}`
-    throw commandFailed(tool, args, input, end.stderr, reason)
+    const error = commandFailed(tool, args, input, end.stderr, reason)
+    throw end.killed ? new KilledCommandError(error.code, error.message, error.remedy) : error
   }
 }
 

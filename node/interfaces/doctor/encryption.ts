@@ -1,8 +1,7 @@
 /** Checks the WireGuard prerequisites if encryption is enabled: private key, tools, kernel support and UDP port. */
 import { randomBytes } from 'node:crypto'
-import { HostError } from '../../../system/errors.ts'
 import { inTemporaryNamespace } from '../../../datapath/host/dry-run.ts'
-import { isNameTaken, nameTaken, openWireguard, setPeers } from '../../../datapath/host/wireguard.ts'
+import { addKernelDevice, isNameTaken, nameTaken, openWireguard, setPeers } from '../../../datapath/host/wireguard.ts'
 import type { Commands } from '../../../system/linux/command.ts'
 import { deleteDevices, readDevice } from '../../../system/linux/ip.ts'
 import type { Config } from '../../base/config/keys.ts'
@@ -26,7 +25,7 @@ export async function checkEncryption(commands: Commands, config: Config): Promi
   } catch (error) {
     findings.push(...resultsOfError(error))
   }
-  const isInKernel = await hasModule(commands)
+  const isInKernel = await inTemporaryNamespace(() => addKernelDevice(commands, 'wg'))
   const lacks = await commands.missing(isInKernel ? ['wg'] : ['wg', 'wireguard-go'])
   findings.push(...lacks.flatMap((lack) => resultsOfError(lack)))
   if (lacks.length === 0) findings.push(...(await tryWireguard(commands, wireguard.port)))
@@ -48,19 +47,6 @@ export async function checkEncryption(commands: Commands, config: Config): Promi
     ? 'kernel WireGuard'
     : 'wireguard-go (about 10 MB/s), because this kernel has no WireGuard module'
   return [ok(`${encryption}, using ${by}`)]
-}
-
-/** Tests for kernel WireGuard by creating a device in a temporary network namespace. This may load the module. */
-function hasModule(commands: Commands): Promise<boolean> {
-  return inTemporaryNamespace(async () => {
-    try {
-      await commands.run('ip', ['link', 'add', 'dev', 'wg', 'type', 'wireguard'])
-      return true
-    } catch (error) {
-      if (error instanceof HostError) return false
-      throw error
-    }
-  })
 }
 
 /**
