@@ -11,7 +11,7 @@
  */
 import { writeFile } from 'node:fs/promises'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
-import { createCommands, runBatch } from '../../system/linux/command.ts'
+import { createCommands, KilledCommandError, runBatch } from '../../system/linux/command.ts'
 import { isTracking } from '../../system/sockets/conntrack.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { formatIpv4, parseIpv4, put32 } from '../../system/ip/bytes.ts'
@@ -53,6 +53,7 @@ interface PendingProbe {
 }
 
 export class HairpinDevice {
+  readonly #make: () => Promise<number>
   readonly #packet = new libc.NativeMemory(PACKET_BYTES_MAX)
   readonly #view = new IpView()
   /** Virtual neighbor address by VIP, least recently used first. */
@@ -64,6 +65,10 @@ export class HairpinDevice {
   #users = 0
   #timer: NodeJS.Timeout | undefined
   #quietMs = Infinity
+
+  constructor(make: () => Promise<number> = makeDevice) {
+    this.#make = make
+  }
 
   /**
    * Calls `connect` with the addresses that reach a VIP through the device.
@@ -108,7 +113,11 @@ export class HairpinDevice {
   }
 
   #open(): Promise<number | undefined> {
-    this.#device ??= makeDevice().catch(() => undefined)
+    this.#device ??= this.#make().catch((error: unknown) => {
+      // A timeout does not show that the host cannot have the device, so the next check tries again.
+      if (error instanceof KilledCommandError) this.#device = undefined
+      return undefined
+    })
     return this.#device
   }
 
