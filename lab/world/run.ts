@@ -40,7 +40,7 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
     watchIsolations(site)
     // No status can show that clients try the node IP of a host that has not joined.
     const joins = taking.filter((_, i) => plan.steps[i]!.kind === 'join' && plan.site.mode === 'node-ip')
-    void Promise.all(joins).then(() => readStatuses(site))
+    void Promise.all(joins).then((joined) => readStatuses(site, joined))
     const [steps] = await Promise.all([Promise.all(taking), site.pass(OPEN_MS)])
     await recover(site)
     await readAlarms(site, site.nodes[0]!)
@@ -80,17 +80,27 @@ async function recover(site: Site): Promise<void> {
 }
 
 /** Looks at the status of all nodes whenever connections keep failing, and otherwise at that of each node in turn. */
-async function readStatuses(site: Site): Promise<never> {
+async function readStatuses(site: Site, joins: readonly Step[]): Promise<never> {
   const { history, scheduler } = site.world
   for (let turn = 0; ; turn++) {
     await site.pass(STATUS_EVERY_MS)
     const atMs = scheduler.now()
-    if (failingTargets(history.attempts, atMs).length === 0) {
+    const failing = failingTargets(history.attempts, atMs)
+    if (failing.length === 0) {
       void readAlarms(site, site.nodes[turn % site.nodes.length]!)
       continue
     }
+    // A new node that has reached no peer must report that itself, because the peers do not know its node IP.
+    const isUnknown = (target: string, { hosts }: ClusterJson): boolean =>
+      joins.some(
+        ({ node }) => site.node(node).spec.publicAddress === target && hosts.every(({ name }) => name !== node),
+      )
+    const hidesFailure = (status: ClusterJson): boolean =>
+      isGreen(status) && failing.some(({ target }) => !isUnknown(target, status))
     const green = await Promise.all(
-      site.nodes.map(async ({ daemon }) => daemon?.get<ClusterJson>('/v1/cluster/status').then(isGreen, () => false)),
+      site.nodes.map(async ({ daemon }) =>
+        daemon?.get<ClusterJson>('/v1/cluster/status').then(hidesFailure, () => false),
+      ),
     )
     history.statuses.push({ atMs, green: site.nodes.filter((_, i) => green[i]).map(({ name }) => name) })
   }

@@ -19,6 +19,7 @@ import { isNodeOverloaded } from '../interfaces/status/request-status.ts'
 import { controlFigures, peersJson, sample, stateConditions, statusJson } from '../interfaces/status/status.ts'
 import { NodeError } from '../base/errors.ts'
 import type { EventLog } from '../base/event-log.ts'
+import { someOf } from '../base/format.ts'
 import type { Cluster } from '../features/members/cluster.ts'
 import { ClusterQueryResponder } from '../interfaces/cluster-query/responder.ts'
 import { HostHistory, SAMPLE_MS } from '../interfaces/cluster-query/history.ts'
@@ -28,7 +29,7 @@ import { ClusterWatch } from '../interfaces/cluster-query/watch.ts'
 import { serveConfig } from '../interfaces/configuration/routes.ts'
 import { convergenceRoutes } from '../interfaces/convergence/convergence.ts'
 import { TOPIC_CONVERGENCE } from '../interfaces/convergence/messages.ts'
-import { NodeReporter } from '../interfaces/convergence/node-report.ts'
+import { isUnjoined, NodeReporter } from '../interfaces/convergence/node-report.ts'
 import { pathTestRoutes } from '../interfaces/doctor/path-test.ts'
 import { PathTestResponder } from '../interfaces/doctor/path-test-responder.ts'
 import { VERSION } from '../base/version.ts'
@@ -40,7 +41,7 @@ import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload/reload.ts'
 import { TableWatch } from './watches/table-watch.ts'
 import type { UndoList } from './undo-list.ts'
-import { withCode, type ConditionJson } from '../base/conditions/condition.ts'
+import { withCode, type Condition, type ConditionJson } from '../base/conditions/condition.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 
 export interface ServerSources {
@@ -135,6 +136,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.roles.conditions,
     ...parts.gates.conditions,
     ...warnings.conditions,
+    ...seedConditions(sources, clusterState),
     ...sources.tables.conditions(host.clock.boottimeMs()),
     ...parts.health.conditions,
     ...parts.responses.conditions,
@@ -156,6 +158,12 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...withCode('tun-fallback', choice.isFallback ? [`using the slower TUN datapath: ${choice.reason}`] : []),
   ]
   return tracker.update(all, clusterState.config.name, host.clock.boottimeMs())
+}
+
+function seedConditions({ cluster, startedMs }: Sources, state: ClusterState): Condition[] {
+  if (!state.own.announces || !isUnjoined(state, cluster.seeds)) return []
+  const text = `this node has not met a peer: no response from the seeds ${someOf(state.config.gossip.seeds)}`
+  return [{ code: 'seeds-unreachable', text, sinceMs: startedMs }]
 }
 
 function statusOf(sources: Sources): StatusJson {

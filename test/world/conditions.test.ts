@@ -18,3 +18,17 @@ test('a condition is raised without a status request, reaches the peers, and is 
     expect(await cluster.events('condition-cleared', ['h2'])).toHaveLength(1)
     expect((await cluster.status('h2')).conditions).toEqual([])
   }))
+
+test('a new node warns until it meets a seed', () => {
+  let reconnect: () => void
+  return inCluster({ prepare: (cluster) => (reconnect = cluster.partition(['h3'])) }, async (cluster) => {
+    await cluster.pass(15_000)
+    expect((await cluster.status('h3')).conditions).toContainEqual(
+      expect.objectContaining({ code: 'seeds-unreachable', severity: 'warning' }),
+    )
+    reconnect()
+    await cluster.pass(30_000)
+    expect((await cluster.status('h3')).conditions).toEqual([])
+    expect((await cluster.events('condition-raised', ['h1', 'h2'])).join()).not.toContain('seeds-unreachable')
+  })
+})

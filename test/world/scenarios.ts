@@ -120,6 +120,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['partition', 'h3', 0, 8],
     ['join', 'h3', 0.5, 0],
   ]),
+  'new-node-reaches-no-seed': plan({ mode: 'node-ip' }, [
+    ['no-receive', 'h3', 0, 25],
+    ['join', 'h3', 1, 0],
+  ]),
   'reused-port-during-fault': plan({ hasLongLivedClients: false }, [['partition', 'h1', 0, 25]]),
   'reused-port-of-sticky-client': plan(
     { ...CLOUD, services: ['ftp'], moves: { moveMs: 6_000 }, hasLongLivedClients: false },

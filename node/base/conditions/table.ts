@@ -476,6 +476,12 @@ export const RAISED_CONDITIONS = {
   'seed-unresolved': warning('node', 'The name of a seed cannot be resolved', 'check `gossip.seeds`', {
     textAdvises: true,
   }),
+  'seeds-unreachable': warning(
+    'node',
+    'The node has seeds, but has not met a peer',
+    'start the other nodes, or check `gossip.seeds`, `gossip.allow` and the gossip port',
+    { delayMs: 5_000, explainedBy: { 'seed-unresolved': ['node'] } },
+  ),
   'key-rotation-unfinished': warning(
     'cluster',
     'A rotation of the cluster key is unfinished, so the old key is still accepted',

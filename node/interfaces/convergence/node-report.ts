@@ -111,7 +111,7 @@ function naming(text: string, names: readonly string[]): Reason {
 }
 
 /** Whether the node has never met a peer, although it has a seed other than itself. */
-function isUnjoined({ members, lastExchangeAgeMs, config }: ClusterState, seeds: readonly string[]): boolean {
+export function isUnjoined({ members, lastExchangeAgeMs, config }: ClusterState, seeds: readonly string[]): boolean {
   if (members.length > 1 || lastExchangeAgeMs < Infinity) return false
   const own = [config.nodeAddress, config.nodeAddressIpv6, config.reachedAt]
   return seeds.length < config.gossip.seeds.length || seeds.some((seed) => !own.includes(hostOf(seed)))
