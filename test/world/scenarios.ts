@@ -95,6 +95,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-sessions-without-daemon': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
   'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
   'udp-sessions-after-both-nodes-fail': randomPlan(107),
+  'udp-backend-stalls-after-partition': randomPlan(861_729),
   'connection-after-unnoticed-reboot': randomPlan(2_515),
   'stalled-node-loses-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
   'primary-without-gossip': randomPlan(753),

@@ -36,6 +36,8 @@ const BATCH_PAUSE_MS = 250
 const REFRESH_MS = 30_000
 /** Minimum interval between two such reports while the standbys keep changing. */
 const REFRESH_MS_MIN = 1_000
+/** Time that a returning peer needs to report all its sessions. */
+const RETURN_MS = REFRESH_MS_MIN + (PEER_COPIES_MAX / BATCH_MAX) * BATCH_PAUSE_MS
 /** How long a copy waits for a sign of life from its host. The session has then moved for good. */
 const WAITING_MS = 30_000
 /**
@@ -58,6 +60,8 @@ interface Copies {
   sessions: Map<string, Session>
   /** The entry nodes (`HandoffView.entryNodes`) for which the copies were last imported. */
   imported: ReadonlyMap<string, string>
+  /** Time of the last report, until that report causes an import. */
+  reportedMs?: number | undefined
 }
 
 export class SessionCopies {
@@ -110,11 +114,12 @@ export class SessionCopies {
     const [generation, atMs] = [view().indexOf(from)?.generation, now()]
     if (generation === undefined || word !== 'ends') throw new CannotAnswer('unsolicited flow notification')
     if (!this.#quota.take(from, flows.length, atMs)) throw new CannotAnswer('flow rate limit exceeded')
-    const copies = this.#copiesOf(from) ?? {
+    const copies: Copies = this.#copiesOf(from) ?? {
       generation,
       sessions: new Map<string, Session>(),
       imported: view().entryNodes,
     }
+    copies.reportedMs = atMs
     this.#copies.set(from, copies)
     for (const flow of flows) {
       if (flow.state !== CONFIRMED || flow.ages === undefined) continue
@@ -130,7 +135,7 @@ export class SessionCopies {
   }
 
   tick(): void {
-    const { view, reportError, now } = this.#context
+    const { reconciler, view, reportError, now } = this.#context
     const nowMs = now()
     const isOutdated = ([address, standbys]: [number, string | undefined]): boolean =>
       nowMs - this.#refreshedMs >= REFRESH_MS || standbys !== view().standbysOf(address).daemons
@@ -143,6 +148,12 @@ export class SessionCopies {
     this.#entryNodes.latest = entryNodes
     this.isWaiting = false
     for (const [id, copies] of this.#copies) {
+      // A returning peer reports the sessions that the last import lacked, and may fail again before it answers a pull.
+      const backMs = reconciler.peerOf(id)?.backMs ?? -Infinity
+      if (copies.reportedMs !== undefined && Math.abs(copies.reportedMs - backMs) < RETURN_MS) {
+        copies.imported = new Map()
+        copies.reportedMs = undefined
+      }
       const addresses = changed(copies.imported, entryNodes)
       if (addresses.size === 0 || hostOf(id) === 'up') {
         copies.imported = entryNodes

@@ -90,6 +90,24 @@ describe("the copy of a dead peer's session", () => {
   })
 })
 
+it.each([
+  ['uses a copy that arrives just before', -200, ['1 b confirmed']],
+  ['uses a copy that arrives just after', 200, ['1 b confirmed']],
+  ['only stores a copy that arrives long after', 5_000, []],
+])("an entry node %s its peer's return", async (_name, delayMs, flows) => {
+  a.set('b', 'dead')
+  await takeAddress()
+  const steps = [async () => a.set('b', 'alive'), () => a.asks.ask('id-b', 'sessions', pageOf([sessionOf(1)]))]
+  for (const step of delayMs < 0 ? steps.toReversed() : steps) {
+    await step()
+    await a.pass(Math.abs(delayMs))
+  }
+  expect(await a.flows()).toEqual(flows)
+  const take = vi.spyOn(a.datapath.transfer, 'take')
+  await a.pass()
+  expect(take).not.toHaveBeenCalled()
+})
+
 it("a peer's latest copies are kept, and do not evict another peer's", async () => {
   await a.asks.ask('id-c', 'sessions', pageOf([sessionOf(7)]))
   for (let from = 1; from < 20_000; from += 4_000)
