@@ -11,7 +11,10 @@ import {
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { Endpoint } from './port-probe.ts'
 
-/** Minimum interval between reads. The interval grows if reading takes more than `READ_SHARE` of the time. */
+/**
+ * Minimum interval between reads. The interval grows if reading takes more than `READ_SHARE` of the time. It at most
+ * doubles per read, because a slow read may only mean that the host was briefly busy.
+ */
 const READ_MS = 10_000
 const READ_SHARE = 0.005
 
@@ -19,23 +22,32 @@ export class NatRules {
   readonly translations: ServerProbes['translations']
   /** Resolves to undefined if the rules cannot be read. */
   readonly #tables: () => Promise<FirewallTable[] | undefined>
+  #lastRead: FirewallTable[] = []
 
   constructor({ translations, firewall }: Pick<ServerProbes, 'translations' | 'firewall'>, nowMs: () => number) {
     this.translations = cached(translations, nowMs)
-    this.#tables = cached(() => firewall().catch(() => undefined), nowMs)
+    this.#tables = cached(
+      () =>
+        firewall().then(
+          (tables) => (this.#lastRead = tables),
+          () => undefined,
+        ),
+      nowMs,
+    )
   }
 
   async mayTranslate(endpoint: Endpoint): Promise<boolean> {
-    return mayBeTranslated((await this.#tables()) ?? [], packetTo(endpoint))
+    return mayBeTranslated((await this.#tables()) ?? this.#lastRead, packetTo(endpoint))
   }
 
   async missedTargets(endpoint: Endpoint): Promise<(NatTarget | 'unknown')[]> {
     const tables = await this.#tables()
-    if (tables === undefined) return ['unknown']
     const isIpv6 = isIpv6Text(endpoint.address)
     const client = packetTo(endpoint)
     // An IPv6 probe uses loopback, so it misses all rules in prerouting.
-    return targetsMissedBy(tables, client, isIpv6 ? undefined : { ...client, ...PROBE_ORIGIN })
+    const targets = targetsMissedBy(this.#lastRead, client, isIpv6 ? undefined : { ...client, ...PROBE_ORIGIN })
+    // Without the last known targets, a failed read would fail the health checks that follow them.
+    return tables === undefined ? [...targets, 'unknown'] : targets
   }
 }
 
@@ -56,11 +68,15 @@ function packetTo({ protocol, address, port }: Endpoint): FirewallPacket {
 function cached<T>(read: () => Promise<T>, nowMs: () => number): () => Promise<T> {
   let found: Promise<T>
   let untilMs = -Infinity
+  let intervalMs = READ_MS
   return () => {
     const begunMs = nowMs()
     if (begunMs < untilMs) return found
     untilMs = Infinity
-    found = read().finally(() => (untilMs = begunMs + Math.max(READ_MS, (nowMs() - begunMs) / READ_SHARE)))
+    found = read().finally(() => {
+      intervalMs = Math.min(2 * intervalMs, Math.max(READ_MS, (nowMs() - begunMs) / READ_SHARE))
+      untilMs = begunMs + intervalMs
+    })
     return found
   }
 }
