@@ -64,11 +64,15 @@ function listRules(): string {
   return [...listings, list('ip', '-4', 'rule'), list('ip', '-6', 'rule')].join('\n')
 }
 
-/** Runs a program and returns its output, or an empty string if it fails. */
+/**
+ * Runs a program and returns its output, or an empty string if it fails. If it is killed, as after a timeout, the rules
+ * may refer to any existing device, so the result lists the devices instead.
+ */
 function list(program: string, ...args: string[]): string {
   const limits = { timeout: LISTING_TIMEOUT_MS, maxBuffer: LISTING_BYTES_MAX }
   const env = { PATH: [process.env['PATH'], SYSTEM_DIRECTORIES].filter(Boolean).join(':') }
-  const { stdout, status } = spawnSync(program, args, { env, encoding: 'latin1', ...limits })
+  const { stdout, status, signal } = spawnSync(program, args, { env, encoding: 'latin1', ...limits })
+  if (signal !== null) return readProc('dev')
   return status === 0 ? stdout : ''
 }
 

@@ -2,6 +2,7 @@ import { execFileSync } from 'node:child_process'
 import { expect, it } from 'vitest'
 import { defaultWireguardDevice } from '../../../../node/base/config/wireguard-device.ts'
 import { enterOwnNetworkNamespace } from '../../../../lab/harness/own-namespace.ts'
+import { scratchDirectory } from '../../../scratch.ts'
 
 it('has a distinct name in each network namespace, but keeps dprwg0 if that exists', () => {
   const names = [0, 1].map(() => {
@@ -21,11 +22,14 @@ const PRINT_NAME = `
 const rules = (table: string, body: string): string => `nft 'table ip ${table} { ${body}; }'`
 const ADAPTED = rules('filter', 'chain input { iifname "dprwg531840-in" accept; }')
 const LEFT_BEHIND = `ip tuntap add dev dprwg531840-in mode tap; ${rules('dpr_guard', 'chain c { iifname "dprwg531840-in" accept; }')}`
+const KILLED = `printf '#!/bin/sh\\nkill $$' >"$SCRATCH/nft"; chmod +x "$SCRATCH/nft"; PATH="$SCRATCH:$PATH"`
 
 it.each([
   ['a new host', 'true', '', 'dprwg0'],
   ['an upgrade from the numbered name', LEFT_BEHIND, '', 'dprwg0'],
   ['an upgrade with a firewall that uses the numbered name', `${LEFT_BEHIND}; ${ADAPTED}`, '', 'dprwg531840'],
+  ['that upgrade with a killed listing', `${LEFT_BEHIND}; ${ADAPTED}; ${KILLED}`, '', 'dprwg531840'],
+  ['a new host with a killed listing', KILLED, '', 'dprwg0'],
   ['a reboot with that firewall', ADAPTED, '', 'dprwg531840'],
   ['that name in a set', rules('filter', 'set s { type ifname; elements = { "dprwg531840-in" }; }'), '', 'dprwg531840'],
   ['that name in a routing rule', 'ip rule add iif dprwg531840-in table 7', '', 'dprwg531840'],
@@ -34,7 +38,7 @@ it.each([
   const daemon = 'setpriv --bounding-set=-all,+net_admin,+dac_read_search "$0" --input-type=module -e "$1"'
   // The last command keeps the shell, which is process 1, from replacing itself with the daemon.
   const machine = ['--net', '--pid', '--fork', '--mount-proc', 'sh', '-ec', `${prepare}; ${daemon}; true`]
-  const env = { ...process.env, CONFIG: `${CONFIG}${keys} }` }
+  const env = { ...process.env, CONFIG: `${CONFIG}${keys} }`, SCRATCH: scratchDirectory('listing') }
   expect(execFileSync('unshare', [...machine, process.execPath, PRINT_NAME], { env, encoding: 'utf8' })).toBe(
     `${name}\n`,
   )
