@@ -5,7 +5,10 @@
 import { existsSync, statSync } from 'node:fs'
 import { runProgram } from './program-run.ts'
 
-const LIMITS = { timeoutMs: 5_000, outputBytesMax: 65_536 }
+/** systemd can be slow on a busy host. Two timeouts must leave most of the 90 s that it allows for a service's start. */
+const START_TIMEOUT_MS = 15_000
+const STOP_TIMEOUT_MS = 5_000
+const OUTPUT_BYTES_MAX = 65_536
 /** With the default dependencies, a system shutdown would stop the scope while the node still drains. */
 const PROPERTIES = ['DefaultDependencies=no', 'KillSignal=SIGKILL', 'CollectMode=inactive-or-failed']
 
@@ -16,23 +19,23 @@ const PROPERTIES = ['DefaultDependencies=no', 'KillSignal=SIGKILL', 'CollectMode
  */
 export async function startInScope(name: string, command: readonly string[], path: string): Promise<boolean> {
   if (!process.env['NOTIFY_SOCKET']) return false
-  await stopScope(name, path)
+  await stopScope(name, path, START_TIMEOUT_MS)
   const properties = PROPERTIES.flatMap((one) => ['-p', one])
-  return succeeds(['systemd-run', '--scope', '--unit', unitOf(name), ...properties, ...command], path)
+  return succeeds(['systemd-run', '--scope', '--unit', unitOf(name), ...properties, ...command], path, START_TIMEOUT_MS)
 }
 
 /** Kills the processes of the scope, if it exists. */
-export async function stopScope(name: string, path: string): Promise<void> {
+export async function stopScope(name: string, path: string, timeoutMs = STOP_TIMEOUT_MS): Promise<void> {
   const unit = unitOf(name)
-  if (existsSync(`/run/systemd/transient/${unit}`)) await succeeds(['systemctl', 'stop', unit], path)
+  if (existsSync(`/run/systemd/transient/${unit}`)) await succeeds(['systemctl', 'stop', unit], path, timeoutMs)
 }
 
 function unitOf(name: string): string {
   return `dpr-${name}-${statSync('/proc/self/ns/net').ino}.scope`
 }
 
-function succeeds(command: readonly string[], path: string): Promise<boolean> {
-  return runProgram('/usr/bin/env', command, { env: { PATH: path }, ...LIMITS }).then(
+function succeeds(command: readonly string[], path: string, timeoutMs: number): Promise<boolean> {
+  return runProgram('/usr/bin/env', command, { env: { PATH: path }, timeoutMs, outputBytesMax: OUTPUT_BYTES_MAX }).then(
     ({ code }) => code === 0,
     () => false,
   )

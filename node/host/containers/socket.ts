@@ -10,13 +10,21 @@ export function defaultSocket(env: NodeJS.ProcessEnv, exists: (path: string) => 
   return /^unix:\/\/(\/.+)$/u.exec(env['DOCKER_HOST'] ?? '')?.[1] ?? [DOCKER, PODMAN].find(exists) ?? DOCKER
 }
 
-/** Whether systemd holds the socket for a stopped dockerd. Podman is exempt, because it is meant to start on demand. */
-export async function wouldStartDocker(socket: string): Promise<boolean> {
-  if (![socket, `/var${socket}`].includes(DOCKER) || !existsSync('/run/systemd/system')) return false
+/**
+ * Whether systemd holds the socket for a stopped dockerd. Podman is exempt, because it is meant to start on demand.
+ * @throws Error after a timeout, which does not show that dockerd runs
+ */
+export async function wouldStartDocker(
+  socket: string,
+  exists: (path: string) => boolean = existsSync,
+): Promise<boolean> {
+  if (![socket, `/var${socket}`].includes(DOCKER) || !exists('/run/systemd/system')) return false
   const { promise, resolve } = Promise.withResolvers<string>()
   const args = ['is-active', 'docker.socket', 'docker.service']
   // systemctl would send its exit status to the daemon's NOTIFY_SOCKET.
   const options = { timeout: SYSTEMCTL_TIMEOUT_MS, env: { PATH: process.env['PATH'] } }
-  execFile('systemctl', args, options, (_error, output) => resolve(output))
-  return /^active\n(?:inactive|deactivating|failed)\n/u.test(await promise)
+  const child = execFile('systemctl', args, options, (_error, output) => resolve(output))
+  const states = await promise
+  if (child.killed) throw new Error('systemctl does not respond, so the state of docker.service is unknown')
+  return /^active\n(?:inactive|deactivating|failed)\n/u.test(states)
 }

@@ -1,9 +1,8 @@
 /** The daemon's process on Linux. */
-import { execFile } from 'node:child_process'
 import { isatty } from 'node:tty'
-import { promisify } from 'node:util'
 import { createCommands } from '../../../system/linux/command.ts'
 import { checkHost } from '../../../system/linux/preflight.ts'
+import { runProgram } from '../../../system/linux/program-run.ts'
 import { errorLines, exitCodeOf } from '../../base/errors.ts'
 import { createLogger } from '../../base/log.ts'
 import { escapeInvisible } from '../../base/text.ts'
@@ -12,8 +11,8 @@ import { acquireSingleInstance } from '../process/single-instance.ts'
 import { supervisorOf } from '../process/supervisor.ts'
 
 const STANDARD_DESCRIPTORS = [0, 1, 2] as const
-/** Timeout for `systemctl`. */
-const MANAGER_MS = 1_000
+/** systemd is busiest during a shutdown. Two timeouts must leave most of the daemon's 30 s for cleanup. */
+const SYSTEMCTL_LIMITS = { timeoutMs: 5_000, outputBytesMax: 65_536 }
 
 export function linuxProcess(): HostProcess {
   return {
@@ -39,7 +38,10 @@ function die(error: unknown, isHung: boolean): never {
   process.exit(exitCodeOf(error))
 }
 
-/** Whether systemd is shutting down the host, in which case no later daemon can resume connections. */
+/**
+ * Whether systemd is shutting down the host, in which case no later daemon can resume connections. False if systemd
+ * does not respond, because a wrong true would reset connections that can survive.
+ */
 export async function isHostShuttingDown(ask = systemctl): Promise<boolean> {
   if ((await ask('is-system-running')).trim() === 'stopping') return true
   // Also look for a pending shutdown job, because systemd reports `starting` until the boot has finished, even during a
@@ -49,7 +51,7 @@ export async function isHostShuttingDown(ask = systemctl): Promise<boolean> {
 
 async function systemctl(...args: string[]): Promise<string> {
   // Ignore the exit status: `is-system-running` fails in every state except `running`.
-  const asked = promisify(execFile)('systemctl', args, { timeout: MANAGER_MS })
-  const { stdout } = await asked.catch((error: unknown) => error as { stdout?: string })
-  return stdout ?? ''
+  const options = { env: { PATH: process.env['PATH'] }, ...SYSTEMCTL_LIMITS }
+  const end = await runProgram('/usr/bin/env', ['systemctl', ...args], options).catch(() => undefined)
+  return end?.stdout ?? ''
 }
