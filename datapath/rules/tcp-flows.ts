@@ -428,8 +428,8 @@ export class TcpFlows {
     const mayServe = routing.eligible[destination] === 1
     const forwards = routing.existing[destination] === EXISTING_FORWARD
     // In node-IP mode, keep the flow on a reachable backend node, because that node may have replied already. Only
-    // `#move` can move such a flow safely.
-    if (halfOpen) return !mayServe && !(forwards && routing.isRelayed(this.#packet.destination))
+    // `#move` can move such a flow safely. A synced half-open flow may have ended long ago, so the idle rule applies.
+    if (halfOpen && !(forwards && routing.isRelayed(this.#packet.destination))) return !mayServe
     if (!forwards) return true
     // Treat a new SYN on an idle flow as a new connection if the backend node accepts no new flows. The old connection
     // may have ended unnoticed, by a server RST or through another entry node, and the server may have failed since.

@@ -1,5 +1,6 @@
 /** Tests handshake counters, and retransmitted SYNs that move to another backend node. */
 import { describe, expect, it } from 'vitest'
+import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, type Harness, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { familyInUse, icmpError, ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
@@ -195,6 +196,18 @@ export function handshakeRules(Kind: typeof Harness): void {
         expect([client(h, P1, port).syn(), client(h, P1, port).ack()]).toEqual(['ipip c', 'ipip c'])
       }
     })
+  })
+
+  it.each([
+    ['stays on a draining node if the flow is recent', RTO_MS, 'ipip b'],
+    ['avoids a draining node if the flow is idle', 6_000, 'ipip c'],
+  ])('with relayed replies, a SYN on the port of a synced half-open flow %s', (_title, idleMs, then) => {
+    const h = nodeIpCluster({ ring: Uint16Array.of(C) })
+    const tuple = { clientAddress: h.clientNumber(CLIENT), clientPort: 1, vip: vip(ALIAS).address, servicePort: 80 }
+    importFlows(h.core.flows, h.core.routing, [{ ...tuple, protocol: 6, destination: B, state: 'half-open' }], h.nowMs)
+    h.nowMs += idleMs
+    h.changeMember(B, { eligible: false })
+    expect(client(h, NODE_IP).syn()).toBe(then)
   })
 
   it('in node-IP mode, policy hash serves TCP and UDP flows of an ejected slot locally', () => {
