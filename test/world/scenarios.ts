@@ -98,6 +98,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-backend-stalls-after-partition': randomPlan(861_729),
   'connection-after-unnoticed-reboot': randomPlan(2_515),
   'stalled-node-loses-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
+  'primary-takes-vip-after-stall': randomPlan(861_819),
   'primary-without-gossip': randomPlan(753),
   'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
   'standby-blip-takes-over': plan(ACTIVE_PASSIVE, [['isolation', 'h3', 0, 8]]),

@@ -62,8 +62,15 @@ export interface HealthChecksOptions {
   onChange: (change: HealthChange) => void
   /** Whether a service has no clients, so that `reuse` applies to its check. */
   isIdle?: (service: string, nowMs: number) => boolean
-  /** Returns the state of a new check before its first result, if it is not the usual one. */
-  initial?: (service: string, isIpv6: boolean) => Pick<CheckState, 'health' | 'isInherited'> | undefined
+  /**
+   * Returns the state of a new check before its first result, if it is not the usual one.
+   * @param isContinued whether the same check was already running at another address of the family
+   */
+  initial?: (
+    service: string,
+    isIpv6: boolean,
+    isContinued: boolean,
+  ) => Pick<CheckState, 'health' | 'isInherited'> | undefined
 }
 
 interface Check {
@@ -246,12 +253,15 @@ export class HealthChecks {
     this.#generation++
     const known = this.#checks
     const before = this.#conclude()
+    const previous = Map.groupBy(known.values(), ({ service }) => service)
     const checked = this.#services.filter(({ check }) => check !== undefined)
     const announcedMax = announcedPerService(checked.length)
     const chosen = new Map<readonly string[], string[]>()
     this.#checks = new Map()
     for (const service of checked) {
       const spec = service.check!
+      const isSame = (old: Check): boolean =>
+        old.target.port === service.port && (old.spec === spec || JSON.stringify(old.spec) === JSON.stringify(spec))
       const all = this.#addressesOf(service)
       if (!chosen.has(all)) chosen.set(all, addressesToCheck(this.#announced, all, announcedMax))
       for (const address of spec.type === 'program' || service.isAtNodeIp
@@ -259,15 +269,19 @@ export class HealthChecks {
         : chosen.get(all)!) {
         const key = `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
         const old = known.get(key)
-        if (old !== undefined && (old.spec === spec || JSON.stringify(old.spec) === JSON.stringify(spec))) {
+        if (old !== undefined && isSame(old)) {
           this.#checks.set(key, old)
           known.delete(key)
           continue
         }
         // A new check, for example on another address, inherits the service's known health until its first result.
-        const health = before[isIpv6Text(address) ? 1 : 0].get(serviceName(service)) ?? 'healthy'
-        const initial = this.#initial?.(serviceName(service), isIpv6Text(address))
-        this.#checks.set(key, this.#newCheck(service, spec, address, { ...untested(nowMs), health, ...initial }))
+        const [name, isIpv6] = [serviceName(service), isIpv6Text(address)]
+        const health = before[isIpv6 ? 1 : 0].get(name)
+        const initial = this.#initial?.(name, isIpv6, health !== undefined && previous.get(name)!.some(isSame))
+        this.#checks.set(
+          key,
+          this.#newCheck(service, spec, address, { ...untested(nowMs), health: health ?? 'healthy', ...initial }),
+        )
       }
     }
     for (const { running } of known.values()) running?.abort()

@@ -188,7 +188,7 @@ export class HealthWatch {
         if (this.#advertisedAccepts !== undefined && !servers.table.hasGates)
           setImmediate(() => this.#stopped.signal.aborted || this.#advertise())
       },
-      initial: (name, isIpv6) => {
+      initial: (name, isIpv6, isContinued) => {
         const changing = servers.table.all[servers.table.placeOf(name)]
         const known = this.#serving[isIpv6 ? 'ipv6Health' : 'health']
         const kept = changing?.transition && byAnyName(changing, (one) => known.get(one))
@@ -196,7 +196,8 @@ export class HealthWatch {
         const service = servers.gated(name)
         const health = service && options.lastVerdict?.(service, isIpv6)
         if (health !== undefined) return { health, isInherited: true }
-        return service && failsClosed(service) ? { health: 'failing' } : undefined
+        // A gate also closes in a stall. A VIP move must not mark the server down then, which would end its sessions.
+        return service && failsClosed(service) && !isContinued ? { health: 'failing' } : undefined
       },
     })
   }
