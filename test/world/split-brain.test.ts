@@ -48,3 +48,38 @@ it('a router that has missed a failover learns of it within 5 s', () =>
     reconnect()
     await c.within(5_100, () => holders(c).length === 2)
   }))
+
+/** Stops h1 as `dpr node stop` does. @returns a function that starts it again */
+async function stop(c: Cluster): Promise<() => void> {
+  const start = c.node('h1').hold('daemon')
+  await c.post('h1', 'stop', { drainMs: 100 })
+  await c.pass(5_000)
+  return start
+}
+
+it('a stopped node that starts in a partition leaves the VIP to its peer, which expects no rival', () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    const start = await stop(c)
+    const heal = c.partition(['h1'])
+    start()
+    await c.pass(20_000)
+    expect(await c.watch(20_000, () => holders(c).at(-1))).toEqual(['h2'])
+    heal()
+    await c.pass(10_000)
+    expect(holders(c).at(-1)).toBe('h1')
+  }))
+
+it('a primary that has rejoined after a stop keeps the VIP if it reboots in a partition', () =>
+  inCluster({ nodes: 2, services: ['web', 'db'] }, async (c) => {
+    const start = await stop(c)
+    start()
+    await c.pass(15_000)
+    const boot = c.powerOff('h1')
+    c.partition(['h1'])
+    await c.pass(5_000)
+    boot()
+    await c.pass(50_000)
+    // h2 tries once a minute, and h1 takes the clients back.
+    await c.within(30_000, () => holders(c).at(-1) === 'h2')
+    await c.within(5_100, () => holders(c).at(-1) === 'h1')
+  }))

@@ -46,7 +46,7 @@ export function wireOwnership(
       isReached: (address, sinceMs) => fitness.isReached(address, sinceMs),
       isProven: (address) => fitness.isProven(address),
       hasBackend: (address) => servableAt(control.clusterState, address).length > 0,
-      sideOf: (address) => sideOf(control.clusterState, address),
+      sideOf: (address) => sideOf(control.clusterState, address, (peer) => wiring.cluster.sawLeave(peer)),
     },
     canEnforce: () => obstacleOf(choice) === undefined,
     eventLog,

@@ -185,7 +185,7 @@ export class Cluster {
    */
   async stop(leave: boolean): Promise<void> {
     clearInterval(this.#timer)
-    await Promise.all([this.#remember(), this.policy.stop(), this.#incarnations.stop({ once: true })])
+    await Promise.all([this.#remember(leave), this.policy.stop(), this.#incarnations.stop({ once: true })])
     await this.#mdns?.stop()
     await this.membership.stop(leave)
   }
@@ -213,6 +213,11 @@ export class Cluster {
 
   onKeys(listener: () => unknown): void {
     this.#keyListeners.push(listener)
+  }
+
+  /** Whether a peer still lists this node as `left`, because they have not met since this node's stop. */
+  sawLeave({ record, metAt }: Member): boolean {
+    return metAt === undefined && this.#known.sawLeave(record.id)
   }
 
   /** The nodes that have been away for so long that gossip has dropped them, but that may return. */
@@ -304,12 +309,12 @@ export class Cluster {
     this.#warnings.raise('duplicate-node-id', text)
   }
 
-  async #remember(): Promise<void> {
+  async #remember(isLeaving = false): Promise<void> {
     const version = this.membership.version()
     const nowMs = this.#host.clock.boottimeMs()
-    if (version === this.#notedVersion && nowMs - this.#notedMs < REMEMBER_ANYWAY_MS) return
+    if (!isLeaving && version === this.#notedVersion && nowMs - this.#notedMs < REMEMBER_ANYWAY_MS) return
     try {
-      this.#known.note(this.membership.members())
+      this.#known.note(this.membership.members(), isLeaving)
       const key = this.#keys.fingerprints[0]!
       this.#known.noteRecords(this.membership.saved(), key)
       const forgotten = this.membership.forgotten().map(({ signed }) => signed)

@@ -18,12 +18,18 @@ const TAKEOVER_MS = 7_000
 const RETURN_MS = 3_000
 const YIELD_MS = 1_000
 
-/** Compares this node's side with the dead nodes: by whether they serve at all, by size, and then by their services. */
-export function sideOf(clusterState: ClusterState, address: string): Side {
+/**
+ * Compares this node's side with the dead nodes: by whether they serve at all, by size, and then by their services.
+ * @param sawLeave whether a peer still lists this node as `left`
+ */
+export function sideOf(clusterState: ClusterState, address: string, sawLeave: (peer: Member) => boolean): Side {
   const coverage = coverageOf(clusterState, address)
   if (coverage === 'none' || coverage === 'only') return coverage === 'only' ? 'stronger' : 'weaker'
-  const share = shareOf(votersOf(clusterState.members), present)
+  const voters = votersOf(clusterState.members)
+  const share = shareOf(voters, present)
   if (share !== 'half') return share === 'majority' ? 'stronger' : 'weaker'
+  // Without this node's vote, the other half counts itself as a majority.
+  if (voters.every((one) => present(one) || sawLeave(one))) return 'weaker'
   return ({ more: 'stronger', comparable: 'equal', fewer: 'weaker' } as const)[coverage]
 }
 
