@@ -306,6 +306,8 @@ export interface Snapshot {
 /** Unreachable peers that may have taken over VIPs of this node, beyond a partition. */
 export interface SnapshotRivals {
   addresses: readonly number[]
+  /** The `addresses` that get only one initial announcement, because more would alternate with those of a rival. */
+  late: readonly number[]
   /** As `formatMac` writes them. */
   macs: readonly string[]
 }

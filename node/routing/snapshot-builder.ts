@@ -60,7 +60,11 @@ export function buildCluster(
     ...(claims.isPassive && { isPassive: true as const }),
     ...(clusterState.plan.placesAllLocalClients && { placesAllLocalClients: true as const }),
     ...(claims.rivals && {
-      rivals: { ...claims.rivals, addresses: claims.rivals.addresses.map((one) => ipNumber(one)) },
+      rivals: {
+        ...claims.rivals,
+        addresses: claims.rivals.addresses.map((one) => ipNumber(one)),
+        late: claims.rivals.late.map((one) => ipNumber(one)),
+      },
     }),
     ...(wireguard !== undefined && { wireguard }),
     ...(restores !== undefined && { restores: parseIpv4(restores) }),

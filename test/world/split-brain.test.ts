@@ -1,5 +1,6 @@
 /** A floating VIP in a partition whose sides both reach the router. The VIP starts on h1. */
 import { expect, it } from 'vitest'
+import { ARP_REQUEST, parseArp } from '../../datapath/packet/arp.ts'
 import { type Cluster, inCluster } from './cluster.ts'
 
 const holders = (c: Cluster) => c.site.world.history.moves.map(({ to }) => to)
@@ -83,3 +84,21 @@ it('a primary that has rejoined after a stop keeps the VIP if it reboots in a pa
     await c.within(30_000, () => holders(c).at(-1) === 'h2')
     await c.within(5_100, () => holders(c).at(-1) === 'h1')
   }))
+
+it.each(['isolate', 'powerOff'] as const)('an owner that returns in a partition takes the VIP only once: %s', (fault) =>
+  inCluster({ nodes: 2 }, async (c) => {
+    const repair = c[fault]('h1')
+    await c.pass(5_000)
+    c.partition(['h1'])
+    repair()
+    // h2 may be dead, so h1 must announce the VIP. The router's cache would hide how often it does.
+    let announcements = 0
+    c.drop(({ from, to }, frame) => {
+      const arp = from === 'h1' && to === 'router' ? parseArp(frame) : undefined
+      if (arp?.operation === ARP_REQUEST && arp.sender === arp.target) announcements++
+      return false
+    })
+    await c.pass(30_000)
+    expect([announcements, holders(c)]).toEqual([1, ['h1', 'h2', 'h1', 'h2']])
+  }),
+)

@@ -29,7 +29,7 @@ function arp(operation: number, sender: string, senderMac: Uint8Array, target: s
 
 describe('a VIP with rivals', () => {
   const [RIVAL, DEAD] = ['02:00:00:00:00:03', '02:00:00:00:00:04']
-  const rivals = { addresses: [P], macs: [RIVAL, DEAD] }
+  const rivals = { addresses: [P], late: [] as number[], macs: [RIVAL, DEAD] }
 
   /** Returns the seconds at which the VIP is announced. */
   function announcements(responder: ArpResponder, untilS: number, now = rivals): number[] {
@@ -45,6 +45,10 @@ describe('a VIP with rivals', () => {
     expect(announcements(responder, 200)).toEqual([0, 0.2, 1, 3, 63, 123, 183])
     expect(announcements(responder, 250, { ...rivals, macs: [DEAD] })).toEqual([203])
     expect(announcements(responder, 260, { ...rivals, addresses: [] })).toEqual([253, 258])
+  })
+
+  it('gets one initial announcement if a rival may already announce it', () => {
+    expect(announcements(new ArpResponder(LINK, SCHEDULE), 100, { ...rivals, late: [P] })).toEqual([0, 63])
   })
 
   it.each([

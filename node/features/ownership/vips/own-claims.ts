@@ -52,7 +52,7 @@ const HOOK_RETRY_LATER_MS = 10_000
 const GIVEN_UP_MS = 60_000
 const GIVEN_UP_MAX_MS = 960_000
 
-interface Claimed extends OwnClaim, Pick<ContestedClaim, 'displaced' | 'overruled'> {
+interface Claimed extends OwnClaim, Pick<ContestedClaim, 'hasResumed' | 'displaced' | 'overruled'> {
   /** Last known ids of the VIP's preferred owners. */
   preferredOwners: ReadonlySet<string>
   segment: string
@@ -209,6 +209,7 @@ export class OwnClaims {
       preferredOwners: new Set(preferredOwners.map(({ record }) => record.id)),
       segment,
       paused: false,
+      hasResumed: false,
       probes: undefined,
       downSinceMs: undefined,
       unwantedSinceMs: undefined,
@@ -343,6 +344,7 @@ export class OwnClaims {
     const isForeign = !mine.preferredOwners.has(this.#self)
     if (!this.#arp.isFree(address, mine.segment, mine.probes, isForeign, nowMs)) return
     mine.paused = false
+    mine.hasResumed = true
     mine.probes = undefined
     this.version++
   }

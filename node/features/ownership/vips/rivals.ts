@@ -37,6 +37,8 @@ export interface ContestedClaim {
   readonly segment: string
   readonly sinceMs: number
   readonly paused: boolean
+  /** Whether the claim has ever been paused and resumed. */
+  hasResumed: boolean
   /** Id of the previous owner, until it is reachable again. */
   displaced: string | undefined
   /** The peers from which this node's announcements take the clients back, and until when their claims lose. */
@@ -57,7 +59,7 @@ export class Rivals {
 
   follow(claims: ReadonlyMap<string, ContestedClaim>, input: FailoverInput, nowMs: number): void {
     const lost = input.members.filter(({ status }) => status === 'suspect' || status === 'dead')
-    const [addresses, macs] = [new Set<string>(), new Set<string>()]
+    const [addresses, late, macs] = [new Set<string>(), new Set<string>(), new Set<string>()]
     let isWeaker = false
     for (const [address, claim] of claims) {
       const macOf = ({ record }: Member) => record.attachments.find(({ segment }) => segment === claim.segment)?.mac
@@ -70,14 +72,17 @@ export class Rivals {
       // Where hooks move the VIPs, announcements take nothing back.
       const side = near.length === 0 || input.isHooked ? 'equal' : input.sideOf(address)
       isWeaker ||= side === 'weaker'
+      // This node was away, or has started without these peers, so they may already announce the VIP periodically.
+      const isLate = claim.hasResumed || near.every(({ metAt }) => metAt === undefined)
       for (const peer of near.filter((one) => this.#isRival(one, claim, side, nowMs))) {
         addresses.add(address)
+        if (isLate) late.add(address)
         macs.add(macOf(peer)!)
       }
     }
     this.#yieldsUntilMs = isWeaker ? Infinity : Math.min(this.#yieldsUntilMs, nowMs + YIELD_MS)
     if (!isWeaker && nowMs < this.#yieldsUntilMs) return this.#actions.wake(this.#yieldsUntilMs)
-    const rivals = addresses.size === 0 ? undefined : { addresses: [...addresses], macs: [...macs] }
+    const rivals = addresses.size === 0 ? undefined : { addresses: [...addresses], late: [...late], macs: [...macs] }
     if (isDeepStrictEqual(rivals, this.current)) return
     this.current = rivals
     this.version++
