@@ -158,11 +158,13 @@ export function isGreen(status: ClusterJson): boolean {
 function* hiddenFailures({ attempts, statuses, changes }: History): Generator<Violation> {
   for (const { atMs, green } of statuses) {
     for (const { service, target, startedMs } of green.length === 0 ? [] : failingTargets(attempts, atMs)) {
-      const next = attempts.filter((one) => one.service === service && one.target === target && one.startedMs > atMs)
+      const own = attempts.filter((one) => one.service === service && one.target === target)
+      const next = own.filter((one) => one.startedMs > atMs)
+      const failedMs = Math.max(...own.filter((one) => !one.backend && one.endedMs <= atMs).map((one) => one.endedMs))
       // The status may be right that the failures have just ended, even if the next fault brings new ones.
       const faultMs =
-        changes.find((one, i) => one.atMs > atMs && one.active.length > (changes[i - 1]?.active.length ?? 0))?.atMs ??
-        Infinity
+        changes.find((one, i) => one.atMs > failedMs && one.active.length > (changes[i - 1]?.active.length ?? 0))
+          ?.atMs ?? Infinity
       if (next.slice(0, 5).every((one) => one.backend !== undefined || one.startedMs >= faultMs)) continue
       const text = `connections to ${service} at ${target} keep failing, and ${green.join(', ')} showed no problem`
       yield { invariant: 'the status shows failures', fromMs: startedMs, atMs, text, service, target }
