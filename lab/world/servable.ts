@@ -6,8 +6,23 @@ import type { SimulatedNode } from './machine/node.ts'
 import type { Site } from './site.ts'
 import { DNS_NAME, type ServiceName } from './spec.ts'
 
-/** Returns the nodes that could be the entry node, because they reach a working backend. */
-export function ableNodes(site: Site, service: ServiceName, target: string): string[] {
+/** Whether a node's daemon has started, and could exchange gossip with another daemon now. */
+export function canMeetPeer({ world, nodes }: Site, node: SimulatedNode): boolean {
+  const running = nodes.filter(({ daemon }) => daemon?.process.state === 'running')
+  if (!running.includes(node) || node.daemon?.isReady !== true) return false
+  return running.some((peer) => peer !== node && world.topology.cooperate(node.name, peer.name))
+}
+
+/**
+ * Returns the nodes that could be the entry node, because they reach a working backend.
+ * @param unjoined the new nodes that have had no chance to meet a peer
+ */
+export function ableNodes(
+  site: Site,
+  service: ServiceName,
+  target: string,
+  unjoined: readonly SimulatedNode[],
+): string[] {
   const { spec, topology } = site.world
   const working = site.nodes.filter((node) => node.isConnected && node.daemon?.process.state === 'running')
   const needsPrimary = service === 'db' && spec.database === 'single-primary'
@@ -15,7 +30,7 @@ export function ableNodes(site: Site, service: ServiceName, target: string): str
   return working
     .filter(
       (entry) =>
-        canReceive(site, entry, target, working) &&
+        canReceive(site, entry, target, working, unjoined) &&
         backends.some((backend) => backend === entry || topology.cooperate(entry.name, backend.name)),
     )
     .map(({ name }) => name)
@@ -26,6 +41,7 @@ function canReceive(
   node: SimulatedNode,
   target: string,
   working: readonly SimulatedNode[],
+  unjoined: readonly SimulatedNode[],
 ): boolean {
   const { spec, history, topology } = world
   if (target === DNS_NAME) return !api.has('down') && !node.isDrained
@@ -33,6 +49,8 @@ function canReceive(
   if (spec.mode === 'anycast') return !node.isDrained
   if (history.holderOf(target) === node.name) return true
   if (node.spec.segment !== 1 || api.faults.size > 0) return false
+  // An unjoined node cannot tell a failed holder from a healthy one behind a closed gossip port.
+  if (spec.mode === 'floating-ip' && unjoined.includes(node)) return false
   const reached = working.filter((peer) => peer === node || topology.cooperate(node.name, peer.name))
   return !spec.hooks || 2 * reached.length > nodes.length
 }

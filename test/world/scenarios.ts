@@ -122,6 +122,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['partition', 'h3', 0, 8],
     ['join', 'h3', 0.5, 0],
   ]),
+  'new-node-leaves-floating-ip': randomPlan(862_656),
   'new-node-reaches-no-seed': plan({ mode: 'node-ip' }, [
     ['no-receive', 'h3', 0, 25],
     ['join', 'h3', 1, 0],

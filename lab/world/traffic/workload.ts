@@ -1,7 +1,8 @@
 /** The steady traffic of a run: sessions that are replaced when they end, and a stream of new connections. */
 import type { Attempt } from '../../invariants/history.ts'
 import { isExcused } from '../../invariants/outages.ts'
-import { ableNodes } from '../servable.ts'
+import type { SimulatedNode } from '../machine/node.ts'
+import { ableNodes, canMeetPeer } from '../servable.ts'
 import type { Site } from '../site.ts'
 import { addressesOf, DNS_NAME, type ServiceName } from '../spec.ts'
 import { ClientMachine, type Destination } from './client-machine.ts'
@@ -27,12 +28,14 @@ export class Workload {
   readonly #site: Site
   readonly #machine: ClientMachine
   readonly #sessions = new Set<Session>()
+  #unjoined: readonly SimulatedNode[]
   #isFinishing = false
 
   /** Starts the traffic. */
   constructor(site: Site) {
     const { spec, history } = site.world
     this.#site = site
+    this.#unjoined = site.nodes.filter(({ daemon }) => daemon === undefined)
     this.#machine = new ClientMachine(site.world)
     const addresses = addressesOf(spec)
     for (const service of spec.services) {
@@ -121,7 +124,8 @@ export class Workload {
   }
 
   #premise(service: ServiceName, target: string): Pick<Attempt, 'target' | 'isServable' | 'able'> {
-    const able = ableNodes(this.#site, service, target)
+    this.#unjoined = this.#unjoined.filter((node) => !canMeetPeer(this.#site, node))
+    const able = ableNodes(this.#site, service, target, this.#unjoined)
     return { target, isServable: able.length > 0, able }
   }
 
