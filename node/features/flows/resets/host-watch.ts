@@ -171,10 +171,11 @@ export class HostWatch {
    * probes.
    */
   isAnyUndecided(nowMs: number): boolean {
-    for (const { status, isGone, deadMs, finding, hostReplyMs, pathReplyMs } of this.#byId.values()) {
+    for (const watched of this.#byId.values()) {
+      const { status, isGone, deadMs, finding } = watched
       if (status !== 'dead' || isGone || nowMs - deadMs >= UNDECIDED_MAX_MS) continue
       if (finding === undefined || isReply(finding)) return true
-      if (nowMs - Math.max(deadMs, hostReplyMs, pathReplyMs) < UNDECIDED_SILENT_MS) return true
+      if (nowMs - lostMs(watched) < UNDECIDED_SILENT_MS) return true
       // Without a witness, this node may have been the isolated one, and clients may be the first to reach it again.
       if (finding === 'unknown' && nowMs - this.#noMissesMs < REJOIN_MS) return true
     }
@@ -334,19 +335,27 @@ export class HostWatch {
    * Whether more than a third of the cluster failed at about the same time as this peer. Always false if only one node
    * failed, even in a small cluster.
    */
-  #fellTogether({ deadMs }: Watched): boolean {
+  #fellTogether(watched: Watched): boolean {
     let together = 0
     // Count this node too.
     let all = 1
-    for (const { status, deadReason, deadMs: otherMs } of this.#byId.values()) {
-      const isUnresponsive =
-        status === 'dead' && deadReason !== 'daemon-only' && Math.abs(otherMs - deadMs) <= MASS_WINDOW_MS
+    for (const other of this.#byId.values()) {
+      const { status, deadReason, deadMs, existing } = other
+      const isSimultaneous =
+        Math.abs(deadMs - watched.deadMs) <= MASS_WINDOW_MS ||
+        (existing !== 'forward' && Math.abs(lostMs(other) - lostMs(watched)) <= MASS_WINDOW_MS)
+      const isUnresponsive = status === 'dead' && deadReason !== 'daemon-only' && isSimultaneous
       const fell = status === 'suspect' || isUnresponsive
       if (fell) together++
       if (fell || status === 'alive' || (status === 'dead' && deadReason === 'daemon-only')) all++
     }
     return together > 1 && together * 3 > all
   }
+}
+
+/** Returns when contact with a dead peer ended. Its host may have answered probes long after its gossip failed. */
+function lostMs({ deadMs, hostReplyMs, pathReplyMs }: Watched): number {
+  return Math.max(deadMs, hostReplyMs, pathReplyMs)
 }
 
 /** Decides how to handle flows to a dead peer whose host is not confirmed down. */

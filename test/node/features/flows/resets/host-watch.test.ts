@@ -464,6 +464,21 @@ describe('nodes that fail together', () => {
     expect(scene.nowMs - startMs).toBeLessThanOrEqual(LATEST_MS)
   })
 
+  it.each([
+    ['stops responding too', ['h2', 'h3'], HOLD_AFTER_MASS_MS],
+    ['still responds', ['h2'], RESET_AFTER_MS],
+  ])('include an earlier dead node only if its host fails: it %s', (_, cut, fromMs) => {
+    const scene = new Scene(3)
+    scene.set('h3', { status: 'dead', deadReason: 'silent' })
+    scene.run(24_000)
+    const startMs = scene.nowMs
+    for (const name of cut) scene.findings.set(`id-${name}`, 'silent')
+    scene.cut('h2')
+    expect(scene.untilReset('h2', 60_000)).toBeDefined()
+    expect(scene.nowMs - startMs).toBeGreaterThanOrEqual(fromMs)
+    expect(scene.nowMs - startMs).toBeLessThanOrEqual(fromMs + 1_000)
+  })
+
   it('are probed with limited concurrency', () => {
     const scene = new Scene(200)
     for (const name of scene.names.slice(1)) {
