@@ -54,6 +54,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   // These must pass.
   'session-on-replica-after-crash': randomPlan(1_327),
   'floating-ip-partition-after-stall': randomPlan(1420),
+  'floating-ip-partition-just-after-stall': randomPlan(862_837),
   'stop-missed-by-peers': randomPlan(792),
   'tun-crash-with-blocked-gossip': randomPlan(651),
   'floating-ip-at-suspect-node': randomPlan(1154),

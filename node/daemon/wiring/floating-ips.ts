@@ -96,6 +96,7 @@ function viewOf(
     members,
     self: self.member,
     isActive: (own.serves || own.isHeldBack) && !isStale,
+    lastExchangeMs: clusterState.nowMs - clusterState.lastExchangeAgeMs,
     // A daemon that crashes advertises no lease.
     isRestarting: ({ record, deadReason, statusSinceMs }) =>
       record.restartLeaseMs > 0

@@ -12,6 +12,7 @@
  *   a server outside the cluster ───────────────────────▶ take, once
  */
 import type { Member } from '../../../../gossip/types.ts'
+import { SUSPICION_MIN_MS } from '../../../base/constants.ts'
 import type { Coverage } from '../../../routing/backends.ts'
 import { present } from '../../../state/claims.ts'
 import { floatingIpOf, latestSighting } from '../../../state/floating-ips.ts'
@@ -32,6 +33,8 @@ const OTHER_SIDE_MS = 10_000
 const OUTAGE_MS = 8_000
 /** A load report that arrives this soon after an outage may have been queued during it. */
 const QUEUED_MS = 200
+/** A gossip exchange this recent shows that no outage separates this node from its peers. Every stall is longer. */
+const CONTACT_MS = SUSPICION_MIN_MS / 2
 
 /** What failover needs to know about the cluster. */
 export interface ClusterView {
@@ -39,6 +42,8 @@ export interface ClusterView {
   self: Member
   /** Whether this node may claim and move addresses: it has started, and its cluster state is not stale. */
   isActive: boolean
+  /** When a peer last answered a gossip probe. Replies that were queued during a stall do not count. */
+  lastExchangeMs: number
   /** Whether the node's daemon is down but expected back, while its kernel keeps serving. */
   isRestarting: (member: Member) => boolean
   /** Whether this node has only just started, so that it may not have met all peers yet. */
@@ -98,7 +103,8 @@ export class Takeovers {
    * Call it in every update. Forgets the takeovers from the nodes that are reachable again.
    * @param hasOutage whether this node is the owner, but is cut off, starting or stale
    */
-  see({ members, holderProbe, nowMs }: TakeoverInput, owner: Member | undefined, hasOutage: boolean): void {
+  see(input: TakeoverInput, owner: Member | undefined, hasOutage: boolean): void {
+    const { members, holderProbe, lastExchangeMs, nowMs } = input
     const isBack = (key: string): boolean =>
       members.some(({ status, record }) => status === 'alive' && [record.id, record.floatingIps?.server].includes(key))
     const { takenFrom, hasSeenOwner } = this.saved
@@ -107,7 +113,8 @@ export class Takeovers {
       hasSeenOwner: hasSeenOwner || owner !== undefined,
     }
     if (holderProbe === 'answers') this.#answeredMs = nowMs
-    if (hasOutage) this.#outageMs = nowMs
+    if (nowMs - lastExchangeMs < CONTACT_MS) this.#outageMs = -Infinity
+    else if (hasOutage) this.#outageMs = nowMs
     if (nowMs - this.#outageMs <= QUEUED_MS)
       this.#reportsAfterOutage = new Map(members.map(({ record, reportVersion }) => [record.id, reportVersion]))
     const dead = members.filter(({ status }) => status === 'dead')
