@@ -72,6 +72,19 @@ it.for<[string, Setup]>([
   }),
 )
 
+it.for<[string, Setup]>([
+  ['anycast', { mode: 'anycast' }],
+  ['a floating VIP', {}],
+])('waits longer for a host that sends ARP requests but receives nothing, with %s', LONG, ([, setup]) =>
+  inCluster(setup, async (c) => {
+    const clients = await connect(c)
+    c.drop(({ to }) => to === clients.owner)
+    await c.pass(29_000)
+    expect(clients.of(clients.owner).filter(({ state }) => state === 'closed')).toHaveLength(0)
+    await clients.expectReset(11_000, clients.owner)
+  }),
+)
+
 async function during(c: Cluster, ms: number, end: () => void): Promise<void> {
   await c.pass(ms)
   end()

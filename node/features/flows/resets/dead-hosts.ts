@@ -17,6 +17,12 @@ import type { ClusterState } from '../../../state/cluster-state.ts'
 import { witnessesOn, type HostEvidence, type Prober } from '../../health/evidence/prober.ts'
 import { withUnderlay } from '../../../host/links/vpn.ts'
 
+/**
+ * Time after a peer's death in which any ARP packet from its host counts as a probe reply. A host that receives nothing
+ * keeps sending requests, so its clients would otherwise never be reset. The default `resetAfterMs` makes the wait 30 s.
+ */
+const ANY_ARP_MS = 25_000
+
 export interface DeadHostsOptions {
   prober: Pick<Prober, 'host'>
   gatewaysOf: HostRoutes['gatewaysOf']
@@ -107,7 +113,8 @@ export class DeadHosts {
     const timeouts = this.#timeouts.get(probe.id) ?? 0
     const port = arp?.target === undefined && timeouts % 2 === 1 ? servicePort : undefined
     const across = probe.across && { ...probe.across, port: port ?? probe.across.port }
-    const { onLink, witnessed, routed } = await this.#options.prober.host(arp, across)
+    const test = nowMs - member.statusSinceMs < ANY_ARP_MS ? 'is-up' : 'two-way'
+    const { onLink, witnessed, routed } = await this.#options.prober.host(arp, across, test)
     this.#timeouts.set(probe.id, timeouts + Number(routed === 'silent'))
     this.#watch.found(
       probe.id,

@@ -215,7 +215,7 @@ class PreviousVipOwners {
 
   async #ask(watched: Watched, { link, target }: OnLinkHost, changed: () => void): Promise<void> {
     const before = watched.state
-    const { is } = await this.#prober.neighbour('previous-owner', link, target, HOST_ARP_TIMEOUT_MS, 'is-up')
+    const { is } = await this.#prober.neighbour('previous-owner', link, target, HOST_ARP_TIMEOUT_MS)
     watched.isOpen = false
     if (is === 'failed') return
     watched.silences = is === 'answers' ? 0 : watched.silences + 1

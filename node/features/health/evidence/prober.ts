@@ -129,12 +129,13 @@ export class Prober {
   async host(
     arp: { link: ProbeLink; target: string | undefined; witnesses: readonly string[] } | undefined,
     pinged: PingedHost | undefined,
+    targetTest: NeighbourTest = 'is-up',
   ): Promise<HostEvidence> {
     if (!this.#admit('dead-host')) return { onLink: 'failed', witnessed: false, routed: 'failed' }
     const ask = (target: string, test: NeighbourTest) =>
       this.#share('dead-host', arp!.link, target, HOST_ARP_TIMEOUT_MS, test)
     const [onLink, witnesses, routed] = await Promise.all([
-      arp?.target === undefined ? undefined : ask(arp.target, 'is-up'),
+      arp?.target === undefined ? undefined : ask(arp.target, targetTest),
       Promise.all(arp?.witnesses.map((witness) => ask(witness, 'two-way')) ?? []),
       pinged && this.#ping.ask(pinged, PING_TIMEOUT_MS),
     ])
