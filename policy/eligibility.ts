@@ -1,7 +1,7 @@
 /**
  * Eligibility rules shared by all policies: which nodes are in service, and which may receive new flows from this node.
  *
- *     dead, left ── never eligible
+ *     dead, left ── not eligible, but see `withLostPeers`
  *     draining ──── finishes existing flows and gets no new ones
  *     refused ───── the service port returns a TCP RST; always excluded
  *     failing ───── timeout or 5xx, possibly a faulty check or overload; excluded only while the healthy nodes can
@@ -49,6 +49,25 @@ export function eligibilityOf(readings: readonly Reading[]): Eligibility {
     one === service.self ? one : { ...one, capacity: one.capacity * (one.member.share ?? 1) },
   )
   return { ...service, eligible, hashTargets, settled }
+}
+
+/**
+ * Counts the peers that lack only gossip as alive, if no other server answers. Their last health report may be stale,
+ * but the clients would otherwise fail for certain.
+ */
+export function withLostPeers(members: readonly PolicyMember[]): readonly PolicyMember[] {
+  if (members.some(mayAnswer)) return members
+  return members.map((member): PolicyMember =>
+    member.lacksOnlyGossip && member.forwarding && !member.draining && member.health === 'healthy'
+      ? { ...member, status: 'alive', eligibleForMs: Infinity }
+      : member,
+  )
+}
+
+/** A draining node serves its own clients if no node is eligible. */
+function mayAnswer({ self, status, reachable, draining, health, isHung }: PolicyMember): boolean {
+  const isLive = status === 'alive' || status === 'suspect'
+  return (self || (isLive && reachable && !draining)) && health !== 'refused' && !isHung
 }
 
 function refusedIfEjected(reading: Reading): Reading {

@@ -1,7 +1,7 @@
 /** Computes the routing table of one service group, in the datapath's format. Pure. */
 import { isDeepStrictEqual } from 'node:util'
 import type { SnapshotTable } from '../../datapath/snapshot.ts'
-import { eligibilityOf } from '../../policy/eligibility.ts'
+import { eligibilityOf, withLostPeers } from '../../policy/eligibility.ts'
 import { readView } from '../../policy/readings.ts'
 import { selectedNodes, withSelection } from '../../policy/selection.ts'
 import { loadThreshold, servicePolicy } from '../../policy/service-policy.ts'
@@ -43,7 +43,8 @@ export function viewOf(restricted: RestrictedGroup, view: PolicyView, nowMs: num
   const members = selected.members.map((member): PolicyMember =>
     backends.get(member.index)?.lacksVip ? { ...member, health: 'refused' } : member,
   )
-  return { ...selected, members }
+  // A lost peer may be a standby. A node that does not run the service has a wider last resort in `servicePolicy`.
+  return { ...selected, members: selection || selected.isRemote ? members : withLostPeers(members) }
 }
 
 /** Returns the nodes that get the new flows of a group with a selection: its primary, active or regular nodes. */
@@ -59,6 +60,15 @@ export function selectedOf(
   )
   const indices = new Set(selectedNodes(members, group.selection).map(({ index }) => index))
   return known.filter(({ index }) => indices.has(index))
+}
+
+/** Returns the dead nodes that get a group's new flows. */
+export function selectedDeadOf(
+  { known, nowMs }: Pick<ClusterState, 'known' | 'nowMs'>,
+  group: ServiceGroup,
+): KnownMember[] {
+  const { members } = viewOf({ group, restrictions: undefined }, { members: known.map(({ policy }) => policy) }, nowMs)
+  return known.filter(({ status }, at) => status === 'dead' && members[at]!.status === 'alive')
 }
 
 function wholeView({ group, restrictions }: RestrictedGroup, view: PolicyView, nowMs: number): PolicyView {

@@ -195,7 +195,10 @@ export interface ServiceJson {
    * the node is `selected`.
    */
   role?: ServiceRole
-  /** Set if the node gets the new connections of a service with `mode`, `backups`, `failClosed` or `targetPort`. */
+  /**
+   * Set if the node gets the new connections of a service with `mode`, `backups`, `failClosed` or `targetPort`, or is
+   * dead and gets them as the last resort.
+   */
   selected?: true
   /** Set if the node is one of the service's `backups`. */
   backup?: true

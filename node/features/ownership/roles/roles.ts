@@ -1,16 +1,18 @@
 /** Derives the role that each node has in a service. The routing decides; this file only names it. Pure. */
 import type { Member } from '../../../../gossip/types.ts'
 import { byAnyId } from '../../../state/services/advertised.ts'
-import { selectedOf } from '../../../routing/group-table.ts'
+import { selectedDeadOf, selectedOf } from '../../../routing/group-table.ts'
 import type { ActiveNodeJson, ServiceJson, ServiceRole } from '../../../base/schema/control-api.ts'
 import { sharesServer } from '../../../state/services/role-checks.ts'
 import { rankOf, type Service } from '../../../state/services/service.ts'
 import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
-import { shownHealth, stateOn, type ServiceState } from '../../../state/service-state.ts'
+import { shownHealth, stateOn, type ServiceGroup, type ServiceState } from '../../../state/service-state.ts'
 
 interface Selections {
   readonly selected: ReadonlyMap<ServiceState, readonly KnownMember[]>
   readonly singlePrimaries: readonly ServiceState[]
+  /** Filled on demand. */
+  readonly lastResorts: Map<ServiceGroup, readonly KnownMember[]>
 }
 
 const known = new WeakMap<ClusterState, Selections>()
@@ -24,6 +26,7 @@ function selectionsOf(cluster: ClusterState): Selections {
   const made = {
     selected: new Map(states.map((state) => [state, nodesOf(state)])),
     singlePrimaries: states.filter(({ service }) => service.mode === 'single-primary'),
+    lastResorts: new Map<ServiceGroup, readonly KnownMember[]>(),
   }
   known.set(cluster, made)
   return made
@@ -47,11 +50,20 @@ export function roleOn(
   state: ServiceState,
   node: KnownMember,
 ): Pick<ServiceJson, 'role' | 'selected' | 'backup'> {
+  if (isLastResort(cluster, state, node)) return { selected: true }
   if (!cluster.services.table.hasGates) return {}
   const isSelected = activeNodesOf(cluster, state)?.includes(node) === true
   const { isBackup } = rankOf(state.service, node.record)
   const role = isSelected ? activeRole(state) : passiveRole(cluster, state, node, isBackup)
   return { ...(role && { role }), ...(isSelected && { selected: true }), ...(isBackup && { backup: true }) }
+}
+
+/** Whether a dead node gets the connections of a service that does not select among its nodes. */
+function isLastResort(cluster: ClusterState, { group }: ServiceState, node: KnownMember): boolean {
+  if (node.policy.lacksOnlyGossip !== true || group.selection !== undefined) return false
+  const { lastResorts } = selectionsOf(cluster)
+  if (!lastResorts.has(group)) lastResorts.set(group, selectedDeadOf(cluster, group))
+  return lastResorts.get(group)!.includes(node)
 }
 
 /** Returns the term of a member's claim (terms.ts), or 0. */
