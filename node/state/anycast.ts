@@ -62,7 +62,7 @@ function withdrawalHoldMs(view: View, address: string, yields: boolean): number 
   const { record } = self.member
   const canTake = known.some((one) => isReached(one) && hasServer(view, one, address, own.drained))
   if (canTake && !yields && fitnessOf(record, address) === FITNESS.fit) return undefined
-  const peers = known.filter((one) => one !== self && announces(one, address))
+  const peers = known.filter((one) => one !== self && !one.policy.draining && routeOf(one, address)?.announced === true)
   const serving = peers.filter((one) => one.status === 'alive' && canEnter(view, one, address))
   const asFit = serving.filter(({ member }) => !isFitter(record, member.record, address))
   if (asFit.some((one) => yields || (!canTake && hasServer(view, one, address)))) return 0
@@ -81,14 +81,10 @@ function isReplaceable(view: View, address: string): boolean {
  * Whether a node has a server that may answer at the address.
  * @param mustPass whether a failed health check counts for all services, and not only for those that fail closed
  */
-function hasServer({ known, services }: View, { index }: KnownMember, address: string, mustPass = false): boolean {
+function hasServer({ services }: View, { index }: KnownMember, address: string, mustPass = false): boolean {
   return services.states.some((state) => {
     if (state.service.vips?.includes(address) === false) return false
     const { backends, selection } = groupAt(state, address)
-    // The verdict `hung` can be wrong, so a node that may be the last survivor ignores it.
-    const isReplacement = (one: KnownMember): boolean =>
-      one.policy.lacksOnlyGossip === true && announces(one, address) && backends.get(one.index)?.health === 'healthy'
-    if (backends.get(index)?.isHung === true && known.some(isReplacement)) return false
     return mustPass || selection?.failsClosed === true ? backends.get(index)?.health === 'healthy' : backends.has(index)
   })
 }
@@ -124,10 +120,6 @@ function isRunning({ status, isReturning, path, member }: KnownMember): boolean 
 /** Whether a peer may be running beyond a partition. A host that refuses gossip connections has no daemon. */
 function isLost({ status, member }: KnownMember): boolean {
   return status === 'suspect' || (status === 'dead' && member.deadReason !== 'daemon-only')
-}
-
-function announces(one: KnownMember, address: string): boolean {
-  return !one.policy.draining && routeOf(one, address)?.announced === true
 }
 
 function routeOf({ member }: KnownMember, address: string) {

@@ -1,16 +1,12 @@
 /** Which nodes announce an anycast VIP during faults. Each test lists every change, so a flap fails it. */
 import { expect, it } from 'vitest'
-import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
-import { hasPort } from '../../lab/world/network/frames.ts'
 import { inCluster, type Cluster } from './cluster.ts'
 
 const ANYCAST = { mode: 'anycast' } as const
 
 function routes(cluster: Cluster, ms: number): Promise<string[]> {
   return cluster.watch(ms, () =>
-    cluster.names
-      .filter((name) => cluster.node(name).isConnected && cluster.node(name).stack.filters?.routes().length)
-      .join(' '),
+    cluster.names.filter((name) => cluster.node(name).stack.filters?.routes().length).join(' '),
   )
 }
 
@@ -51,24 +47,6 @@ it('a node that has lost its peers announces its route only while it has a serve
     expect(await routes(cluster, 10_000)).toEqual(['h1 h2', 'h1'])
     start()
     expect(await routes(cluster, 10_000)).toEqual(['h1', 'h1 h2'])
-  }))
-
-it('a node without gossip withdraws its route while its server hangs, unless it may be the last survivor', () =>
-  inCluster({ ...ANYCAST, nodes: 2 }, async (cluster) => {
-    const server = cluster.node('h1').server!
-    const hang = async () => {
-      server.stall()
-      await Promise.all(Array.from({ length: 16 }, () => cluster.request()))
-    }
-    cluster.partition(['h1'], (frame) => hasPort(frame, GOSSIP_PORT))
-    await hang()
-    expect(await routes(cluster, 20_000)).toEqual(['h1 h2', 'h2'])
-    server.resume()
-    expect(await routes(cluster, 5_000)).toEqual(['h2', 'h1 h2'])
-    await hang()
-    expect(await routes(cluster, 20_000)).toEqual(['h1 h2', 'h2'])
-    cluster.powerOff('h2')
-    expect(await routes(cluster, 15_000)).toEqual(['', 'h1'])
   }))
 
 it('all routes stay while a database has no primary, and a drained primary withdraws its route', () =>

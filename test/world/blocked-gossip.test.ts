@@ -6,8 +6,11 @@ import { randomPlan } from '../../lab/world/plan.ts'
 import { runPlan } from '../../lab/world/run.ts'
 import { inCluster } from './cluster.ts'
 
-it('serves all clients and reports no outage while its server is dead', { tags: 'long' }, async () => {
-  const { violations } = await runPlan(randomPlan(862_949))
+it.for<[string, number]>([
+  ['is dead', 862_949],
+  ['hangs at an anycast VIP', 862_375],
+])('serves all clients and reports no outage while its server %s', { tags: 'long' }, async ([, seed]) => {
+  const { violations } = await runPlan(randomPlan(seed))
   expect(violations.map(({ text }) => text)).toEqual([])
 })
 
