@@ -110,6 +110,22 @@ describe('the last node warns of an address that is silent after a move', { tags
   )
 })
 
+it('an isolated node blames its own links for a silent VIP, and not the router', { tags: 'long' }, () =>
+  inCluster({ nodes: 2, load: 'requests' }, async (cluster) => {
+    visit(cluster)
+    await cluster.post('h1', 'drain')
+    await cluster.pass(LIMIT_MS)
+    cluster.isolate('h1')
+    await cluster.post('h1', 'undrain')
+    await cluster.pass(2 * LIMIT_MS)
+    const { conditions } = await cluster.status('h1')
+    expect(conditions!.find(({ code }) => code === 'address-silent')).toHaveProperty(
+      'explainedBy',
+      'announcing-passive',
+    )
+  }),
+)
+
 describe('no alarm', () => {
   const flood = (gapMs: number, sourceOf: (i: number) => number) => async (cluster: Cluster) => {
     for (let i = 0; ; i++) {

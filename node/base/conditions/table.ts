@@ -99,7 +99,11 @@ export const RAISED_CONDITIONS = {
     'test the address from outside, and check where the router or provider sends it',
     {
       headline: 'no traffic',
-      explainedBy: { 'address-failing': ['address'], 'floating-ip-not-received': ['address'] },
+      explainedBy: {
+        'address-failing': ['address'],
+        'floating-ip-not-received': ['address'],
+        'announcing-passive': ['node'],
+      },
     },
   ),
   'router-unreachable': warning(
