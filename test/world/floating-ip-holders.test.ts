@@ -143,6 +143,19 @@ describe('a node that has lost contact', () => {
     }),
   )
 
+  it('leaves the address to a crashed holder only while its next daemon runs without gossip', LONG, () =>
+    inCloud(FAST, async (c) => {
+      const start = c.crash('h1')
+      await c.pass(1_000)
+      c.partition(['h1'], isGossip)
+      start()
+      await c.pass(20_000)
+      expect([movers(c), await c.request()]).toEqual([[], 'h1'])
+      c.crash('h1')
+      await c.within(5_000, () => movers(c).includes('h2'))
+    }),
+  )
+
   it('calls the API within 15 s as the last of four nodes', LONG, () =>
     inCloud({ ...FAST, nodes: 4 }, async (c) => {
       for (const name of ['h2', 'h4']) c.powerOff(name)

@@ -102,6 +102,8 @@ function viewOf(
       record.restartLeaseMs > 0
         ? leases.isRestarting(record.id, nowMs)
         : deadReason === 'daemon-only' && nowMs - statusSinceMs < config.exits.restartLeaseMs,
+    lacksOnlyGossip: ({ record }) =>
+      clusterState.known.some(({ id, policy }) => id === record.id && policy.lacksOnlyGossip === true),
     isAwaiting,
     isUnjoined: !hasJoined && config.gossip.seeds.some((seed) => !ownAddresses.includes(hostOf(seed))),
     hasMasterHook: config.hooks.notifyMaster !== undefined,

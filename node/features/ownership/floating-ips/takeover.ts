@@ -46,6 +46,8 @@ export interface ClusterView {
   lastExchangeMs: number
   /** Whether the node's daemon is down but expected back, while its kernel keeps serving. */
   isRestarting: (member: Member) => boolean
+  /** Whether a dead node answers path probes, which only a daemon does. */
+  lacksOnlyGossip: (member: Member) => boolean
   /** Whether this node has only just started, so that it may not have met all peers yet. */
   isAwaiting: boolean
   /** Whether this node has seeds, but has never met a peer. */
@@ -171,8 +173,8 @@ export class Takeovers {
     const share = shareOf(votersOf(members))
     const coverage = view.coverage(this.#address)
     // A kernel without its daemon also answers, but follows no health checks.
-    const isAnswering =
-      holder.deadReason !== 'daemon-only' && nowMs - this.#answeredMs <= (share === 'minority' ? OTHER_SIDE_MS : 0)
+    const mayHaveDaemon = holder.deadReason !== 'daemon-only' || view.lacksOnlyGossip(holder)
+    const isAnswering = mayHaveDaemon && nowMs - this.#answeredMs <= (share === 'minority' ? OTHER_SIDE_MS : 0)
     if (hadIt && !this.saved.takenFrom.includes(record.id)) {
       // A majority will promote a primary, and the move should not wait for that.
       const willServe = !view.self.record.draining && (share === 'majority' || view.hasMasterHook)
