@@ -2,7 +2,9 @@
 import { describe, expect, it } from 'vitest'
 import { TCP_SYN } from '../../datapath/packet/ip-view.ts'
 import { DESTINATION_AT, hasPort, isIpv4, L4_AT, NO_DATA, tcpFrame } from '../../lab/world/network/frames.ts'
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import type { EvidenceJson } from '../../node/base/schema/evidence-api.ts'
+import { headline } from '../../node/interfaces/display/headline.ts'
 import { parseIpv4, u32 } from '../../system/ip/bytes.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
@@ -123,6 +125,8 @@ it('an isolated node blames its own links for a silent VIP, and not the router',
       'explainedBy',
       'announcing-passive',
     )
+    const phrases = headline(await cluster.get<ClusterJson>('h1', 'cluster/status'))
+    expect(phrases.map(({ text }) => text)).toEqual(['1 of 2 nodes serving', 'dead: h2'])
   }),
 )
 

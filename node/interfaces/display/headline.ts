@@ -43,7 +43,7 @@ export function headline(cluster: ConditionSources): Phrase[] {
   const down = [
     ...outages(knownOutages(cluster, services)),
     ...criticalSubjects(conditions),
-    ...unconfirmedSubjects(conditions),
+    ...unconfirmedSubjects(conditions, hosts),
   ]
   // "All nodes serving" would be false reassurance next to an address or service that fails.
   const count = [serving(hosts)].filter(({ tone }) => down.length === 0 || tone !== 'good')
@@ -71,9 +71,12 @@ function criticalSubjects(all: readonly ConditionJson[]): Phrase[] {
 }
 
 /** Names the addresses that are silent after a move, and the outages that only one peer reports. */
-function unconfirmedSubjects(all: readonly ConditionJson[]): Phrase[] {
+function unconfirmedSubjects(all: readonly ConditionJson[], hosts: readonly HostWithStates[]): Phrase[] {
   const critical = new Set(all.flatMap(({ severity, subject }) => (severity === 'critical' ? subject : [])))
-  const named = all.filter((one) => isOutageReport(one) && !critical.has(one.subject))
+  // An isolated node gets no traffic, but a peer that seems dead may serve the address.
+  const mayBeServed = ({ explainedBy }: ConditionJson): boolean =>
+    explainedBy === 'announcing-passive' && hosts.some(({ status }) => status === 'dead')
+  const named = all.filter((one) => isOutageReport(one) && !critical.has(one.subject) && !mayBeServed(one))
   return subjectPhrases(named, 'warning', (one) => `${labelOf(one)} according to ${one.reportedBy}`)
 }
 
