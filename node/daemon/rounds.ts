@@ -42,6 +42,7 @@ import type { FloatingIpParts } from './wiring/floating-ips.ts'
 import type { Reloader } from './reload/reload.ts'
 import { MemberDirectory } from '../state/member-directory.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
+import { isGossiped } from '../state/services/service.ts'
 import type { OwnSockets } from '../features/health/load/own-sockets.ts'
 import { PathLog, pathsJson } from '../interfaces/status/path-report.ts'
 import { Memo } from '../base/memo.ts'
@@ -216,13 +217,21 @@ export class Rounds {
       isReconciling = true
       control.record.followRoutes()
       sockets
-        .correct(clusterState.requests === undefined)
+        .correct(doFlowsAffectPlacement(clusterState))
         .catch((error: unknown) =>
           log.warn({ event: 'socket-table', error }, 'failed to read the socket table; the local flow count may drift'),
         )
         .finally(() => (isReconciling = false))
     }
   }
+}
+
+/** Whether flow entries count as load or pin sticky clients. Only a socket scan finds those that a server has reset. */
+function doFlowsAffectPlacement({ requests, config, services }: ClusterState): boolean {
+  if (requests === undefined) return true
+  return (
+    config.keepStickyClients === true && services.table.all.some((one) => one.affinity !== undefined && isGossiped(one))
+  )
 }
 
 /** Returns the task that watches deadlines, interfaces and loads. Most calls find nothing to do. */

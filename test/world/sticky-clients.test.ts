@@ -103,6 +103,18 @@ it('a restarted server does not get back the clients whose sessions it has lost'
     expect(await cluster.watch(4_000, visit)).toEqual([connection!.backend])
   }))
 
+it('a drain pins no client whose session a healthy server has reset', () =>
+  inCluster({ ...FTP, nodes: 2, load: 'requests' }, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await connect()
+    await cluster.pass(6_000)
+    const start = cluster.node('h2').kill('server')
+    start()
+    await cluster.pass(3_000)
+    await drain(cluster)
+    expect(await visit()).toBe('h1')
+  }))
+
 it.each<[string, Setup, RegExp]>([
   ['moves if the node is behind a tunnel', { mode: 'node-ip' }, /h[13]/],
   ['stays if the kernel serves it alone', {}, /h2/],

@@ -82,11 +82,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
     log,
     shownBy: () => shownBy(control.clusterState.addresses),
     ownOf: (by) => new Map(arrivingNodeIps(by).map(({ address, inner }) => [inner, address])),
-    note(event) {
-      eventLog.note(event)
-      // The entries of a failed server's connections would pin its former sticky clients when it recovers.
-      if (reloader.services.current.table.all.some(({ affinity }) => affinity !== undefined)) core.sockets.hurry()
-    },
+    note: (event) => eventLog.note(event),
   })
   undo.add('health checks', () => health.stop())
   deliveryWatch?.onFaults((faults) => health.setFaults('delivery', faults))

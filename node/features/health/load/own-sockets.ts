@@ -41,7 +41,7 @@ export class OwnSockets {
    * Reconciles the flow table with the socket list. Call it every second, never concurrently. Most calls are skipped on
    * a host without flows.
    */
-  async correct(areFlowsLoad = true): Promise<void> {
+  async correct(doFlowsAffectPlacement = true): Promise<void> {
     const { sockets, datapath } = this.#options
     const scope = this.#options.scope()
     if (scope === undefined) return
@@ -50,14 +50,9 @@ export class OwnSockets {
     if (!(await this.#quiet.shouldScan(activeFlows === 0))) return
     const begunMs = this.#options.nowMs()
     const found = await sockets.list(scope, activeFlows)
-    this.#quiet.scanned(found.established, this.#options.nowMs() - begunMs, areFlowsLoad)
+    this.#quiet.scanned(found.established, this.#options.nowMs() - begunMs, doFlowsAffectPlacement)
     this.#options.observe?.(found)
     datapath.reconcileLocal(found)
-  }
-
-  /** Call it when a server may have lost its connections, so that their flow entries are removed soon. */
-  hurry(): void {
-    this.#quiet.hurry()
   }
 
   counters(): SocketCounters {

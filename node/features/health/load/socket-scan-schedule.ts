@@ -23,7 +23,7 @@ const SCANS_AFTER = 3
 const SLOW_SCAN_MS = 200
 const SKIPPED_ROUNDS_MAX = 10
 /**
- * With the load source `requests`, the next scan is delayed by four seconds, and by one more for every 4,000
+ * If flow entries do not affect placement, the next scan is delayed by four seconds, and by one more for every 4,000
  * sockets. This limits scanning to about 0.3 % of a core.
  */
 const REST_ROUNDS = 4
@@ -34,18 +34,11 @@ export class SocketScanSchedule {
   #scansLeft = 0
   #rounds = Infinity
   #restRounds = 0
-  #skippedRounds = 0
-  #hurriedScans = 0
   #sockets = ''
 
   /** @param countSockets returns any text that changes with the number of TCP sockets */
   constructor(countSockets: () => Promise<string>) {
     this.#countSockets = countSockets
-  }
-
-  /** Lets the next scans run without rest, unless they are slow. */
-  hurry(): void {
-    this.#hurriedScans = SCANS_AFTER
   }
 
   /**
@@ -54,7 +47,7 @@ export class SocketScanSchedule {
    */
   async shouldScan(quiet: boolean): Promise<boolean> {
     this.#rounds++
-    if (this.#rounds <= Math.max(this.#skippedRounds, this.#hurriedScans > 0 ? 0 : this.#restRounds)) return false
+    if (this.#rounds <= this.#restRounds) return false
     if (!quiet) this.#scansLeft = SCANS_AFTER + 1
     if (this.#scansLeft > 0 || this.#rounds >= UNCHANGED_ROUNDS) return true
     if (this.#rounds % CHANGED_ROUNDS !== 0) return false
@@ -66,14 +59,13 @@ export class SocketScanSchedule {
 
   /**
    * Records the result and duration of a scan.
-   * @param areFlowsLoad whether placement depends on the flow count
+   * @param doFlowsAffectPlacement whether flow entries count as load or pin sticky clients
    */
-  scanned(established: number, tookMs: number, areFlowsLoad = true): void {
-    this.#restRounds = areFlowsLoad
+  scanned(established: number, tookMs: number, doFlowsAffectPlacement = true): void {
+    const idleRounds = doFlowsAffectPlacement
       ? 0
       : Math.min(UNCHANGED_ROUNDS, REST_ROUNDS + Math.floor(established / SOCKETS_PER_ROUND))
-    this.#skippedRounds = Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS))
-    this.#hurriedScans = Math.max(0, this.#hurriedScans - 1)
+    this.#restRounds = Math.max(idleRounds, Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS)))
     this.#scansLeft = established > 0 ? SCANS_AFTER : Math.max(0, this.#scansLeft - 1)
     this.#rounds = 0
   }

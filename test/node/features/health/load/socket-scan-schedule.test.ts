@@ -86,19 +86,3 @@ test.each([
   while (!(await table.shouldScan(false))) calls++
   expect(calls).toBe(seconds)
 })
-
-test.each([
-  ['fast scans run without rest three times', 5, [1, 2, 3, 8]],
-  ['slow scans are still spaced', 400, [3, 6, 9]],
-])('after a change of health, %s', async (_what, tookMs, wanted) => {
-  const schedule = new SocketScanSchedule(async () => '')
-  const scans: number[] = []
-  schedule.scanned(1, tookMs, false)
-  schedule.hurry()
-  for (let call = 1; call <= 12; call++) {
-    if (!(await schedule.shouldScan(false))) continue
-    scans.push(call)
-    schedule.scanned(1, tookMs, false)
-  }
-  expect(scans).toEqual(wanted)
-})
