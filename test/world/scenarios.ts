@@ -98,6 +98,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-sessions-after-both-nodes-fail': randomPlan(107),
   'udp-backend-stalls-after-partition': randomPlan(861_729),
   'connection-after-unnoticed-reboot': randomPlan(2_515),
+  'connection-after-reboot-without-gossip': randomPlan(863_314),
   'stalled-node-loses-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
   'primary-takes-vip-after-stall': randomPlan(861_819),
   'primary-without-gossip': randomPlan(753),

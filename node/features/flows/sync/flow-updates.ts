@@ -168,13 +168,13 @@ export class FlowUpdates {
   }
 
   /**
-   * Whether the flows of a peer's previous boot must not be reset yet. The eBPF programs keep placing flows while this
-   * daemon is down or stalled, so some of them may have begun after the reboot.
+   * Whether the flows of a peer's previous boot must not be reset yet. Some may have begun after the reboot, because
+   * flows are also placed while this daemon is down or stalled, and while the peer's gossip is blocked.
    */
   isRebootUnchecked(id: string): boolean {
     const { reconciler, view, now } = this.#context
     const peer = reconciler.peerOf(id)
-    return peer?.backMs === -Infinity && view().hasRebooted(id) && now() < (this.#checkedMs.get(peer) ?? Infinity)
+    return peer !== undefined && view().hasRebooted(id) && now() < (this.#checkedMs.get(peer) ?? Infinity)
   }
 
   /** A failed report is not repeated, because the client's next packet starts a flow lookup sooner. */

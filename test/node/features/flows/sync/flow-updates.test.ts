@@ -89,7 +89,9 @@ describe('redirected flows', () => {
     expect(requests).toEqual(['1,2', '2'])
   })
 
-  it('survive an unnoticed reboot if their node has them, and wait at most 3 s for its response', async () => {
+  it.each(['alive', 'dead'] as const)('survive a reboot if their node confirms them in 3 s (was %s)', async (was) => {
+    a.set('b', was)
+    expect(a.handoff.uncheckedReboots).toEqual([])
     hasSockets('id-b', [2])
     a.publish(2)
     a.view.hasRebooted = () => true
