@@ -143,6 +143,7 @@ export class TcpFlows {
     const hash = this.#flows.hashOf(source, destination, ports, PROTOCOL_TCP)
     if (packet.isAddressProbe) return this.#answerProbe(this.#routing.tables[tableIndex]!, hash)
     const known = this.#active.find(hash, source, destination, ports, PROTOCOL_TCP, nowMs)
+    if (this.#isSuperseded(known)) return packet.hold(REASON['orphan-held'])
     // A peer that connects to the node IP is a client like any other if its flow must be redirected, or has an entry.
     const table = this.#routing.tables[tableIndex]!
     const isClient = isToNodeIp && (table.isRemote || (known >= 0 && !packet.isSyn))
@@ -165,6 +166,15 @@ export class TcpFlows {
     }
     if (verdict === VERDICT_RESET) return packet.isRefused ? verdict : this.#dead.decide(entry, nowMs)
     return this.#learn(verdict, tableIndex, hash, entry, sentByMember, missPolicy, nowMs)
+  }
+
+  /**
+   * True if the client has reused its port while the packet was buffered. The packet is then not buffered again, and
+   * must not touch the entry: an old ACK and RST would close the new flow.
+   */
+  #isSuperseded(entry: number): boolean {
+    if (!this.#packet.isReplayed || entry < 0 || this.#flows.initialSequence[entry] === 0) return false
+    return !this.#flowMisses.isStale(entry) && this.#hasFarSequence(entry)
   }
 
   /** Returns the verdict for an address probe, which tests this node and leaves no state. */

@@ -196,6 +196,7 @@ export class PacketLoop {
     let packets = 0
     const copied: number[] = []
     const scanLimit = this.#held.scanned + REPLAY_SCANS_MAX
+    this.#core.packet.isReplayed = true
     while (packets + PER_FLOW <= REPLAYED_MAX) {
       if (this.#released + PER_FLOW > RELEASE_SLOTS) this.#departFromRelease()
       const from = this.#released
@@ -216,6 +217,7 @@ export class PacketLoop {
         this.#handle(this.#releaseSlots[from + i]!, slotAddress, copied[i]! - vnet.VNET_HEADER_BYTES, nowMs)
       }
     }
+    this.#core.packet.isReplayed = false
     this.#departFromRelease()
   }
 

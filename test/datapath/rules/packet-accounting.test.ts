@@ -276,3 +276,17 @@ test('a segmented GSO packet counts once, and its lost segments are counted sepa
   expect([wire.h.count('packetsIpip'), wire.h.count('sendsLost')]).toEqual([2, 9])
   wire.check()
 })
+
+test.each([
+  ['an earlier connection is dropped', 0x4000_0000, [1, 1]],
+  ['the same connection is delivered', 1_001, [2, 0]],
+])('after a SYN, a buffered packet of %s', (_, sequence, expected) => {
+  const wire = new Wire()
+  wire.treatFlowMisses('hold')
+  for (const one of [tcpPacket({ flags: 'A', sequence }), tcpPacket({ flags: 'S', sequence: 1_000 })]) {
+    wire.send(frameOf({ packet: one, fromMember: false, etherType: 0x0800, gso: 0, cut: 0, damage: [], repair: false }))
+    wire.run()
+  }
+  expect([wire.h.count('packetsLocal'), wire.h.count('packetsHeld')]).toEqual(expected)
+  wire.check()
+})
