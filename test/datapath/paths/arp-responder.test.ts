@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { ArpResponder } from '../../../datapath/paths/arp-responder.ts'
+import type { SnapshotRivals } from '../../../datapath/snapshot.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp } from '../../../datapath/packet/arp.ts'
 import { parseIpv4, parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
 
@@ -29,7 +30,7 @@ function arp(operation: number, sender: string, senderMac: Uint8Array, target: s
 
 describe('a VIP with rivals', () => {
   const [RIVAL, DEAD] = ['02:00:00:00:00:03', '02:00:00:00:00:04']
-  const rivals = { addresses: [P], late: [] as number[], macs: [RIVAL, DEAD] }
+  const rivals: SnapshotRivals = { addresses: [P], macs: [RIVAL, DEAD] }
 
   /** Returns the seconds at which the VIP is announced. */
   function announcements(responder: ArpResponder, untilS: number, now = rivals): number[] {
