@@ -19,6 +19,7 @@ import { packConnections, unpackConnections } from '../node/features/flows/reset
 import { BaselineFile } from '../node/features/health/responses/baseline-file.ts'
 import { hasChanged } from '../node/features/health/responses/baseline.ts'
 import { readHashKeyFile, readRotationFile } from '../node/features/members/key-state.ts'
+import { MembersFile } from '../node/features/members/members-file.ts'
 import { initialState } from '../node/features/ownership/floating-ips/saved-state.ts'
 import { advertisedOf, readVerdicts } from '../node/features/ownership/roles/verdict-file.ts'
 import { storedVips } from '../node/features/ownership/vips/kept-vips.ts'
@@ -127,6 +128,21 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       const { step, secrets } = readRotationFile(files, directory)
       for (const secret of secrets) expect(Buffer.from(secret, 'hex')).toHaveLength(32)
       return readSignedStep(step) !== undefined
+    },
+  },
+  'members.json': {
+    content: {
+      version: 1,
+      members: [{ id: 'a', address: '10.1.0.2:7600', seenMs: 1, sawLeave: true }],
+      absent: { record: PACKED, more: [PACKED], savedMs: 1, key: 'k' },
+      forgotten: { records: [{ bytes: PACKED, signature: PACKED }], key: 'k' },
+    },
+    use: async (files) => {
+      const nowMs = () => 2
+      const [known] = await MembersFile.load({ ...files, quarantine: () => undefined }, directory, nowMs, nowMs)
+      for (const address of known.addresses()) expect(address).toMatch(/^\S+:\d+$/u)
+      expect(known.records(['k'])?.ageMs ?? 0).toBeGreaterThanOrEqual(0)
+      return known.forgotten(['k']).length > 0 && known.sawLeave('a')
     },
   },
   'responses.json': {
