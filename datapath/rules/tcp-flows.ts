@@ -594,11 +594,13 @@ export class TcpFlows {
     const state = flows.state[entry]!
     const ends = isEnding(packet)
     const nextSequence = (packet.sequence + packet.tcpPayloadBytes) >>> 0
-    // Data that is retransmitted or reordered after the FIN does not mean that the FIN was spoofed.
+    // Data that is retransmitted or reordered after the FIN does not mean that the FIN was spoofed. Neither does
+    // a delayed packet of an earlier connection. If a local flow is open after all, its socket corrects the entry.
     const isRepeated =
       (state === flow.FIN || state === flow.ENDED) &&
       flows.nextSequence[entry] !== 0 &&
-      ((nextSequence - flows.nextSequence[entry]!) | 0) <= 0
+      (((nextSequence - flows.nextSequence[entry]!) | 0) <= 0 ||
+        (flows.destination[entry] === flow.LOCAL && isFar(packet.sequence, flows.nextSequence[entry]!)))
     // Take the sequence number from a RST only if no earlier packet has provided one.
     const hasUsableSequence = !ends || (packet.flags & ip.TCP_FIN) !== 0 || flows.nextSequence[entry] === 0
     if (!isRepeated && hasUsableSequence) flows.nextSequence[entry] = nextSequence

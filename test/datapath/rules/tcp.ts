@@ -142,6 +142,18 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]).toBe(1)
     })
 
+    it('delayed data of an earlier connection does not reopen a local flow, but new data does', () => {
+      const h = remote()
+      const fromPeer = (fields: TcpFields) => h.send(tcpPacket({ sourcePort: 7, ...fields }), { fromMember: true })
+      fromPeer({ flags: 'S', sequence: 1_000 })
+      fromPeer({ flags: 'A', sequence: 1_001 })
+      fromPeer({ flags: 'FA', sequence: 1_001 })
+      expect(fromPeer({ flags: 'A', sequence: 0x4000_0000, payload: pattern(1) })).toBe('local')
+      expect(h.core.activeFlows(Infinity)).toBe(0)
+      fromPeer({ flags: 'A', sequence: 1_001, payload: pattern(10) })
+      expect(h.core.activeFlows(Infinity)).toBe(1)
+    })
+
     it('a client RST expires the flow in seconds, but data after a spoofed RST reopens it', () => {
       const h = remote()
       h.open()
