@@ -4,6 +4,7 @@ import { TCP_SYN } from '../../datapath/packet/ip-view.ts'
 import { DESTINATION_AT, hasPort, isIpv4, L4_AT, NO_DATA, tcpFrame } from '../../lab/world/network/frames.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import type { EvidenceJson } from '../../node/base/schema/evidence-api.ts'
+import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 import { headline } from '../../node/interfaces/display/headline.ts'
 import { parseIpv4, u32 } from '../../system/ip/bytes.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
@@ -127,6 +128,19 @@ it('an isolated node blames its own links for a silent VIP, and not the router',
     )
     const phrases = headline(await cluster.get<ClusterJson>('h1', 'cluster/status'))
     expect(phrases.map(({ text }) => text)).toEqual(['1 of 2 nodes serving', 'dead: h2'])
+  }),
+)
+
+it.for([
+  ['the replica', 'h2', 'announcing-passive', 'service-down'],
+  ['the primary', 'h1', 'service-down', 'announcing-passive'],
+] as const)('a replica with a floating IP knows whether %s is isolated', { tags: 'long' }, ([, name, shown, omitted]) =>
+  inCluster({ nodes: 2, mode: 'floating-ip', services: ['web', 'db'], database: 'single-primary' }, async (cluster) => {
+    cluster.drop(({ from }) => from === name)
+    await cluster.pass(2 * LIMIT_MS)
+    const codes = clusterConditions(await cluster.get<ClusterJson>('h2', 'cluster/status')).map(({ code }) => code)
+    expect(codes).toContain(shown)
+    expect(codes).not.toContain(omitted)
   }),
 )
 

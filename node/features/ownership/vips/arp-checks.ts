@@ -76,12 +76,21 @@ export class ArpChecks {
         code: 'announcing-passive',
         text: 'no peer or router responds to this node: it sends no gratuitous ARP for its VIPs until one does',
       })
-    else if (this.isPassive && this.#members.some(({ self, record: { anycast } }) => self && anycast !== undefined))
+    else if (this.isPassive && this.#members.some((member) => member.self && this.#needsRouter(member)))
       found.push({
         code: 'announcing-passive',
         text: 'no peer or router responds to this node: it probably gets no clients',
       })
     return found
+  }
+
+  /** Whether a node's clients arrive through a router. With floating IPs, that router may be unknown and never asked. */
+  #needsRouter({ record: { anycast, floatingIps } }: Member): boolean {
+    return anycast !== undefined || (floatingIps !== undefined && this.#hasRouter)
+  }
+
+  get #hasRouter(): boolean {
+    return this.#links.some(({ gateways }) => gateways.length > 0)
   }
 
   update({ members, links, lastExchangeAgeMs, isStale }: FailoverInput, nowMs: number): void {
@@ -116,7 +125,7 @@ export class ArpChecks {
       for (const { segment, up } of this.#links) if (up) this.askNeighbours(segment, nowMs)
     }
     // On a segment without a router, a node that starts alone has no host to ask, and its clients need the announcement.
-    const expectsReplies = exchangeMs > -Infinity || this.#links.some(({ gateways }) => gateways.length > 0)
+    const expectsReplies = exchangeMs > -Infinity || this.#hasRouter
     const isPassive =
       hasPeers && expectsReplies && nowMs - Math.max(exchangeMs, neighbourMs) > this.#silentMs + LONE_CHECK_MS
     this.#hasRecovered = this.#isPassive && !isPassive
