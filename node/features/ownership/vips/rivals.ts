@@ -72,11 +72,10 @@ export class Rivals {
       // Where hooks move the VIPs, announcements take nothing back.
       const side = near.length === 0 || input.isHooked ? 'equal' : input.sideOf(address)
       isWeaker ||= side === 'weaker'
-      // This node was away, or has started without these peers, so they may already announce the VIP periodically.
-      const isLate = claim.hasResumed || near.every(({ metAt }) => metAt === undefined)
       for (const peer of near.filter((one) => this.#isRival(one, claim, side, nowMs))) {
         addresses.add(address)
-        if (isLate) late.add(address)
+        // This node was away, so the peer may already announce the VIP periodically.
+        if (claim.hasResumed) late.add(address)
         macs.add(macOf(peer)!)
       }
     }
