@@ -57,10 +57,11 @@ inline_always int opens_new_connection(const struct config *config, const struct
 		return 1;
 	/*
 	 * In node-IP mode, keep the flow on a reachable backend node, because that node may have replied already. Only
-	 * `move_handshake` can move such a flow safely.
+	 * `move_handshake` can move such a flow safely. A synced half-open flow may have ended long ago, so the idle
+	 * rule applies.
 	 */
-	if (flow->state == STATE_HALF_OPEN)
-		return !(member->flags & (is_relayed(packet) ? MEMBER_ELIGIBLE | MEMBER_FORWARD : MEMBER_ELIGIBLE));
+	if (flow->state == STATE_HALF_OPEN && !((member->flags & MEMBER_FORWARD) && is_relayed(packet)))
+		return !(member->flags & MEMBER_ELIGIBLE);
 	if (!(member->flags & MEMBER_FORWARD))
 		return 1;
 	/*
