@@ -228,6 +228,10 @@ export class UdpFlows {
   ): number {
     const { why, member, source, destination, ports } = this.#packet
     const isLocal = verdict === VERDICT_LOCAL
+    // The policy may select an ineligible node again. The flow then keeps its age, as it does on that node.
+    const isUnmoved =
+      entry >= 0 && !isLocal && this.#flows.destination[entry] === member && this.#choice.holdsGeneration(entry)
+    const firstMs = isUnmoved && !this.#confirms(entry, nowMs) ? this.#flows.initialSequence[entry]! : nowMs
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
     if (!sentByMember && this.#routing.isStateless(this.#routing.tables[tableIndex]!, destination)) {
@@ -251,7 +255,7 @@ export class UdpFlows {
         .select(source, destination, ports, PROTOCOL_UDP, 0, nowMs)
         .start(member, this.#choice.isCrowded(nowMs))
     }
-    return this.#insert(hash, isLocal ? flow.LOCAL : member, nowMs)
+    return this.#insert(hash, isLocal ? flow.LOCAL : member, nowMs, firstMs)
   }
 
   /** Updates the flow table for a UDP packet that the eBPF datapath has handled. */
@@ -311,12 +315,12 @@ export class UdpFlows {
   }
 
   /** Creates an entry for the packet's flow. Returns the entry, or −1 if the table is full. */
-  #insert(hash: number, destination: number, nowMs: number): number {
+  #insert(hash: number, destination: number, nowMs: number, firstMs = nowMs): number {
     const { source, destination: vip, ports } = this.#packet
     const flows = this.#flows
     const generation = destination === flow.LOCAL ? 0 : this.#routing.generation[destination]!
     const entry = flows.insert(hash, source, vip, ports, PROTOCOL_UDP, flow.UDP_YOUNG, destination, generation, nowMs)
-    if (entry >= 0) flows.initialSequence[entry] = nowMs
+    if (entry >= 0) flows.initialSequence[entry] = firstMs
     return entry
   }
 }

@@ -149,6 +149,17 @@ export function udpRules(Kind: typeof Harness): void {
       expect([h.send(query(1)), h.send(query(2))]).toEqual(['mac b', 'ipip c'])
     })
 
+    it('confirms a stream on a suspect backend node that the ring keeps selecting', () => {
+      const h = new Kind({ ring: Uint16Array.of(B) })
+      h.changeMember(B, { eligible: false })
+      for (let i = 0; i < 5; i++) {
+        expect(h.send(query(1))).toBe('mac b')
+        pass(h, 600)
+      }
+      h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.of(C) }] })
+      expect(h.send(query(1))).toBe('mac b')
+    })
+
     it('moves flows off a node whose server is down, including this node, if another node can serve', () => {
       const h = new Kind({ localLimit: 1, ring: Uint16Array.from([B]) })
       expect([h.send(query(1)), h.send(query(2))]).toEqual(['local', 'mac b'])
