@@ -55,6 +55,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'session-on-replica-after-crash': randomPlan(1_327),
   'floating-ip-partition-after-stall': randomPlan(1420),
   'floating-ip-partition-just-after-stall': randomPlan(862_837),
+  'node-starts-while-floating-ip-is-partitioned': randomPlan(863_876),
   'stop-missed-by-peers': randomPlan(792),
   'tun-crash-with-blocked-gossip': randomPlan(651),
   'floating-ip-at-suspect-node': randomPlan(1154),

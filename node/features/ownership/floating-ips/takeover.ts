@@ -169,7 +169,11 @@ export class Takeovers {
     if (isExpected || (view.isAwaiting && holder.metAt === undefined)) return { do: 'wait' }
     // The record of a node that was lost during a move still names it as the receiver.
     const isLastReceiver = wasReceiver && sighting.sequence === latestSighting(this.#address, view.members)!.sequence
-    const hadIt = epoch > 0 || isLastReceiver || !this.saved.hasSeenOwner
+    // A node that has just started cannot tell when the holder got the address, unless a peer has seen it move there.
+    const isWitness = (peer: Member): boolean =>
+      !peer.self && present(peer) && floatingIpOf(peer.record, this.#address)?.sighting?.receiver === record.id
+    const knowsHistory = this.saved.hasSeenOwner || (holder.metAt === undefined && members.some(isWitness))
+    const hadIt = epoch > 0 || isLastReceiver || !knowsHistory
     const share = shareOf(votersOf(members))
     const coverage = view.coverage(this.#address)
     // A kernel without its daemon also answers, but follows no health checks.
