@@ -5,6 +5,8 @@ import type { Rejection } from '../../lab/world/cloud/api.ts'
 import { DESTINATION_AT, hasPort, PROTOCOL_AT } from '../../lab/world/network/frames.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
+import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 import { parseIpv4, u32 } from '../../system/ip/bytes.ts'
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { firstInCi, longIf } from '../long.ts'
@@ -339,6 +341,22 @@ firstInCi().each(['node-ip', 'routed'] as const)(
       await c.withTraffic(() => c.pass(2_000))
       expect(new Set(c.site.world.history.connections.map(({ backend }) => backend))).toEqual(new Set(c.names))
     }),
+)
+
+it('an address without an owner is reported only while no node receives it', LONG, () =>
+  inCloud({}, async (c) => {
+    const codes = async () =>
+      clusterConditions(await c.get<ClusterJson>('h2', 'cluster/status')).map(({ code }) => code)
+    c.site.api.faults.add({ kind: 'down' })
+    const boot = c.powerOff('h1')
+    await c.pass(15_000)
+    expect(await codes()).toContain('address-owner-unknown')
+    boot()
+    await c.pass(MINUTE_MS)
+    expect(await rowOf(c, 'h2')).toMatchObject({ announcer: null, floatingIp: { receiver: 'h1' } })
+    expect(await codes()).toContain('provider-unusable')
+    expect(await codes()).not.toContain('address-unannounced')
+  }),
 )
 
 describe("somebody else's assignment", () => {

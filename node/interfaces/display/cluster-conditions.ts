@@ -44,7 +44,7 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
   const { critical = [], warning = [] } = Object.groupBy(clusterEvidence(cluster).outages, ({ severity }) => severity)
   const found = [
     ...knownOutages(cluster, services).map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
-    ...cluster.addresses.filter((one) => announcing(one).by.length === 0).map((one) => unannounced(one, hosts)),
+    ...cluster.addresses.filter(isUnannounced).map((one) => unannounced(one, hosts)),
     ...critical,
     ...isolation(by, hosts),
     ...hosts.flatMap((host) => ofStates(host, by, remedies)),
@@ -107,6 +107,11 @@ function unverified(cluster: ConditionSources, conditions: readonly ConditionJso
 /** A reporting node has already applied the delay. */
 function isDue({ code, forMs, reportedBy }: ConditionJson): boolean {
   return reportedBy !== undefined || Math.max(0, forMs ?? Infinity) >= conditionType(code)!.delayMs
+}
+
+/** A live node at which a floating IP arrives serves it without a claim, which would need the provider's API. */
+function isUnannounced(address: AddressJson): boolean {
+  return announcing(address).by.length === 0 && address.floatingIp?.observed !== true
 }
 
 function unannounced({ address, why, forMs }: AddressJson, hosts: readonly HostWithStates[]): ConditionJson {
