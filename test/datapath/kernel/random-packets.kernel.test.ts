@@ -50,6 +50,14 @@ it('the program and the core agree on verdict, reason, output bytes and flow sta
   }
 })
 
+it('both count a handshake that completes after a stateless ring has become empty', () => {
+  try {
+    expect(() => new BothDeciders(58).run(1_500)).not.toThrow()
+  } finally {
+    KernelHarness.closeAll()
+  }
+})
+
 /** Yields the IPv4 packets that a test run takes, with what a failure has to name. */
 function* packets(): Generator<[packet: Uint8Array, name: string]> {
   const random = new RandomPackets(mulberry32(FIRST_SEED))
