@@ -123,17 +123,18 @@ verified_once enum verdict place_stateless(void)
 	table = table_of(config, packet);
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
 		return punt(per_cpu, PASS_ODD);
-	if (!is_udp(packet))
-		note_acknowledged(packet, bucket, packet->sequence - 1);
-	next_stage(packet);
-	next_stage(bucket);
 	if (table->ring.count == 0) {
 		if (is_udp(packet) || (is_syn(packet) && is_remote(table)))
 			return UNDECIDED;
 		if (is_syn(packet))
 			note_repeated_syn();
-		return TO_STACK;
 	}
+	if (!is_udp(packet))
+		note_acknowledged(packet, bucket, packet->sequence - 1);
+	next_stage(packet);
+	next_stage(bucket);
+	if (table->ring.count == 0)
+		return TO_STACK;
 	destination = client_slot(table, &packet->key);
 	if (destination == config->self || (is_syn(packet) && is_refusing(config, table, destination)))
 		return may_open_flow(packet) ? UNDECIDED : TO_STACK;
