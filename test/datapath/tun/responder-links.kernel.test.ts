@@ -162,7 +162,10 @@ it('a router without a cache entry learns the VIP', async () => {
 it('duplicate address detection finds the VIP in use, and a conflict is defended and counted', async () => {
   hosts[0]!.announced = new Set([NUMBER])
   hosts[0]!.turn()
-  atClient(`ip address add ${P}/64 dev br0`)
+  // The client sends one probe. The switch must know the group by then, and the answer may take any time.
+  const snooped = () => atClient('bridge mdb show')
+  await eventually('the switch knows the group', snooped, (text) => text.includes('far1 grp ff02::1:ff00:65'))
+  atClient(`ip ntable change name ndisc_cache dev br0 retrans 600000; ip address add ${P}/64 dev br0`)
   const state = () => atClient(`ip -6 address show dev br0 to ${P}`)
   await whileHostsWork('duplicate address detection fails', state, (text) => text.includes('dadfailed'))
   expect(hosts[0]!.values[COUNTER.arpConflicts]).toBe(0)
