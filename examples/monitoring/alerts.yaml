@@ -12,7 +12,12 @@ groups:
 
       - alert: DprAddressUnannounced
         # Uses the minimum, because a single partitioned node may wrongly report a VIP as unannounced.
-        expr: min by (job) (dpr_published_addresses{role="unannounced"}) > 0
+        # Subtracts the floating IPs that a node serves without an owner, as it does while the provider's API is down.
+        expr: >-
+          (min by (job) (dpr_published_addresses{role="unannounced"})
+          - count by (job) (max by (job, address) (dpr_floating_ip{role="receiver"}) == 1
+          unless on (job, address) dpr_floating_ip{role="owner"} == 1)
+          or min by (job) (dpr_published_addresses{role="unannounced"})) > 0
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -177,6 +177,27 @@ const CASES: readonly Case[] = [
     fires: [['DprAddressUnannounced', cluster, 'web: VIPs without an owner: 1']],
   },
   {
+    is: 'a node serves a floating IP that has no owner',
+    when: {
+      'all dpr_published_addresses{role="unannounced"}': 1,
+      'all dpr_floating_ip{address="203.0.113.1",role="owner"}': 0,
+      'h1 dpr_floating_ip{address="203.0.113.1",role="receiver"}': 1,
+    },
+    fires: [],
+  },
+  {
+    is: 'one floating IP has two receivers, one is moving, and one has neither an owner nor a receiver',
+    when: {
+      'all dpr_published_addresses{role="unannounced"}': 2,
+      'h1 dpr_floating_ip{address="203.0.113.1",role="receiver"}': 1,
+      'h2 dpr_floating_ip{address="203.0.113.1",role="receiver"}': 1,
+      'h1 dpr_floating_ip{address="203.0.113.2",role="receiver"}': 1,
+      'h2 dpr_floating_ip{address="203.0.113.2",role="owner"}': 1,
+      'all dpr_floating_ip{address="203.0.113.3",role="receiver"}': 0,
+    },
+    fires: [['DprAddressUnannounced', cluster, 'web: VIPs without an owner: 1']],
+  },
+  {
     is: 'two nodes announce the same VIP',
     when: { 'h2 dpr_published_addresses{role="announced"}': 2 },
     fires: [['DprAddressAnnouncedTwice', cluster, 'web: two nodes announce the same VIP (split brain)']],
