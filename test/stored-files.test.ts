@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { ensureOperatorKey } from '../cli/operator-key.ts'
 import { openJournal } from '../datapath/host/journal.ts'
+import { generateIdentity, parseIdentity } from '../gossip/members/identity.ts'
 import { parseServicesFile } from '../node/base/config/services-file.ts'
 import { renderServices } from '../node/base/config/services-yaml.ts'
 import { sentenceOf } from '../node/base/errors.ts'
@@ -18,16 +19,23 @@ import { readLists } from '../node/features/flows/resets/list-file.ts'
 import { packConnections, unpackConnections } from '../node/features/flows/resets/list-messages.ts'
 import { BaselineFile } from '../node/features/health/responses/baseline-file.ts'
 import { hasChanged } from '../node/features/health/responses/baseline.ts'
+import { readState } from '../node/features/kubernetes/state-file.ts'
+import { StoreFeed } from '../node/features/kubernetes/store-feed.ts'
 import { readHashKeyFile, readRotationFile } from '../node/features/members/key-state.ts'
 import { MembersFile } from '../node/features/members/members-file.ts'
 import { initialState } from '../node/features/ownership/floating-ips/saved-state.ts'
 import { advertisedOf, readVerdicts } from '../node/features/ownership/roles/verdict-file.ts'
 import { storedVips } from '../node/features/ownership/vips/kept-vips.ts'
+import { readWireguardKey } from '../node/features/tunnels/wireguard/key-file.ts'
 import { checkCredentials } from '../node/host/dns/open.ts'
 import type { Files } from '../node/host/files.ts'
 import { accessScript } from '../node/host/linux/access-rules.ts'
+import { linuxFiles } from '../node/host/linux/files.ts'
+import { loadOrCreateProxySecret, loadOrCreateToken } from '../node/interfaces/console/token.ts'
+import { ServiceStore } from '../node/state/services/store.ts'
 import { ipBytes } from '../system/ip/ip-text.ts'
 import { COUNT, fuzz, json, succeedsOr, textOf } from './fuzzing.ts'
+import { configOf, nodeOf, servicesOf, sliceOf } from './node/features/kubernetes/fixtures.ts'
 import { temporaryDirectory } from './temporary.ts'
 import { documentOf, OPERATOR } from './world/documents.ts'
 
@@ -199,6 +207,40 @@ describe('a damaged file', { tags: 'long' }, () => {
   test('operator.key', () => {
     const pem = Buffer.from(OPERATOR.export({ type: 'pkcs8', format: 'pem' }))
     return fuzzOnDisk('operator.key', pem, 'E_OPERATOR_KEY', ensureOperatorKey)
+  })
+
+  test('identity.key', async () => {
+    const parse = (bytes: Uint8Array) => succeedsOr('E_GOSSIP_IDENTITY', () => parseIdentity(bytes))
+    await fuzz({ valid: [await generateIdentity()], parse }, COUNT / 10)
+  })
+
+  test('wireguard.key', () =>
+    fuzzOnDisk('wireguard.key', Buffer.from(`${'A'.repeat(43)}=\n`), 'E_WIREGUARD_KEY', () =>
+      readWireguardKey(directory),
+    ))
+
+  test.each([
+    ['console.token', () => loadOrCreateToken(linuxFiles, directory)],
+    ['console-proxy.conf', () => loadOrCreateProxySecret(linuxFiles, directory).secret],
+  ])('%s', (name, load) => {
+    const secret = load()
+    const valid = Buffer.from(readFileSync(join(directory, name), 'utf8').replace(secret, SECRET))
+    return fuzzOnDisk(name, valid, 'E_CONSOLE_TOKEN', () => expect(load()).toMatch(/^[\w-]{16,}$/u))
+  })
+
+  test('kubernetes.json', () => {
+    const published = ['10.1.0.97']
+    const services = servicesOf({ at: published })
+    const valid = json({ services, slices: [sliceOf('a', { n1: 2 })], nodes: [nodeOf('n1')], published })
+    const config = configOf()
+    const parse = (bytes: Uint8Array): boolean => {
+      writeFileSync(join(directory, 'kubernetes.json'), bytes, { mode: 0o600 })
+      const { value } = readState(directory)
+      const store = new ServiceStore()
+      if (value !== undefined) new StoreFeed(config, store).replace(value)
+      return store.current.table.all.length > 0
+    }
+    return fuzz({ valid: [valid], parse })
   })
 
   test('lost-services.yaml', () => {

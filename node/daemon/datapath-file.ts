@@ -13,6 +13,7 @@ import type { Snapshot } from '../../datapath/snapshot.ts'
 import { removeSessionFile } from '../features/flows/sync/session-file.ts'
 import type { Files } from '../host/files.ts'
 import { fromFileNames, toFileNames } from './datapath-format.ts'
+import { hasValidShape } from './datapath-shape.ts'
 
 const FILE = 'datapath.bin'
 /** File format version. Increment it on every incompatible change. */
@@ -85,7 +86,7 @@ export function takeDatapath(
   try {
     const stored = fromFileNames(deserialize(files.read(path, BYTES_MAX))) as Stored
     const isOurs = stored.format === FORMAT && stored.bootId === bootId
-    return isOurs && nowMs < stored.untilMs ? stored : undefined
+    return isOurs && hasValidShape(stored) && nowMs < stored.untilMs ? stored : undefined
   } catch (error) {
     isTrusted = !(error instanceof UntrustedFile)
     return undefined

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { deserialize } from 'node:v8'
 import { describe, expect, it } from 'vitest'
 import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
+import { SERVICE_SLOTS } from '../../../datapath/kernel/state/layout.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { saveDatapath, takeDatapath, type SavedDatapath } from '../../../node/daemon/datapath-file.ts'
 import { linuxFiles } from '../../../node/host/linux/files.ts'
@@ -62,6 +63,27 @@ describe('the saved datapath state', () => {
     expect(readFileSync(theirs, 'utf8')).toBe('theirs')
     expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
     for (const name of readdirSync(directory)) rmSync(join(directory, name))
+  })
+
+  it.each<[string, object]>([
+    ['no members', { members: undefined }],
+    ['a version that cannot grow', { version: 2 ** 53 }],
+    ['an MTU that no buffer can hold', { members: [{ ...snapshot.members[B], mtu: 2 ** 53 }] }],
+    ['a service without its table', { tables: [] }],
+    ['a service without its access lists', { services: [{ ...snapshot.services[0], access: 0 }] }],
+    ['a slot out of range', { services: [{ ...snapshot.services[0], slot: SERVICE_SLOTS }] }],
+    ['a table without a ring', { tables: [{ ...snapshot.tables[0], ring: null }] }],
+  ])('is ignored with %s', (_what, damage) => {
+    saveDatapath(linuxFiles, directory, 'boot', 1_000, { ...left, snapshot: { ...snapshot, ...damage } })
+    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toBeUndefined()
+  })
+
+  it('keeps an infinite limit, the last slot, and the fields of other releases', () => {
+    const tables = snapshot.tables.map((table) => ({ ...table, localLimit: Infinity, hasLocalClients: true }))
+    const services = [{ ...snapshot.services[0]!, slot: SERVICE_SLOTS - 1 }]
+    const saved = { ...left, snapshot: { ...snapshot, tables, services } }
+    saveDatapath(linuxFiles, directory, 'boot', 1_000, saved)
+    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(saved)
   })
 
   it('is ignored if corrupt', () => {
