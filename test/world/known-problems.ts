@@ -101,6 +101,19 @@ function arrivesWithoutDpr(run: Run, address: string, atMs: number): boolean {
   )
 }
 
+/** Whether a node was starting at `lostMs`, and had no contact with a backend node from its start until `movedMs`. */
+function startsCutOff(run: Run, backend: string, lostMs: number, movedMs: number): boolean {
+  return stepsIn(run, ['stop', 'join'], lostMs - STARTUP_MS, lostMs).some(
+    (start) =>
+      start.node !== backend &&
+      start.toMs <= lostMs &&
+      stepsIn(run, ['one-way', 'partial'], movedMs).some(
+        ({ node, peer, fromMs }) =>
+          fromMs < start.toMs && [start.node, backend].every((one) => one === node || one === peer),
+      ),
+  )
+}
+
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // A partition from the primary looks like its power loss, after which the other services must stay available.
   problem('address-partitioned-from-primary', ['new connections succeed', 'moves are bounded'], (violation, run) => {
@@ -180,16 +193,18 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       ),
   ),
   // The flow became a session after its backend node's daemon was lost, so no other node has a copy. Or it was
-  // not yet a session when its backend node became ineligible, so it moved like a one-off request.
+  // not yet a session when its backend node became ineligible, so it moved like a one-off request. Or its new
+  // entry node has had no contact with the backend node since it started, so it has no copy.
   problem(
     'udp-session-not-reported',
     ['connections survive'],
-    ({ connection: { end, backend, startedMs }, atMs }, run) =>
+    ({ connection: { end, backend, startedMs, receivedMs }, atMs }, run) =>
       end?.how === 'moved' &&
-      run.world.history.outages.some(
-        ({ host, fromMs, toMs = Infinity }) =>
-          host === backend && fromMs < startedMs + UDP_COPIED_MS && isUnreported(atMs, toMs),
-      ),
+      (startsCutOff(run, backend, receivedMs, atMs) ||
+        run.world.history.outages.some(
+          ({ host, fromMs, toMs = Infinity }) =>
+            host === backend && fromMs < startedMs + UDP_COPIED_MS && isUnreported(atMs, toMs),
+        )),
   ),
   // All datagrams reached the host while it had no datapath, so not even its next daemon can report the session.
   problem(
