@@ -68,6 +68,34 @@ it('a client stays while a stalled peer delays the table that makes its pin need
     expect(await cluster.watch(1_000, visit)).toEqual(['h2'])
   }))
 
+it('a client stays on a node that loses its slot during a daemon restart', () =>
+  inCluster(FTP, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await cluster.pass(10_000)
+    // The high capacity makes h3 the client's second choice.
+    await cluster.reload('h3', { capacity: 100 })
+    await drain(cluster)
+    expect((await connect()).connection!.backend).toBe('h3')
+    const start = cluster.terminate('h3')
+    await cluster.reload('h2', { capacity: 100 })
+    await cluster.pass(1_000)
+    await drain(cluster, 'undrain')
+    start()
+    expect(await cluster.watch(6_000, visit)).toEqual(['h3'])
+  }))
+
+it('a host that boots without its daemon does not get back its pinned clients', () =>
+  inCluster({ ...FTP, nodes: 2 }, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await connect()
+    await drain(cluster)
+    cluster.node('h2').hold('daemon')
+    const boot = cluster.powerOff('h2')
+    await cluster.pass(3_000)
+    boot()
+    expect(await cluster.watch(3_000, visit)).toEqual(['h1'])
+  }))
+
 it.each(['stop', 'reboot'])('after a %s, a client returns only when the host is set up', { tags: 'long' }, (kind) =>
   inCluster({ ...FTP, nodes: 2 }, async (cluster) => {
     const { visit } = await clientOfH2(cluster)

@@ -59,7 +59,10 @@ export class PinnedClients {
   }
 
   /** Returns the routing tables with the pinned clients. The array keeps its identity while nothing changes. */
-  apply({ config, services, known, nowMs }: ClusterState, routing: RoutingTables): readonly SnapshotTable[] {
+  apply(
+    { config, services, known, isAwaiting, nowMs }: ClusterState,
+    routing: RoutingTables,
+  ): readonly SnapshotTable[] {
     const isOn = config.keepStickyClients === true
     const uses = this.#uses.get([isOn && services, routing.bindingsVersion], () => {
       const found = isOn ? usesOf(services, routing) : new Map<number, Use>()
@@ -69,12 +72,15 @@ export class PinnedClients {
     })
     if (uses.size === 0) return routing.tables
     const serving = known.filter((node) => mayKeepClients(node, nowMs))
+    // Until this daemon has met its peers, its old table may lack some of them, and is not worth keeping.
+    const restarting = isAwaiting ? [] : serving.filter(isRestarting).map(({ id }) => id)
     const pinned = [...uses].map(([index, { key, group, services: ids }]) => {
       const healthy = serving.filter((node) => group.backends.get(node.index)?.health === 'healthy')
       return this.#tableOf(key).apply(
         routing.tables[index]!,
         ids,
         new Map(healthy.map((node) => [node.id, node.index])),
+        restarting,
       )
     })
     return this.#result.get([routing.tables, ...pinned], () => {
@@ -111,6 +117,11 @@ function mayKeepClients({ status, existing, policy, member, mode }: KnownMember,
   // With the TUN datapath, only MAC forwarding works without a daemon, and peers do not know a node's datapath.
   const mayServe = status !== 'dead' || policy.isLeased === true || mode === 'mac'
   return mayBeStalled || policy.reachable || (policy.forwarding !== undefined && mayServe)
+}
+
+/** Whether a peer is in a planned restart, during which it keeps receiving its clients. */
+function isRestarting({ isReturning, policy }: KnownMember): boolean {
+  return isReturning && policy.forwarding === 'starting'
 }
 
 /** Removes the pins that a restarting daemon has left. */

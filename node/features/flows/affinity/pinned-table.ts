@@ -12,6 +12,8 @@ import { HELD_CLIENTS_MAX, type HeldRequest } from './messages.ts'
 /** Pauses between the requests after a table change. */
 const FOLLOW_UP_MS = [20, 80, 200, 400]
 const POLL_MS = 1_000
+/** Pause between the requests to a restarting node, which refuses them until it has recovered its flows. */
+const RETRY_MS = 200
 /** The longest delay of a table change. A busy node, or one that has just restarted, may need over a second. */
 export const TIMEOUT_MS = 5_000
 /** A node that still forwards loses its pins if it has not responded for this long. That covers a daemon restart. */
@@ -48,6 +50,7 @@ export class PinnedTable {
   readonly #result = new Memo<SnapshotTable>()
   #inherited: ReadonlyMap<string, readonly number[]>
   #services: readonly number[] = []
+  #restarting: readonly string[] = []
   #target: Uint16Array | undefined
   #inForce: Pick<SnapshotTable, 'hashTable' | 'settled'> | undefined
   #isChanging = false
@@ -68,8 +71,15 @@ export class PinnedTable {
    * Returns the table to publish.
    * @param services ids of the services that use the table
    * @param nodes the member indices of the nodes that may keep clients, by id
+   * @param restarting ids of the nodes whose next daemon may delay a table change
    */
-  apply(table: SnapshotTable, services: readonly number[], nodes: ReadonlyMap<string, number>): SnapshotTable {
+  apply(
+    table: SnapshotTable,
+    services: readonly number[],
+    nodes: ReadonlyMap<string, number>,
+    restarting: readonly string[],
+  ): SnapshotTable {
+    this.#restarting = restarting
     this.#services = services
     this.#follow(table.hashTable, nodes)
     const holders = [...this.#holders.values()]
@@ -144,14 +154,17 @@ export class PinnedTable {
     })
     const { ask, nowMs } = this.#parts
     const endMs = nowMs() + TIMEOUT_MS
-    const send = async (): Promise<void> => {
-      let clients = await ask(holder.id, request, TIMEOUT_MS)
+    const send = async (timeoutMs: number, isFirst = false): Promise<void> => {
+      const clients = await ask(holder.id, request, timeoutMs)
+      if (holder.pending !== request) return
+      const leftMs = clients === undefined && holder.isAwaited ? Math.ceil(endMs - nowMs()) : 0
       // A request fails early if its connection closes, as it does when a stalled node is declared dead.
-      if (clients === undefined && holder.isAwaited && holder.pending === request && nowMs() < endMs)
-        clients = await ask(holder.id, request, Math.ceil(endMs - nowMs()))
-      if (holder.pending === request) this.#receive(holder, clients)
+      if (isFirst && leftMs > 0) void send(leftMs)
+      else if (leftMs > RETRY_MS && this.#restarting.includes(holder.id))
+        holder.timer = setTimeout(() => void send(leftMs - RETRY_MS), RETRY_MS)
+      else this.#receive(holder, clients)
     }
-    void send()
+    void send(TIMEOUT_MS, true)
   }
 
   #receive(holder: Holder, response: readonly number[] | undefined): void {

@@ -22,7 +22,8 @@ async function entryNode(inherited?: Map<string, number[]>) {
   const backends = { a: backend(), b: backend(), c: backend() }
   const given = { table: tableOf({ affinity: true, hashTable: inherited ? WITHOUT_B : WHOLE }), nodes: NODES }
   const [published, asked] = [[] as SnapshotTable[], [] as string[]]
-  const apply = () => void published.push(pins.apply(given.table, [1], given.nodes))
+  const restarting: string[] = []
+  const apply = () => void published.push(pins.apply(given.table, [1], given.nodes, restarting))
   const pins: PinnedTable = new PinnedTable(
     {
       async ask(id, request, timeoutMs) {
@@ -48,7 +49,7 @@ async function entryNode(inherited?: Map<string, number[]>) {
   apply()
   if (inherited === undefined) await pinnedAfter(5_000)
   asked.length = 0
-  return { ...backends, published, asked, change, pinnedAfter }
+  return { ...backends, restarting, published, asked, change, pinnedAfter }
 }
 
 test('the new table applies only together with the pins, and only the node that loses slots is asked', async () => {
@@ -59,6 +60,17 @@ test('the new table applies only together with the pins, and only the node that 
   expect(await pinnedAfter(RTT_MS)).toEqual([4, 1, 7, 1])
   expect(published.filter(({ hashTable, pinned }) => hashTable === WITHOUT_B && pinned === undefined)).toEqual([])
   expect([published.at(-1)!.hashTable, asked]).toEqual([WITHOUT_B, ['b']])
+})
+
+test('a restarting node that refuses all requests delays the new table by at most 5 s', async () => {
+  const { b, restarting, published, change, pinnedAfter } = await entryNode()
+  b.isUp = false
+  restarting.push('b')
+  change(WITHOUT_B)
+  await pinnedAfter(4_500)
+  expect(published.at(-1)!.hashTable).toBe(WHOLE)
+  await pinnedAfter(500)
+  expect(published.at(-1)!.hashTable).toBe(WITHOUT_B)
 })
 
 test('a client that connects while the table changes is pinned within 30 ms', async () => {
