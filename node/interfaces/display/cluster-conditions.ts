@@ -7,7 +7,7 @@ import { reportedConditions } from '../../base/conditions/older-nodes.ts'
 import { conditionType, DERIVED_CONDITIONS } from '../../base/conditions/table.ts'
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import type { AddressJson } from '../../base/schema/control-api.ts'
-import { someOf } from '../../base/format.ts'
+import { someOf, TOO_OLD } from '../../base/format.ts'
 import { announcing } from './announcing.ts'
 import { hasOutage, notesText, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
@@ -114,9 +114,13 @@ function isUnannounced(address: AddressJson): boolean {
   return announcing(address).by.length === 0 && address.floatingIp?.observed !== true
 }
 
+function isUnreachable({ self, status, silent = null }: HostWithStates): boolean {
+  return status === 'dead' || (!self && silent !== null && silent !== TOO_OLD)
+}
+
 function unannounced({ address, why, forMs }: AddressJson, hosts: readonly HostWithStates[]): ConditionJson {
-  // A node that seems dead may only be beyond a partition, and serve the address there.
-  if (hosts.some(({ status }) => status === 'dead')) {
+  // A node that seems dead or does not respond may only be beyond a partition, and serve the address there.
+  if (hosts.some(isUnreachable)) {
     const text = `no reachable node announces this VIP (${why})`
     return conditionJson({ code: 'address-owner-unknown', subject: address, text }, forMs)
   }

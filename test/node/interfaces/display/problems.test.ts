@@ -1,5 +1,6 @@
 /** The cluster's problem list: texts and order. */
 import { expect, test } from 'vitest'
+import { TOO_OLD } from '../../../../node/base/format.ts'
 import type { ClusterHostJson, HostJson } from '../../../../node/base/schema/cluster-api.ts'
 import type { AddressJson } from '../../../../node/base/schema/control-api.ts'
 import { notes, problems, problemText } from '../../../../node/interfaces/display/problems.ts'
@@ -195,6 +196,16 @@ test('a VIP without an owner comes first', () => {
 test('a VIP is not called down while an unreachable node may announce it', () => {
   const found = problems(clusterOf([{}, { status: 'dead' }], [NOBODY]))
   expect(found.map(({ code, tone }) => `${tone} ${code}`)).toEqual(['bad node-dead', 'warning address-owner-unknown'])
+})
+
+test.each([
+  ['alive', 'no response within 2000 ms', 'address-owner-unknown'],
+  ['suspect', 'no response within 2000 ms', 'address-owner-unknown'],
+  ['alive', TOO_OLD, 'address-unannounced'],
+  ['left', 'node has left the cluster', 'address-unannounced'],
+] as const)('a VIP without an owner, while a peer reports no status (%s, %s): %s', (status, silent, code) => {
+  const found = problems(clusterOf([{}, { status, own: null, silent }], [NOBODY]))
+  expect(found.filter(({ about }) => about === 'address')).toMatchObject([{ code }])
 })
 
 test.each([
