@@ -98,6 +98,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
   'udp-sessions-after-both-nodes-fail': randomPlan(107),
   'udp-backend-stalls-after-partition': randomPlan(861_729),
+  'udp-sessions-while-old-owner-boots': randomPlan(865_379),
   'connection-after-unnoticed-reboot': randomPlan(2_515),
   'connection-after-reboot-without-gossip': randomPlan(863_314),
   'stalled-node-loses-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),

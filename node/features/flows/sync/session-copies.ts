@@ -62,6 +62,8 @@ interface Copies {
   imported: ReadonlyMap<string, string>
   /** Time of the last report, until that report causes an import. */
   reportedMs?: number | undefined
+  /** Whether the host was confirmed down, and its daemon has not returned since. */
+  wasGone?: boolean
 }
 
 export class SessionCopies {
@@ -148,6 +150,9 @@ export class SessionCopies {
     this.#entryNodes.latest = entryNodes
     this.isWaiting = false
     for (const [id, copies] of this.#copies) {
+      // A rebooted host answers probes before its daemon can report the reboot.
+      copies.wasGone = reconciler.peerOf(id) === undefined && (copies.wasGone === true || hostOf(id) === 'gone')
+      if (copies.wasGone) continue
       // A returning peer reports the sessions that the last import lacked, and may fail again before it answers a pull.
       const backMs = reconciler.peerOf(id)?.backMs ?? -Infinity
       if (copies.reportedMs !== undefined && Math.abs(copies.reportedMs - backMs) < RETURN_MS) {

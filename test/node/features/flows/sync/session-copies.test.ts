@@ -66,6 +66,15 @@ describe("the copy of a dead peer's session", () => {
     expect([await takeAddress(), a.handoff.isWaiting]).toEqual([['1 b confirmed'], false])
   })
 
+  it('waits for the daemon if its host responds after it was confirmed down', async () => {
+    a.view.hostOf = () => 'gone'
+    await takeAddress()
+    a.view.hostOf = () => 'up'
+    expect([await takeAddress(), a.handoff.isWaiting]).toEqual([[], false])
+    a.set('b', 'alive')
+    expect(await takeAddress()).toEqual(['1 b confirmed'])
+  })
+
   it.each<[string, () => unknown]>([
     ['its host is confirmed down', () => (a.view.hostOf = () => 'gone')],
     ['its host has rebooted', () => a.publish(2)],
