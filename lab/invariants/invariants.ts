@@ -165,7 +165,10 @@ function* hiddenFailures({ attempts, statuses, changes }: History): Generator<Vi
       const faultMs =
         changes.find((one, i) => one.atMs > failedMs && one.active.length > (changes[i - 1]?.active.length ?? 0))
           ?.atMs ?? Infinity
-      if (next.slice(0, 5).every((one) => one.backend !== undefined || one.startedMs >= faultMs)) continue
+      // After a recovery, that fault also explains the attempts that it interrupts.
+      const hasRecovered = own.some((one) => one.backend && one.startedMs > failedMs && one.endedMs < faultMs)
+      const meetsFault = (one: Attempt): boolean => (hasRecovered ? one.endedMs : one.startedMs) >= faultMs
+      if (next.slice(0, 5).every((one) => one.backend !== undefined || meetsFault(one))) continue
       const text = `connections to ${service} at ${target} keep failing, and ${green.join(', ')} showed no problem`
       yield { invariant: 'the status shows failures', fromMs: startedMs, atMs, text, service, target }
     }

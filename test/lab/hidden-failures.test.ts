@@ -7,6 +7,8 @@ const READING_MS = 20_500
 it.each([
   ['is wrong if the failures return without a new fault', { served: [19, 20, 21], faultMs: 40_000 }, 1],
   ['is wrong if the failures continue through a new fault', { served: [], faultMs: 18_500 }, 1],
+  ['is wrong if a new fault interrupts an attempt before any has succeeded', { served: [], faultMs: 21_005 }, 1],
+  ['is right if the next fault interrupts an attempt', { served: [19, 20, 21], faultMs: 22_005 }, 0],
   ['is right if the next fault begins just after it', { served: [19, 20, 21], faultMs: 21_500 }, 0],
   ['is right if the next fault has begun, but has caused no failure yet', { served: [19, 20, 21], faultMs: 18_500 }, 0],
 ])('a green status after an outage %s', (_, { served, faultMs }: { served: number[]; faultMs: number }, count) => {
