@@ -152,6 +152,8 @@ export class HostWatch {
   /** The last time at which no flow miss was unresolved. */
   #noMissesMs = -Infinity
   #hadMisses = false
+  /** The last time at which a live peer became suspect or dead. */
+  #failedMs = -Infinity
   /** Incremented whenever the result of `existing` changes for any node. */
   version = 0
   /** When `update` must run again for a probe or a verdict, if its input stays the same. */
@@ -208,7 +210,9 @@ export class HostWatch {
       const needsVerdict =
         (watched.hasNodeIp || input.hasLocalClients === true || input.hasStickyClients === true) && !watched.isGone
       const isWanted = input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0 || isOfInterest(id, watched, input)
-      const probeMs = isWanted ? watched.askedMs + probeIntervalMs(watched) : Infinity
+      // Another peer's failure may be a partition, and `#fellTogether` must know in time whether it affects this host.
+      const intervalMs = watched.askedMs < this.#failedMs ? ASK_EVERY_MS : probeIntervalMs(watched)
+      const probeMs = isWanted ? watched.askedMs + intervalMs : Infinity
       const isDue = input.nowMs >= probeMs && watched.asked < ASKED_MAX_PER_HOST
       if (isDue) due.push([id, watched])
       const nextMs = isDue ? input.nowMs + probeIntervalMs(watched) : probeMs
@@ -274,6 +278,7 @@ export class HostWatch {
         watched.refusedUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
       }
     }
+    if (watched.status === 'alive' && status !== 'alive') this.#failedMs = nowMs
     watched.status = status
     watched.deadReason = deadReason
     watched.hasNodeIp = (record.own?.length ?? 0) > 0

@@ -9,6 +9,7 @@ import {
   HOLD_UNVOUCHED_MS,
   HostWatch,
   PATH_REPLY_FRESH_MS,
+  PROBE_LIVE_EVERY_MS,
   UNDECIDED_SILENT_MS,
   type HostFinding,
 } from '../../../../../node/features/flows/resets/host-watch.ts'
@@ -129,6 +130,22 @@ it('probes and decides at the same times if it is updated only when due', () => 
   })
   expect(new Set(eager!.verdicts).size).toBe(3)
   expect(lazy).toEqual(eager)
+})
+
+it.each([
+  ['holds flows after a partition', 'silent', 'hold'],
+  ['resets flows after a single failure', 'answers', 'reset'],
+] as const)('%s, whenever a host with blocked gossip was last probed', (_, finding, existing) => {
+  for (let phaseMs = 0; phaseMs < PROBE_LIVE_EVERY_MS; phaseMs += 500) {
+    const scene = new Scene(4)
+    scene.silenceMs = 900
+    scene.set('h4', { status: 'dead', deadReason: 'silent' })
+    scene.run(20_000 + phaseMs)
+    scene.findings.set('id-h4', finding)
+    scene.cut('h2')
+    scene.run(LATEST_MS - 2_100)
+    expect(scene.existing('h2'), `phase ${phaseMs} ms`).toBe(existing)
+  }
 })
 
 describe('flow misses that may belong to a dead node', () => {
