@@ -33,6 +33,8 @@ const STARTUP_MS = 5_500
 /** The longest time from a UDP session's first datagram until the standbys have a copy. */
 const UDP_COPIED_MS = 3_000
 const ANNOUNCING_MS = 3_100
+const CLIENT_LATENCY_MS = 5
+const SYN_RETRY_MS = 1_000
 
 /** Returns the steps of some kinds that overlap an interval. */
 function stepsIn({ steps }: Run, kinds: readonly StepKind[], fromMs: number, toMs = fromMs): TakenStep[] {
@@ -227,9 +229,14 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   problem(
     'receiver-without-dpr-resets',
     ['connections survive', 'dead connections are reset'],
-    ({ invariant, connection: { end, address, startedMs }, atMs }, run) =>
-      invariant === 'connections survive'
-        ? end?.how === 'reset' && [startedMs, atMs].some((ms) => arrivesWithoutDpr(run, address, ms))
-        : arrivesWithoutDpr(run, address, startedMs),
+    ({ invariant, connection: { end, address, backend, startedMs }, atMs }, run) => {
+      if (invariant !== 'connections survive') return arrivesWithoutDpr(run, address, startedMs)
+      // The address can arrive while a packet is in flight, or between a lost SYN and its retransmission.
+      const times = [startedMs, atMs, atMs + CLIENT_LATENCY_MS]
+      const retriedMs = startedMs + SYN_RETRY_MS
+      if (holderOf(run, address, startedMs) !== backend && holderOf(run, address, retriedMs) === backend)
+        times.push(retriedMs)
+      return end?.how === 'reset' && times.some((ms) => arrivesWithoutDpr(run, address, ms))
+    },
   ),
 ]
