@@ -57,6 +57,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'floating-ip-partition-just-after-stall': randomPlan(862_837),
   'node-starts-while-floating-ip-is-partitioned': randomPlan(863_876),
   'stop-missed-by-peers': randomPlan(792),
+  'reused-port-during-refused-failback': randomPlan(866_120),
   'tun-crash-with-blocked-gossip': randomPlan(651),
   'floating-ip-at-suspect-node': randomPlan(1154),
   'drained-node-takes-address': plan(CLOUD, [

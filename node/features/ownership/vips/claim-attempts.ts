@@ -197,6 +197,8 @@ export class ClaimAttempts {
     const release = transfer?.releaseState(now.isTop, nowMs)
     if (release === 'waiting') return undefined
     if (release === 'released') {
+      // Clients may have reused the ports of the synced flows. The claim then starts a new sync, as in a failover.
+      if (transfer!.isSyncOutdated(nowMs)) this.#parts.actions.add({ do: 'end-pull', address })
       const { from, kind } = transfer!
       const reason = kind === 'returned' || kind === 'drained' ? kind : isPreferredOwner ? 'home' : 'took-over'
       return { reason, previous: previousOf(from, kind) }

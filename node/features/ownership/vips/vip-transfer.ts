@@ -8,6 +8,7 @@
  */
 import type { Member } from '../../../../gossip/types.ts'
 import { previousOf } from '../../../state/claims.ts'
+import { SUBSCRIPTION_MS } from '../../flows/sync/flow-messages.ts'
 import { ACTION_STEP_MS, type FailoverActions, type FailoverInput } from './failover-actions.ts'
 
 /** How long each candidate waits for the candidate ahead of it, which must sync the flows first. */
@@ -82,6 +83,11 @@ export class VipTransfer {
   /** Whether the owner has yet to respond to the release request. */
   get isAwaitingRelease(): boolean {
     return this.#request !== undefined && this.#request.outcome === undefined
+  }
+
+  /** Whether refusals have delayed the move until the peers no longer report their new flows. */
+  isSyncOutdated(nowMs: number): boolean {
+    return this.#retryMs > -Infinity && nowMs - this.#pullSinceMs! >= SUBSCRIPTION_MS
   }
 
   /**

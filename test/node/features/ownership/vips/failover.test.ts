@@ -289,6 +289,17 @@ describe('a failback', () => {
     expect([node.failover.claims, node.events('not-claimed')]).toEqual([[], ['h2 refuses to release the VIP']])
     expect(node.untilOwner()).toBeLessThan(2_100)
   })
+
+  it.each([
+    ['keeps its flow sync after a short refusal', 6_000, 0],
+    ['restarts its flow sync once after a long refusal', 30_000, 1],
+  ])('%s', (_, refusedMs, restarts) => {
+    const node = returning([VIP])
+    node.input.isPulledFromAll = () => true
+    node.run(refusedMs, () => (node.failover.releaseAnswered(VIP, 2, false), false))
+    node.run(2_000, () => (node.failover.releaseAnswered(VIP, 2, true), node.failover.announced.has(VIP)))
+    expect([node.failover.announced.has(VIP), node.did('end-pull').length]).toEqual([true, restarts])
+  })
 })
 
 it('the winner of two simultaneous claims runs its hook again', () => {
