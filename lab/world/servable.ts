@@ -27,11 +27,15 @@ export function ableNodes(
   const working = site.nodes.filter((node) => node.isConnected && node.daemon?.process.state === 'running')
   const needsPrimary = service === 'db' && spec.database === 'single-primary'
   const backends = working.filter((node) => node.server?.state === 'running' && (node.isPrimary || !needsPrimary))
+  // A node IP cannot move to a drained node, and only a role makes peers redirect new clients to one.
+  const avoidsDrained = spec.mode === 'node-ip' && target !== DNS_NAME && service !== 'db'
+  const canRedirect = (entry: SimulatedNode, backend: SimulatedNode): boolean =>
+    !(avoidsDrained && backend.isDrained) && topology.cooperate(entry.name, backend.name)
   return working
     .filter(
       (entry) =>
         canReceive(site, entry, target, working, unjoined) &&
-        backends.some((backend) => backend === entry || topology.cooperate(entry.name, backend.name)),
+        backends.some((backend) => backend === entry || canRedirect(entry, backend)),
     )
     .map(({ name }) => name)
 }

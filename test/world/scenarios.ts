@@ -162,6 +162,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['drain', 'h2', 0, 30],
     ['partial', 'h1 h2', 3, 27],
   ]),
+  'last-server-on-drained-peer': plan({ nodes: 2, mode: 'node-ip' }, [
+    ['drain', 'h1', 0, 22],
+    ['dead-server', 'h2', 1, 22],
+  ]),
   'majority-returns-one-by-one': plan({ nodes: 4, hooks: true, moves: { moveMs: 300 } }, [['split', 'h1 h2', 0, 12]]),
   'sticky-clients-of-stalled-node': plan({ nodes: 2, mode: 'anycast', services: ['ftp'] }, [['stall', 'h1', 0, 4]], 4),
   'previous-owner-reconnects': plan({ datapath: 'tun', layout: 'two-nics' }, [
