@@ -194,12 +194,16 @@ export class Services {
       ])
       const peers = await this.#daemons.peers(node)
       for (const peer of this.#daemons.nodes) {
-        const state = peers.find((one) => one.name === peer && one.status === 'alive')?.services.find(isIt)
+        const row = peers.find((one) => one.name === peer && one.status === 'alive')
+        const state = row?.services.find(isIt)
         const count = endpoints.filter((one) => one === peer).length
         const healthy = { health: 'healthy', ...(externalTrafficPolicy === 'Local' && { endpoints: count }) }
         const expected = externalTrafficPolicy === 'Local' && count === 0 ? { excluded: true } : healthy
         expect(state, `${name} on ${peer}, as ${node} sees it`).toMatchObject(expected)
         expect(state?.byVip).toBeUndefined()
+        // The path to a peer opens before that peer has set up the node IP of a new node.
+        if (this.#mode === 'node-ip' && count > 0 && !row!.draining)
+          expect(row!.eligible, `${node} may redirect to ${peer}`).toBe(true)
       }
     }
     return addressesOf(object)
