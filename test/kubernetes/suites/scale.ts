@@ -13,6 +13,8 @@ import { installFor } from './removal.ts'
 const SERVICES = 500
 const ENDPOINTS = 10
 const MEASURED_SECONDS = 15
+/** Beside other clusters on two cores, this test can exceed the default timeout without hanging. */
+const TIMEOUT_MS = 2_700_000
 /** The memory that the chart requests. */
 const RSS_MIB_MAX = 200
 /** Each daemon rewrites this file after changes. */
@@ -94,7 +96,7 @@ export function scaleTests(site: Site): void {
     expect(Math.max(...sizes)).toBeLessThanOrEqual(RSS_MIB_MAX)
   }
 
-  test(`${SERVICES} Services are served, also during a rolling update of DPR`, async () => {
+  test(`${SERVICES} Services are served, also during a rolling update of DPR`, { timeout: TIMEOUT_MS }, async () => {
     const { api, daemons, installation, services } = site
     await installFor(site, site.mode === 'floating-vip' ? { pool: '10.77.2.0/24' } : {})
     const pods = await webPods()
