@@ -28,9 +28,10 @@ const PROGRAMS = ['dpr_check_ipv4', 'dpr_check_ipv6', 'dpr_check_udp'] as const
 /** `struct endpoint`. */
 const ENDPOINT = { mapped: 10, ipv4: 12, port: 16, protocol: 18, bytes: 20 }
 
+const map = new HashMap(-1)
+const entry = new Entries(1, ENDPOINT.bytes, 1)
+
 export class CheckCgroup {
-  readonly #map = new HashMap(-1)
-  readonly #entry = new Entries(1, ENDPOINT.bytes, 1)
   #cgroup: ChildCgroup | undefined
   #scope: CheckScope | undefined
   #links: number[] = []
@@ -62,7 +63,7 @@ export class CheckCgroup {
     const entries = { endpoints: Math.max(1, addresses.length + except.length + udpPorts.length) }
     const object = loadObject({ path: 'checks.bpf.o', programs: PROGRAMS, maps: ['endpoints'], entries })
     try {
-      this.#map.use(object.maps.endpoints)
+      map.use(object.maps.endpoints)
       for (const address of addresses) this.#add(address, 0, 0)
       for (const one of except) this.#add(one.address, one.port, one.protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP)
       for (const port of udpPorts) this.#add('::', port, PROTOCOL_UDP)
@@ -77,7 +78,7 @@ export class CheckCgroup {
   }
 
   #add(address: string, port: number, protocol: number): void {
-    const { bytes, view } = this.#entry.keys
+    const { bytes, view } = entry.keys
     const ipv6 = parseIpv6(address)
     bytes.fill(0).set(ipv6 ?? [])
     if (ipv6 === undefined) {
@@ -86,6 +87,6 @@ export class CheckCgroup {
     }
     view.setUint16(ENDPOINT.port, port)
     view.setUint16(ENDPOINT.protocol, protocol, true)
-    if (!this.#map.addOne(this.#entry, 0)) throw bpfError({ what: 'cannot fill an eBPF map', errno: errno() })
+    if (!map.addOne(entry, 0)) throw bpfError({ what: 'cannot fill an eBPF map', errno: errno() })
   }
 }

@@ -67,17 +67,18 @@ export class RawSocket {
   }
 }
 
+const source = new libc.NativeMemory(SOCKADDR_IN_BYTES)
+
 /**
  * Binds a raw socket to `address`, so that source-based policy routing (ip-rule(8)) applies to its packets. The kernel
  * ignores the source address in a user-supplied IP header when it selects a route.
  */
 export function routeAsFrom(fd: number, address: number): void {
-  const memory = new libc.NativeMemory(SOCKADDR_IN_BYTES)
   // IP_FREEBIND: the interface and its address may be temporarily missing.
   libc.setIntOption(fd, libc.IPPROTO_IP, IP_FREEBIND, 1)
-  memory.view.setUint32(0, libc.AF_INET, true)
-  memory.view.setUint32(4, address)
-  libc.bind(fd, memory.address, SOCKADDR_IN_BYTES)
+  source.view.setUint32(0, libc.AF_INET, true)
+  source.view.setUint32(4, address)
+  libc.bind(fd, source.address, SOCKADDR_IN_BYTES)
 }
 
 /**

@@ -275,6 +275,35 @@ export interface DumpHandler {
   again: () => void
 }
 
+/** The buffers of one running dump. */
+class DumpMemory {
+  readonly buffers = new libc.NativeMemory(DATAGRAM_BYTES_MAX * BUFFERS)
+  readonly headers = new libc.NativeMemory((MMSGHDR_BYTES + IOVEC_BYTES + ADDRESS_BYTES) * BUFFERS)
+  readonly request = new libc.NativeMemory(REQUEST_BYTES_MAX)
+
+  /**
+   * Writes one struct mmsghdr per datagram, as in datapath/tun/send-batch.ts. The fields are: name, namelen, iov,
+   * iovlen, control, controllen, flags, received length.
+   */
+  constructor() {
+    const { view, address } = this.headers
+    for (let i = 0; i < BUFFERS; i++) {
+      const header = i * MMSGHDR_BYTES
+      const vector = BUFFERS * MMSGHDR_BYTES + i * IOVEC_BYTES
+      const name = BUFFERS * (MMSGHDR_BYTES + IOVEC_BYTES) + i * ADDRESS_BYTES
+      view.setBigUint64(header, BigInt(address + name), true)
+      view.setUint32(header + 8, ADDRESS_BYTES, true)
+      view.setBigUint64(header + 16, BigInt(address + vector), true)
+      view.setBigUint64(header + 24, 1n, true)
+      view.setBigUint64(vector, BigInt(this.buffers.address + i * DATAGRAM_BYTES_MAX), true)
+      view.setBigUint64(vector + 8, BigInt(DATAGRAM_BYTES_MAX), true)
+    }
+  }
+}
+
+/** Native memory is never freed, so each dump borrows its buffers while it runs. */
+const idleMemory: DumpMemory[] = []
+
 /**
  * A reusable netlink dump of one table. The kernel walks the whole table each time, which takes milliseconds on a host
  * with a lot of memory even if nothing matches. The send and receive calls therefore run on libuv's thread pool. The
@@ -284,9 +313,6 @@ export class NetlinkDump {
   readonly counters: DumpCounters = { interrupted: 0, ignored: 0 }
   readonly #protocol: number
   readonly #failure: (why: string) => Error
-  readonly #buffers = new libc.NativeMemory(DATAGRAM_BYTES_MAX * BUFFERS)
-  readonly #headers = new libc.NativeMemory((MMSGHDR_BYTES + IOVEC_BYTES + ADDRESS_BYTES) * BUFFERS)
-  readonly #request = new libc.NativeMemory(REQUEST_BYTES_MAX)
   #fd = -1
   #sequence = 0
   #busy = false
@@ -306,13 +332,15 @@ export class NetlinkDump {
   async run(taker: DumpHandler): Promise<boolean> {
     if (this.#busy) throw new Error('a netlink dump is already in progress')
     this.#busy = true
+    const borrowed = idleMemory.pop() ?? new DumpMemory()
     try {
-      return this.#open() && (await this.#run(taker))
+      return this.#open(borrowed) && (await this.#run(borrowed, taker))
     } catch (error) {
       // Close the socket to discard any responses that are still queued.
       this.#release()
       throw error
     } finally {
+      idleMemory.push(borrowed)
       this.#busy = false
       if (this.#closed) this.#release()
     }
@@ -324,11 +352,11 @@ export class NetlinkDump {
     if (!this.#busy) this.#release()
   }
 
-  async #run({ request, take, again }: DumpHandler): Promise<boolean> {
+  async #run(borrowed: DumpMemory, { request, take, again }: DumpHandler): Promise<boolean> {
     for (let attempt = 1; ; attempt++) {
       const dump = dumpProgress(++this.#sequence)
-      await this.#ask(request(dump.sequence))
-      while (!dump.done) await this.#receive(dump, take)
+      await this.#ask(borrowed, request(dump.sequence))
+      while (!dump.done) await this.#receive(borrowed, dump, take)
       this.counters.ignored += dump.ignored
       if (NOT_OFFERED.has(dump.errno)) return false
       if (dump.errno !== 0)
@@ -340,31 +368,31 @@ export class NetlinkDump {
     }
   }
 
-  async #ask(request: Uint8Array): Promise<void> {
-    this.#request.bytes.set(request)
-    const sent = await libc.sendInPool(this.#fd, this.#request.address, request.length, 0)
-    if (sent !== request.length) throw this.#failure('cannot send the netlink request')
+  async #ask({ request }: DumpMemory, bytes: Uint8Array): Promise<void> {
+    request.bytes.set(bytes)
+    const sent = await libc.sendInPool(this.#fd, request.address, bytes.length, 0)
+    if (sent !== bytes.length) throw this.#failure('cannot send the netlink request')
   }
 
   /** Waits for at least one datagram and parses all that have arrived. */
-  async #receive(dump: DumpProgress, take: MessageHandler): Promise<void> {
-    const received = await libc.recvmmsgInPool(this.#fd, this.#headers.address, BUFFERS, libc.MSG_WAITFORONE)
+  async #receive({ buffers, headers }: DumpMemory, dump: DumpProgress, take: MessageHandler): Promise<void> {
+    const received = await libc.recvmmsgInPool(this.#fd, headers.address, BUFFERS, libc.MSG_WAITFORONE)
     if (received <= 0) throw this.#failure('the netlink request timed out, or the kernel is out of memory')
-    const { view } = this.#headers
+    const { view } = headers
     for (let i = 0; i < received; i++) {
       const header = i * MMSGHDR_BYTES
       const truncated = (view.getInt32(header + 48, true) & libc.MSG_TRUNC) !== 0
       const sender = view.getUint32((MMSGHDR_BYTES + IOVEC_BYTES) * BUFFERS + i * ADDRESS_BYTES + 4, true)
       if (sender !== 0)
         dump.ignored++ // not sent by the kernel
-      else readResponses(this.#buffers.bytes, i * DATAGRAM_BYTES_MAX, view.getUint32(header + 56, true), dump, take)
+      else readResponses(buffers.bytes, i * DATAGRAM_BYTES_MAX, view.getUint32(header + 56, true), dump, take)
       if (truncated) dump.interrupted = true
       view.setUint32(header + 8, ADDRESS_BYTES, true)
     }
   }
 
   /** Opens the socket if needed. @returns false if the kernel does not support the netlink protocol */
-  #open(): boolean {
+  #open({ request }: DumpMemory): boolean {
     if (this.#fd >= 0) return true
     const fd = openSocket(this.#protocol)
     if (fd < 0) {
@@ -373,30 +401,10 @@ export class NetlinkDump {
       throw this.#failure(`cannot open a netlink socket: ${libc.describeErrno(code)}`)
     }
     this.#fd = fd
-    this.#request.view.setBigInt64(0, BigInt(Math.trunc(RESPONSE_TIMEOUT_MS / 1_000)), true)
-    this.#request.view.setBigInt64(8, BigInt((RESPONSE_TIMEOUT_MS % 1_000) * 1_000), true)
-    libc.setsockopt(fd, libc.SOL_SOCKET, libc.SO_RCVTIMEO, this.#request.address, 16)
-    this.#writeHeaders()
+    request.view.setBigInt64(0, BigInt(Math.trunc(RESPONSE_TIMEOUT_MS / 1_000)), true)
+    request.view.setBigInt64(8, BigInt((RESPONSE_TIMEOUT_MS % 1_000) * 1_000), true)
+    libc.setsockopt(fd, libc.SOL_SOCKET, libc.SO_RCVTIMEO, request.address, 16)
     return true
-  }
-
-  /**
-   * Writes one struct mmsghdr per datagram, as in datapath/tun/send-batch.ts. The fields are: name, namelen, iov,
-   * iovlen, control, controllen, flags, received length.
-   */
-  #writeHeaders(): void {
-    const { view, address } = this.#headers
-    for (let i = 0; i < BUFFERS; i++) {
-      const header = i * MMSGHDR_BYTES
-      const vector = BUFFERS * MMSGHDR_BYTES + i * IOVEC_BYTES
-      const name = BUFFERS * (MMSGHDR_BYTES + IOVEC_BYTES) + i * ADDRESS_BYTES
-      view.setBigUint64(header, BigInt(address + name), true)
-      view.setUint32(header + 8, ADDRESS_BYTES, true)
-      view.setBigUint64(header + 16, BigInt(address + vector), true)
-      view.setBigUint64(header + 24, 1n, true)
-      view.setBigUint64(vector, BigInt(this.#buffers.address + i * DATAGRAM_BYTES_MAX), true)
-      view.setBigUint64(vector + 8, BigInt(DATAGRAM_BYTES_MAX), true)
-    }
   }
 
   #release(): void {

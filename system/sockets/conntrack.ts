@@ -271,7 +271,7 @@ const OPEN_STATES: Readonly<Record<number, TrackedConnection['tcp']>> = {
   [CT_CLOSE_WAIT]: 'half-closed',
 }
 
-/** Dumps that `selectConnections` can reuse, because their native memory is never freed. */
+/** Dumps whose open sockets `selectConnections` can reuse. */
 const idleDumps: NetlinkDump[] = []
 
 /**
