@@ -2,7 +2,9 @@
  * When a floating IP must stay where it is, and when the cluster adopts or repairs an assignment.
  * test/world/floating-ips.test.ts has partitions and moves that do not take effect.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, it } from 'vitest'
+import { DEFAULTS } from '../../node/base/config/keys.ts'
 import { FLOATING_IP, type CloudCluster } from './cloud-cluster.ts'
 import { cloudCluster, Traffic, untilMoveRequested } from './floating-ip-traffic.ts'
 import { untilEligible } from './hosts.ts'
@@ -61,6 +63,8 @@ it('assigns a new address, repairs it after it was unassigned, and leaves other 
   const { api, network } = cluster.cloud
   const first = await cluster.untilSettled(FLOATING_IP)
   expect(destinations(cluster)).toEqual([first])
+  // A node in slow start may get none of so few connections.
+  await sleep(DEFAULTS.policy.slowStartMs)
   const traffic = await Traffic.start(cluster)
 
   await api.reassign(FLOATING_IP, undefined)

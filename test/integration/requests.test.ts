@@ -61,8 +61,9 @@ beforeAll(async () => {
   const shape = { network: 'provider', family: 'both', segments: 1, hostsPerSegment: 2 } as const
   lab = await labUp({ name, ...shape, loadSource: 'requests', servers: false, overrides })
   await startServers()
-  const isServing = ({ services: all }: { services: { health: string }[] }) =>
-    all.every(({ health }) => health === 'healthy')
+  // The container's port is probed at each address separately, and `byVip` lists those that have not passed yet.
+  const isServing = ({ services: all }: { services: { health: string; byVip?: object }[] }) =>
+    all.every(({ health, byVip }) => health === 'healthy' && byVip === undefined)
   await eventually(
     'the servers',
     () => lab.exec('h2', ['ss', '-ltnuH']),
