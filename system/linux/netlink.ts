@@ -331,8 +331,8 @@ export class NetlinkDump {
    */
   async run(taker: DumpHandler): Promise<boolean> {
     if (this.#busy) throw new Error('a netlink dump is already in progress')
-    this.#busy = true
     const borrowed = idleMemory.pop() ?? new DumpMemory()
+    this.#busy = true
     try {
       return this.#open(borrowed) && (await this.#run(borrowed, taker))
     } catch (error) {

@@ -9,8 +9,7 @@ import type { LocalClient, LocalClientTable } from '../sockets.ts'
 type Listed = LocalClient & ClientConnection
 
 export class LinuxLocalClients implements LocalClientTable {
-  /** Created on first use, because it has large buffers. */
-  #connections: ClientConnections | undefined
+  readonly #connections = new ClientConnections()
   /** Stays readable after a stop has detached the programs. */
   #table: TranslationTable | undefined
   #last: Promise<unknown> = Promise.resolve()
@@ -36,12 +35,12 @@ export class LinuxLocalClients implements LocalClientTable {
 
   async close(): Promise<void> {
     await this.#last
-    this.#connections?.close()
+    this.#connections.close()
     this.#table?.close()
   }
 
   #inTurn<T>(step: (connections: ClientConnections) => Promise<T>): Promise<T> {
-    const result = this.#last.then(() => step((this.#connections ??= new ClientConnections())))
+    const result = this.#last.then(() => step(this.#connections))
     this.#last = result.catch(() => undefined)
     return result
   }
