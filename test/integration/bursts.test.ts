@@ -4,7 +4,7 @@ import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import { HOST_HEADER } from '../../lab/server/streams.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
-import { untilEligible } from './hosts.ts'
+import { untilEligible, untilPeersAreNear } from './hosts.ts'
 
 const BURSTS = 5
 /** Prints each burst's backend nodes. The connections of all bursts stay open, and the pauses let the pushes expire. */
@@ -28,6 +28,7 @@ it('bursts through two of three nodes are split evenly', { tags: 'long' }, async
   const overrides = onEveryHost(shape, { ...INIT_SECTIONS, policy: { slowStartMs: 0 } })
   const lab = await labUp({ name, ...shape, overrides })
   await untilEligible(lab)
+  for (const host of ['h1', 'h2']) await untilPeersAreNear(lab, host)
   const entries = ['h1', 'h2', 'h1', 'h1', 'h2', 'h1'].map((host) => lab.host(host).address)
   const { stdout, stderr } = await lab.exec('client', [
     process.execPath,

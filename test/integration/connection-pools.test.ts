@@ -5,12 +5,11 @@ import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { DISTANT_MS } from '../../policy/requests/live-terms.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { untilConverged, writeConfig } from './hosts.ts'
+import { untilConverged, untilPeersAreNear, writeConfig } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
 const SECTIONS = { ...INIT_SECTIONS, policy: { slowStartMs: 0 } }
@@ -37,20 +36,6 @@ beforeAll(async () => {
 })
 afterAll(() => labDown(name))
 
-/** Waits until h1 would redirect to both peers. The first path probes of a busy machine can make a peer look distant. */
-async function untilPeersAreNear(): Promise<void> {
-  await eventually(
-    'the peers of h1',
-    () => lab.peers('h1'),
-    (peers) => peers.every(({ eligible, requests }) => eligible && requests !== undefined),
-  )
-  await eventually(
-    'the paths of h1',
-    async () => (await lab.status('h1')).paths,
-    (paths) => paths.every((path) => ((path.mode && path[path.mode]?.rttMicros) ?? Infinity) < 1_000 * DISTANT_MS),
-  )
-}
-
 /** Opens connections one after the other and keeps them until the test ends. Returns how many each host has got. */
 async function openPool(entry: string, count: number): Promise<number[]> {
   const script = `const http = require('node:http'), hosts = []
@@ -71,7 +56,7 @@ async function openPool(entry: string, count: number): Promise<number[]> {
 }
 
 it('a pool is spread over all nodes', async () => {
-  await untilPeersAreNear()
+  await untilPeersAreNear(lab, 'h1')
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
 })
 
@@ -80,6 +65,6 @@ it('a node of release 0.2.0 gets its part of a pool', async () => {
   writeConfig(lab, 'h3', lab.paths('h3').config, RELEASED)
   await lab.startDaemon('h3', olderDaemon(directory, 'e8f4c2e5'))
   await untilConverged(lab, HOSTS)
-  await untilPeersAreNear()
+  await untilPeersAreNear(lab, 'h1')
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
 })

@@ -14,6 +14,7 @@ import type { PathJson, PeerJson, StatusJson } from '../../node/base/schema/cont
 import type { ConvergenceJson } from '../../node/base/schema/convergence-api.ts'
 import { isMissingRoute } from '../../node/interfaces/api/control-client.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
+import { DISTANT_MS } from '../../policy/requests/live-terms.ts'
 import { eventually } from '../patience.ts'
 
 /** Wrapper for a daemon under a supervisor: SIGTERM then means a restart. */
@@ -228,6 +229,20 @@ export async function untilEligible(lab: Lab, hosts = lab.hosts.map(({ name }) =
     (views) => views.every(isComplete),
   )
   await untilConverged(lab, hosts)
+}
+
+/** Waits until a host would redirect to all peers. On a busy machine, the first path probes make them look distant. */
+export async function untilPeersAreNear(lab: Lab, host: string): Promise<void> {
+  await eventually(
+    `the peers of ${host}`,
+    () => lab.peers(host),
+    (peers) => peers.every(({ eligible, requests }) => eligible && requests !== undefined),
+  )
+  await eventually(
+    `the paths of ${host}`,
+    async () => (await lab.status(host)).paths,
+    (paths) => paths.every((path) => ((path.mode && path[path.mode]?.rttMicros) ?? Infinity) < 1_000 * DISTANT_MS),
+  )
 }
 
 /**
