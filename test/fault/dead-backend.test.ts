@@ -122,11 +122,10 @@ it("a host loses power after the entry node's daemon has restarted: idle clients
   await untilEligible(lab)
   await flows.untilMoving()
   const theirs = servedBy(flows, 'h2')
+  // The TUN datapath has lost their sequence numbers. Both threads probe them, and either can be first.
+  expect(theirs.map((id) => flows.opened.get(id)!.kind)).toContain('idle')
   await powerOff(lab, 'h2')
   await untilTold(flows, theirs)
-  const { datapath, events } = await lab.status('h1')
-  // Flows in the kernel outlive the daemon, sequence numbers included.
-  if (datapath === 'tun') expect(events['clientsAsked']).toBeGreaterThan(0)
   expect(others(flows, 'h2')).toEqual([])
   await flows.end()
   await powerOn(lab, 'h2')
