@@ -106,6 +106,8 @@ const TAGS = [{ name: 'long', description: 'many random runs, large clusters, or
  * failures.
  */
 const FOR_HANGING = { testTimeout: 900_000, hookTimeout: 900_000 }
+/** Beside the kernel tests, a background part of test/run.ts can get under a tenth of a core. */
+const ON_SPARE_TIME = { testTimeout: 3_600_000 }
 
 /**
  * Node.js imports the sources itself, as in production. Vite's module runner would transform every file, bypass the
@@ -124,6 +126,7 @@ const UNPRIVILEGED = {
   maxWorkers: availableParallelism() + 1,
   tags: TAGS,
   ...FOR_HANGING,
+  ...(process.env['TEST_TIER'] === 'all' && ON_SPARE_TIME),
 }
 
 const KERNEL_WORKERS = Number(process.env['KERNEL_WORKERS'] ?? 1)
@@ -197,8 +200,7 @@ export default defineConfig({
           ...UNPRIVILEGED,
           name: 'simulation',
           include: SIMULATIONS,
-          // Beside the kernel tests, a simulation can get under a tenth of a core.
-          testTimeout: 3_600_000,
+          ...ON_SPARE_TIME,
           // Simulations never wait, and each further worker compiles the daemon again.
           maxWorkers: availableParallelism(),
           sequence: { groupOrder: 4 },
