@@ -126,7 +126,9 @@ export class Observer {
     }
     const { atMs } = seen
     if (seen.type === 'reset') {
-      if (this.#vips.has(seen.from)) this.resets.push({ atMs, from: seen.from, toPort: seen.toPort, port })
+      // Node IPs also exchange gossip and probes, whose ports can equal a client's.
+      if (this.#vips.has(seen.from) && !this.#vips.has(seen.to))
+        this.resets.push({ atMs, from: seen.from, toPort: seen.toPort, port })
       return
     }
     if (!this.#vips.has(seen.sender)) return
