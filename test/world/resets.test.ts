@@ -57,6 +57,35 @@ it("resets a dead owner's clients, and stops probing when they have confirmed it
   }))
 
 it.for<[string, Setup]>([
+  ['floating VIPs', {}],
+  ['node IPs', { mode: 'node-ip' }],
+  ['the TUN datapath', { datapath: 'tun' }],
+])('repeats no RST to a client that has reconnected from the same port, with %s', LONG, ([, setup]) =>
+  inCluster(setup, async (c) => {
+    const clients = await connect(c)
+    const backend = c.names.find((name) => name !== clients.owner)!
+    const reopened = new Set<number>()
+    const wrong: number[] = []
+    for (const old of clients.of(backend)) {
+      old.onEnd = () => {
+        const { stack } = machines.get(c)!
+        stack.after(10, () => (stack.tcp.connect(old.tuple).onOpen = () => reopened.add(old.tuple.localPort)))
+      }
+    }
+    c.drop(({ to }, frame) => {
+      if (to === 'client' && hasPort(frame, PORTS.web) && (segmentOf(frame).flags & TCP_RST) !== 0)
+        wrong.push(...[...reopened].filter((port) => hasPort(frame, port)))
+      return false
+    })
+    c.powerOff(backend)
+    await c.pass(40_000)
+    expect(reopened.size).toBeGreaterThan(0)
+    expect(reopened.size).toBe(clients.of(backend).length)
+    expect(wrong).toEqual([])
+  }),
+)
+
+it.for<[string, Setup]>([
   ['the TUN datapath', { datapath: 'tun' }],
   ['the policy hash', { config: { policy: { name: 'hash' } }, nodes: 2 }],
   ['anycast', { mode: 'anycast' }],

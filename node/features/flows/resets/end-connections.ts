@@ -9,7 +9,8 @@
  *
  * A *probe* is an ACK with a wrong sequence number, like CTDB's tickle ACK. A waiting client answers with an ACK, which
  * takes the path of its other packets and gets a RST if no node has the socket. A probe thus never harms a live
- * connection. If the flow table knows the client's ACK number, the first probes also come with a RST.
+ * connection. If the flow table knows the client's ACK number, the first probes also come with a RST,
+ * unless the client has reconnected from the same port.
  * A *challenge* makes the local socket send an ACK, to which a client without the connection answers with a RST.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -67,7 +68,7 @@ const SCHEDULES = {
   // The VIP owners need a moment. The last attempt outlasts an entry node's cached result of a flow lookup.
   unverified: { pausesMs: [1_000, 4_000, 1_000 + ABSENT_MS], perSecond: 400 },
 }
-/** Later attempts send no RST, because the client may have reused its port. */
+/** Later attempts send no RST, because the client may have reused its port through another entry node. */
 const RESET_ATTEMPTS = 3
 /** The first challenges can precede the snapshot that marks the entry node as gone. */
 const CHALLENGES_BEFORE_DESTROY = 2
@@ -140,12 +141,16 @@ export class ConnectionEnder {
   /** Each address has its own attempts, because the clients' answers need an entry node. */
   #probeAll(job: Job, found: readonly ProbedConnection[]): Progress & { selected: number } {
     const admitted = found.slice(0, CLIENTS_MAX - this.#clients)
+    const listReconnected = this.#reconnectedLister(job, admitted)
     const all = [...Map.groupBy(admitted, ({ vip }) => vip)].map(([vip, clients]) => {
       let waiting = clients
       this.#clients += clients.length
       const attempt = async (number: number): Promise<boolean> => {
         if (number > 0) waiting = await this.#stillWaiting(job, waiting, number)
-        await this.#paced(job, waiting, (client) => this.#probe(client, number))
+        const reconnected = number < RESET_ATTEMPTS ? await listReconnected() : undefined
+        await this.#paced(job, waiting, (client) =>
+          this.#probe(client, number, reconnected?.has(keyOf(client)) === false),
+        )
         return waiting.length > 0
       }
       // A node that gives an address up still receives its packets for a moment.
@@ -159,6 +164,26 @@ export class ConnectionEnder {
       Promise.all(all.map((one) => one.finished)),
     ]
     return { selected: found.length, repeated, finished }
+  }
+
+  /**
+   * Returns a function that lists the flows which have replaced those of a dead backend node. A client ignores a RST for
+   * its earlier connection, but a firewall or NAT that does not check sequence numbers would drop the new one.
+   * Concurrent calls share one scan of the flow table.
+   */
+  #reconnectedLister({ reason, flows }: Job, clients: readonly ProbedConnection[]) {
+    const dead = reason === 'server-gone' ? flows?.destination : undefined
+    const clientPorts = new Set(clients.map(({ ports }) => ports))
+    let listing: Promise<ReadonlyMap<string, unknown>> | undefined
+    return async (): Promise<ReadonlyMap<string, unknown>> => {
+      if (dead === undefined) return new Map()
+      const matches: FlowSelection['matches'] = ({ ports, destination, generation }, i) =>
+        clientPorts.has(ports[i]!) && (destination[i] !== dead.index || generation[i] !== dead.generation)
+      listing ??= this.#options.connections
+        .list({ active: true, matches }, CLIENTS_MAX)
+        .finally(() => (listing = undefined))
+      return await listing
+    }
   }
 
   #hasEntryNode(vip: number): boolean {
@@ -188,7 +213,7 @@ export class ConnectionEnder {
     return clients.filter((client) => !closed.has(keyOf(client)))
   }
 
-  #probe(client: ProbedConnection, attempt: number): void {
+  #probe(client: ProbedConnection, attempt: number, withReset: boolean): void {
     const { send } = this.#options
     if (client.sequences === undefined) return send(client, blindProbe(attempt))
     const { lastAck, next } = client.sequences
@@ -197,7 +222,7 @@ export class ConnectionEnder {
       client,
       attempt % 2 === 0 ? { kind: 'question', sequence: (lastAck - 1) >>> 0, ack: next } : blindProbe(attempt >> 1),
     )
-    if (attempt < RESET_ATTEMPTS) send(client, { kind: 'reset', sequence: lastAck, ack: 0 })
+    if (withReset) send(client, { kind: 'reset', sequence: lastAck, ack: 0 })
   }
 
   /** Lists the flows in small pages, because the challenge of a closed connection would open a new one. */
