@@ -27,8 +27,8 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { readFile } from 'node:fs/promises'
 import { setTimeout as delay } from 'node:timers/promises'
+import { startTicksOf } from '../../system/linux/process-start.ts'
 import { HostError } from '../../system/errors.ts'
 import { findTool } from '../../system/linux/command.ts'
 import { deletePreferenceLine, IPV6_PREFERENCES, PREFERENCES } from '../linux/tc.ts'
@@ -165,7 +165,7 @@ export function createGuard(path: string, markerFile: string, onLost: () => void
         `last ${lines.join(';')}\nroutes ${routes.join(';')}\nset ${interfaces.join(',') || '-'} ${table.replaceAll('\n', ' ')}\n`,
       )
       await answer
-      return { pid: armed.pid!, startTicks: (await startTicksOf(armed.pid!)) ?? 0 }
+      return { pid: armed.pid!, startTicks: startTicksOf(armed.pid!) ?? 0 }
     },
     async disarm() {
       const dismissed = child
@@ -203,26 +203,17 @@ async function answerOf(child: ChildProcess): Promise<void> {
  * steering filters, or the old guard would remove them. Does nothing if the guard has already exited.
  */
 export async function endForeignGuard({ pid, startTicks }: GuardIdentity): Promise<void> {
-  if ((await startTicksOf(pid)) !== startTicks) return
+  if (startTicksOf(pid) !== startTicks) return
   try {
     process.kill(-pid, 'SIGKILL')
   } catch {
     return // the process exited after the check above
   }
   const deadline = performance.now() + GUARD_DEADLINE_MS
-  while ((await startTicksOf(pid)) === startTicks) {
+  while (startTicksOf(pid) === startTicks) {
     if (performance.now() > deadline) throw guardError(`the previous daemon's guard process (pid ${pid}) did not exit`)
     await delay(5)
   }
-}
-
-/** Start time of a process, field 22 of /proc/PID/stat; undefined if there is no such process or it is a zombie. */
-async function startTicksOf(pid: number): Promise<number | undefined> {
-  const stat = await readFile(`/proc/${pid}/stat`, 'utf8').catch(() => '')
-  // The command name in parentheses may contain spaces and parentheses. Field 3 starts after the last `)`.
-  const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ')
-  if (stat === '' || fields[0] === 'Z') return undefined
-  return Number(fields[19])
 }
 
 function guardError(message: string, cause?: Error): HostError {

@@ -106,7 +106,7 @@ export const ERROR_GROUPS = {
     },
     E_DEPLOY_BUSY: {
       exitCode: 104,
-      meaning: 'The deploy did not start, because another deploy is in progress on this node.',
+      meaning: 'The deploy did not start, because another deploy or its command is still running on this node.',
       remedy: 'wait until it ends; if its dpr node deploy was killed, that takes 15 s',
     },
     E_DEPLOY_CANCELED: {

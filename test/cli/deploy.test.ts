@@ -1,6 +1,10 @@
 /** `dpr node deploy` and `dpr node weight`: the command line, and the client against one node's deploy logic. */
+import { readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import * as fc from 'fast-check'
 import { expect, onTestFinished, test } from 'vitest'
+import { DeployCommand } from '../../cli/commands/node/deploy-command.ts'
+import { DeployPidFile } from '../../node/host/process/deploy-pid-file.ts'
 import { DeployClient, type DeployClientOptions } from '../../node/interfaces/api/deploy-client.ts'
 import { createControlServer } from '../../node/host/http/control-server.ts'
 import { NodeError, errnoOf } from '../../node/base/errors.ts'
@@ -99,4 +103,31 @@ test('a daemon without the routes is reported as too old, and the command does n
   onTestFinished(() => server.stop())
   const result = await runDpr(['node', 'deploy', '--socket', socket, '--', 'echo', '--help'])
   expect(result).toEqual({ exitCode: 22, stdout: '', stderr: [expect.stringContaining('older than this command')] })
+})
+
+test('a deploy is refused only while an earlier command runs', async () => {
+  const directory = scratchDirectory('deploy')
+  const [socket, proceed] = [join(directory, 'control.sock'), join(directory, 'proceed')]
+  const script = `until [ -e ${proceed} ] || [ ! -d ${directory} ]; do sleep 0.02; done`
+  const running = new DeployCommand('sh', ['-c', script], false, new DeployPidFile(socket)).run()
+  const deploy = () => runDpr(['node', 'deploy', '--socket', socket, '--', 'true'])
+  expect(await deploy()).toMatchObject({
+    exitCode: 104,
+    stderr: [expect.stringContaining('still running, as process')],
+  })
+  writeFileSync(proceed, '')
+  await running
+  expect(readdirSync(directory)).toEqual(['proceed'])
+  expect(await deploy()).toMatchObject({ exitCode: 20 })
+})
+
+test('a damaged PID file or a reused process id refuses no deploy', () => {
+  const directory = scratchDirectory('deploy')
+  const pidFile = new DeployPidFile(join(directory, 'control.sock'))
+  const reused = fc.constantFrom(`${process.pid} 0\n`, `${process.pid} `, '0 0\n', `${'9'.repeat(400)} 1\n`)
+  const property = fc.property(fc.oneof(reused, fc.uint8Array(), fc.string()), (content) => {
+    writeFileSync(join(directory, 'deploy-command.pid'), content)
+    expect(() => pidFile.refuseIfRunning()).not.toThrow()
+  })
+  fc.assert(property, { seed: 1 })
 })

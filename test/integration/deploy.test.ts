@@ -5,7 +5,7 @@
  */
 import { once } from 'node:events'
 import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -179,6 +179,27 @@ test('SIGTERM reaches the command, and the node stays drained', async () => {
   expect((await once(child, 'exit'))[0]).toBe(100)
   expect([await phaseOf('h1'), await isDrained('h1')]).toEqual(['failed', true])
   await dpr('h1', 'node', 'undrain')
+  await untilAllEligible()
+})
+
+test('no deploy overlaps the command of a killed one', { tags: 'long' }, async () => {
+  const proceed = join(directory, 'proceed-after-kill')
+  const script = `echo started; until [ -e ${proceed} ] || [ ! -d ${directory} ]; do sleep 0.1; done`
+  const child = lab.spawn('h1', ['dpr', 'node', 'deploy', '--', 'sh', '-c', script])
+  await once(child.stdout!, 'data')
+  await untilPasses(() => expect(existsSync(join(dirname(lab.paths('h1').socket), 'deploy-command.pid'))).toBe(true))
+  const commandExited = once(child, 'close')
+  child.kill('SIGKILL')
+  await eventually(
+    'phase',
+    () => phaseOf('h1'),
+    (phase) => phase === 'failed',
+  )
+  expect(await deploy('h1', ['true'])).toMatchObject({ code: 104, stderr: expect.stringContaining('still running') })
+  writeFileSync(proceed, '')
+  await commandExited
+  const { code, stderr } = await deploy('h1', ['true'])
+  expect(code, stderr).toBe(0)
   await untilAllEligible()
 })
 

@@ -6,6 +6,7 @@ import { delimiter, resolve } from 'node:path'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import type { LocalPrograms } from '../../../node/host/checks/local-program.ts'
 import type { CommandResult } from '../../../node/interfaces/api/deploy-client.ts'
+import type { DeployPidFile } from '../../../node/host/process/deploy-pid-file.ts'
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 /** The search path of execvp(3) if PATH is not set. */
@@ -19,6 +20,7 @@ export class DeployCommand {
   readonly #file: string
   readonly #args: readonly string[]
   readonly #isJson: boolean
+  readonly #pidFile: DeployPidFile
   #child: ChildProcess | undefined
   #local: LocalPrograms | undefined
 
@@ -26,7 +28,7 @@ export class DeployCommand {
    * @param isJson whether to keep standard output free, by sending the command's output to standard error
    * @throws NodeError E_USAGE if the program does not exist, so that a typo drains no node
    */
-  constructor(file: string, args: readonly string[], isJson: boolean) {
+  constructor(file: string, args: readonly string[], isJson: boolean, pidFile: DeployPidFile) {
     const directories = file.includes('/') ? ['.'] : (process.env['PATH'] ?? PATH_DEFAULT).split(delimiter)
     if (!directories.some((directory) => isExecutable(resolve(directory, file)))) {
       throw new NodeError('E_USAGE', `${JSON.stringify(file)} is not an executable program`, {
@@ -36,6 +38,7 @@ export class DeployCommand {
     this.#file = file
     this.#args = args
     this.#isJson = isJson
+    this.#pidFile = pidFile
   }
 
   /** Catches the termination signals, so that this process outlives the command. @returns a function that undoes it */
@@ -65,12 +68,23 @@ export class DeployCommand {
     return new Promise<CommandResult>((done, fail) => {
       const child = spawn(this.#file, this.#args, { stdio: [0, this.#isJson ? 2 : 1, 2] })
       this.#child = child
+      if (child.pid !== undefined) this.#record(child.pid)
       child.on('error', (error) => child.pid === undefined && fail(error))
       child.once('exit', (code, signal) => {
+        this.#pidFile.remove()
         if (signal === null) done({ exitCode: code!, text: `exited with ${code}` })
         else done({ exitCode: SIGNALED + system.signals[signal], text: `was killed by ${signal}` })
       })
     }).catch((error: unknown) => ({ exitCode: NOT_STARTED, text: `could not be started (${errnoOf(error)})` }))
+  }
+
+  /** A full disk must not fail the deploy that may repair it. */
+  #record(pid: number): void {
+    try {
+      this.#pidFile.write(pid)
+    } catch (error) {
+      console.error(`dpr: warning: ${(error as Error).message}`)
+    }
   }
 }
 

@@ -4,6 +4,7 @@ import { Command, Flags } from '@oclif/core'
 import { NodeError } from '../../../node/base/errors.ts'
 import type { LastDeployJson } from '../../../node/base/schema/deploy-api.ts'
 import { escapeInvisible } from '../../../node/base/text.ts'
+import { DeployPidFile } from '../../../node/host/process/deploy-pid-file.ts'
 import { jsonText } from '../../output.ts'
 import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
@@ -58,7 +59,9 @@ export default class NodeDeploy extends Command {
     if (argv.length > 0) throw misplaced
     const drainMs = flags.timeout === undefined ? Infinity : milliseconds('timeout', flags.timeout)
     const healthMs = milliseconds('health-timeout', flags['health-timeout'])
-    const command = new DeployCommand(file, args, flags.json)
+    const pidFile = new DeployPidFile(flags.socket)
+    const command = new DeployCommand(file, args, flags.json, pidFile)
+    pidFile.refuseIfRunning()
     const client = new DeployClient({
       id: randomUUID(),
       ...daemonAt(flags.socket),
