@@ -1,7 +1,9 @@
 /** For `dpr init` and `dpr join`: how the VIPs relate to the subnets of this host's interfaces. */
 import { coveringBlocks, formatIpBlock, isIn, parseIp, type Ip } from '../node/base/config/ip.ts'
+import { isBroadcastOf } from '../node/base/config/ipv4.ts'
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { hostAddress } from '../node/base/config/placeholder.ts'
+import { NodeError } from '../node/base/errors.ts'
 import { longestMatch, poolAddresses, withPoolInterfaces } from '../node/host/links/pool-subnets.ts'
 import type { HostNetwork } from './host-guesses.ts'
 
@@ -46,6 +48,22 @@ export function vipRangeNotes(config: ConfigFile, interfaces: Interfaces): strin
     if (poolAddresses({ publishedRanges: [range] }, carrier).length > 0) return []
     return `${range} is in no subnet of this host, which can own those VIPs only if their clients arrive on ${carrier.name}`
   })
+}
+
+/**
+ * Refuses a VIP that is the broadcast address of one of this host's subnets. A file for another host is not checked.
+ * @throws NodeError E_USAGE
+ */
+export function refuseBroadcastVips(config: ConfigFile, interfaces: Interfaces): void {
+  const links = linksOf(interfaces)
+  if (!links.some(({ addresses }) => addresses.some(({ address }) => address === config.nodeAddress))) return
+  for (const vip of [...config.published, ...config.anycast, ...(config.floatingIps?.addresses ?? [])]) {
+    const link = links.find(({ addresses }) => addresses.some((own) => isBroadcastOf(vip, own)))
+    if (link === undefined) continue
+    throw new NodeError('E_USAGE', `${vip} is the broadcast address of ${link.name}, so clients cannot connect to it`, {
+      remedy: 'use an unused address as the VIP',
+    })
+  }
 }
 
 function linksOf(interfaces: Interfaces): Link[] {

@@ -13,6 +13,7 @@ import { Command, Flags } from '@oclif/core'
 import { configFileOf, items, loadValidSections, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import { makeDirectory } from '../../node/host/files/directory.ts'
 import { problemsOf } from '../../node/base/errors.ts'
+import { gossipPortConflict } from '../../node/base/config/gossip-port.ts'
 import { isIn, parseIp, parseIpBlock } from '../../node/base/config/ip.ts'
 import { hostAddress, isPlaceholder } from '../../node/base/config/placeholder.ts'
 import { writeFileAtomic } from '../../node/host/files/atomic-file.ts'
@@ -35,7 +36,7 @@ import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { hasWebCheck, requireSiteHost, validateSiteHost } from '../site-host.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { flowTableEntriesFor } from '../table-size.ts'
-import { coveringRanges, vipRangeNotes } from '../vip-subnets.ts'
+import { coveringRanges, refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { vip as isVip, splitEndpoint } from '../../node/base/config/values.ts'
 import { readDocument } from '../../node/features/configuration/document-file.ts'
@@ -103,6 +104,7 @@ export default class Init extends Command {
       return this.log(`nothing to do: ${configFile} already exists, for ${present.name} at ${hostAddress(present)}`)
     }
     refuseUnsupportedInterface(config)
+    refuseBroadcastVips(config, networkInterfaces())
     // The operator key comes first: once the cluster key exists, a repeated run no longer founds a cluster.
     const { operatorKeys, note } = chooseOperatorKeys(configFile, given.operatorKeys, !existsSync(keyFile))
     const stateDirectory = process.env['DPR_STATE_DIRECTORY'] || config.stateDirectory
@@ -156,6 +158,8 @@ export default class Init extends Command {
         `warning: the file is for floating-VIP mode, since node-IP mode is not possible: ${objections.join('; ')}`,
       )
     }
+    const conflict = gossipPortConflict(config)
+    if (conflict !== undefined) this.logToStderr(`warning: ${conflict.found}: ${conflict.remedy}`)
   }
 
   #reportKey(keyFile: string, isNew: boolean, hasSeeds = false): void {

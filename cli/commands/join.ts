@@ -25,7 +25,7 @@ import { serviceTableOf } from '../../node/state/services/table.ts'
 import { escapeInvisible } from '../../node/base/text.ts'
 import { deleteClusterFiles } from '../cluster-files.ts'
 import { floatingIpNotes, PROVIDER_HOST_FLAGS } from '../floating-ip-setup.ts'
-import { vipRangeNotes } from '../vip-subnets.ts'
+import { refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
 import { readHostNetwork } from '../host-guesses.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../join/joined-config.ts'
@@ -177,6 +177,7 @@ export default class Join extends Command {
     }
     const { refuseUnsupportedInterface } = await vpnSetup()
     refuseUnsupportedInterface(wanted)
+    refuseBroadcastVips(wanted, networkInterfaces())
     const reached = await this.#reachSeeds(wanted.gossip.seeds, secret, timeoutMs)
     const { ensureNodeId, writeNodeFiles } = await joining()
     // A token may name nodes that are gone, and addresses that this host cannot reach.

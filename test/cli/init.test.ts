@@ -58,18 +58,28 @@ describe('dpr init', () => {
   })
 
   test.each([
-    ['--services tcp/22', 'used by SSH'],
-    ['--services tcp/80,tcp/7600', 'used by gossip'],
-    ['--services udp/51820', 'used by WireGuard'],
-    ['--gossip-port 80', 'used by gossip'],
-  ])('%s rules out node-IP mode: writes a placeholder for VIPs, and warns', async (flags, reason) => {
+    ['--services tcp/22', ['used by SSH']],
+    ['--services tcp/80,tcp/7600', ['used by gossip', 'choose another gossip.port']],
+    ['--services udp/51820', ['used by WireGuard']],
+    ['--gossip-port 80', ['used by gossip', 'choose another gossip.port']],
+  ])('%s rules out node-IP mode: writes a placeholder for VIPs, and warns', async (flags, warnings) => {
     const { exitCode, stdout, stderr } = await init(...ADDRESS, ...flags.split(' '))
-    expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [expect.stringContaining(reason)] })
+    expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: warnings.map((text) => expect.stringContaining(text)) })
     expect(stdout).toContain('publishedRanges is a placeholder')
     const loaded = loadConfig({ file: config, env: {}, flags: {} })
     expect(loaded).toMatchObject({ publishedRanges: ['192.0.2.0/24'], encryption: 'none' })
     expect(loaded.publishNodeAddress).not.toBe(true)
     expect((await init(...ADDRESS, ...flags.split(' '))).stdout).toContain('nothing to do')
+  })
+
+  test.each([
+    ['tcp/7600', [expect.stringContaining('tcp/7600 is both a service and the gossip port')]],
+    ['udp/7600', []],
+  ])('warns if the service %s of a VIP shares the gossip port', async (services, stderr) => {
+    expect(await init(...ADDRESS, '--published', '10.1.0.101', '--services', services)).toMatchObject({
+      exitCode: 0,
+      stderr,
+    })
   })
 
   test('node-IP mode without encryption uses UDP tunnels', async () => {

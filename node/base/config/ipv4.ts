@@ -31,6 +31,13 @@ export function blockOf(address: number, prefixLength: number): Block {
   return { base: address - (address % size), prefixLength }
 }
 
+/** Whether `text` is the broadcast address of an interface's subnet. A /31 (RFC 3021) and a /32 have none. */
+export function isBroadcastOf(text: string, own: { address: string; prefixLength: number }): boolean {
+  const address = parseAddress(own.address)
+  if (address === undefined || own.prefixLength >= 31) return false
+  return parseAddress(text) === blockOf(address, own.prefixLength).base + 2 ** (32 - own.prefixLength) - 1
+}
+
 /** Whether the address is an ordinary unicast address: not in 0.0.0.0/8, loopback, multicast or broadcast. */
 export function isUnicast(address: number): boolean {
   const first = address >>> 24

@@ -17,6 +17,7 @@ import { ask } from '../../host/firewall/read-firewall.ts'
 import { someOf } from '../../base/format.ts'
 import { ok, orOk, problem, warning, type CheckResult, type ExaminedHost } from './check.ts'
 import { isIn, parseIp, parseIpBlock } from '../../base/config/ip.ts'
+import { isBroadcastOf } from '../../base/config/ipv4.ts'
 import { readResolvers } from '../../../system/linux/resolvers.ts'
 import { localClientsObstacle } from '../../base/config/local-clients.ts'
 import { runsOn } from '../../state/services/service.ts'
@@ -335,6 +336,7 @@ export interface AddressFacts {
 export const IPVS_DEVICE = 'kube-ipvs0'
 
 const DNS_PORT = 53
+const UNUSED_VIP = 'use an unused address as the VIP'
 
 export async function readAddresses(
   { links, device, engine }: ExaminedHost,
@@ -367,6 +369,8 @@ export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
   const found: CheckResult[] = []
   for (const { name, addresses } of links) {
     if (['lo', ANYCAST_DEVICE, IPVS_DEVICE, device].includes(name)) continue
+    for (const vip of published.filter((one) => addresses.some((own) => isBroadcastOf(one, own))))
+      found.push(problem(`${vip} is both a VIP and the broadcast address of ${name}`, UNUSED_VIP))
     for (const { address, prefixLength } of addresses) {
       const range = rangeOf(address)
       if (range === undefined) continue
@@ -396,7 +400,7 @@ export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
   for (const { address, what } of needed) {
     const range = rangeOf(address)
     if (published.includes(address)) {
-      found.push(problem(`${address} is both a VIP and ${what} of this host`, 'use an unused address as the VIP'))
+      found.push(problem(`${address} is both a VIP and ${what} of this host`, UNUSED_VIP))
     } else if (range !== undefined) {
       const risk =
         `${address}, ${what} of this host, is inside publishedRanges (${range}), ` +

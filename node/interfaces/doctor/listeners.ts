@@ -4,6 +4,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import { formatIpv6, isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { gossipPortConflict } from '../../base/config/gossip-port.ts'
 import { isIn, parseIp, parseIpBlock } from '../../base/config/ip.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { hostAddress } from '../../base/config/placeholder.ts'
@@ -16,7 +17,7 @@ import { singlePorts } from '../../state/services/service.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { familiesOf, servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import { mayBeTranslated, type FirewallTable } from '../../host/firewall/rules.ts'
-import { ok, orOk, problem, warning, type CheckResult } from './check.ts'
+import { orOk, problem, warning, type CheckResult } from './check.ts'
 
 export interface Listener {
   protocol: 'tcp' | 'udp'
@@ -62,16 +63,18 @@ export async function checkGossipPort(config: ConfigFile): Promise<readonly Chec
 
 export function evaluateGossipPort(
   listeners: readonly Listener[],
-  config: Pick<ConfigFile, 'nodeAddress' | 'nodeAddressIpv6' | 'gossip'>,
+  config: Pick<ConfigFile, 'nodeAddress' | 'nodeAddressIpv6' | 'gossip' | 'services'>,
   isDaemonAlive: boolean,
 ): readonly CheckResult[] {
   const { port } = config.gossip
-  if (isDaemonAlive) return [ok(`${port} (the daemon is running)`)]
+  const conflict = gossipPortConflict(config)
+  const shared = conflict === undefined ? [] : [warning(conflict.found, conflict.remedy)]
+  if (isDaemonAlive) return orOk(shared, `${port} (the daemon is running)`)
   const taken = listeners.some(
     (one) => one.protocol === 'tcp' && one.port === port && ['*', hostAddress(config)].includes(one.address),
   )
   const remedy = `stop that process (ss -ltnp sport = :${port} shows it) or choose another gossip.port`
-  return orOk(taken ? [problem(`another process is listening on port ${port}`, remedy)] : [], `${port} is free`)
+  return orOk(taken ? [problem(`another process is listening on port ${port}`, remedy)] : shared, `${port} is free`)
 }
 
 export interface ServerFacts {

@@ -167,6 +167,11 @@ describe('addresses', () => {
       'problem: 10.1.0.102 is configured on eth0 and is inside publishedRanges',
     ],
     ['held by keepalived', { ...on('eth0', '10.1.0.101'), hasKeepalived: true }, 'warning: 10.1.0.101 is configured'],
+    [
+      "the subnet's broadcast address is a VIP",
+      { links: [{ name: 'eth0', addresses: [{ address: '10.1.0.1', prefixLength: 24 }] }], published: ['10.1.0.255'] },
+      'problem: 10.1.0.255 is both a VIP and the broadcast address of eth0',
+    ],
     ['a gateway is a VIP', { gateways: ['10.1.0.101'] }, 'problem: 10.1.0.101 is both a VIP and a gateway'],
     [
       'a gateway is inside the VIP ranges',

@@ -37,6 +37,11 @@ describe('listeners', () => {
     expect(said(evaluateGossipPort(listeners, config(), isDaemonAlive))).toEqual([found])
   })
 
+  it.each([false, true])('warns of a service on the gossip port; with a daemon: %s', (isDaemonAlive) => {
+    const found = evaluateGossipPort([], config('gossip: { port: 80 }'), isDaemonAlive)
+    expect(said(found)).toEqual(like('warning: tcp/80 is both a service and the gossip port'))
+  })
+
   it.each<[string, Listener[], typeof translating, string]>([
     ['a server on all addresses', [at('*')], [], 'ok'],
     [
