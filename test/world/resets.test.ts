@@ -56,31 +56,38 @@ it("resets a dead owner's clients, and stops probing when they have confirmed it
     expect(clients.probes()).toBe(2 * clients.of('h1').length)
   }))
 
-it.for<[string, Setup]>([
-  ['floating VIPs', {}],
-  ['node IPs', { mode: 'node-ip' }],
-  ['the TUN datapath', { datapath: 'tun' }],
-])('repeats no RST to a client that has reconnected from the same port, with %s', LONG, ([, setup]) =>
+it.for<[string, Setup, handshakeMs: number]>([
+  ['floating VIPs', {}, 0],
+  ['node IPs', { mode: 'node-ip' }, 0],
+  ['the TUN datapath', { datapath: 'tun' }, 0],
+  ['a slow handshake', {}, 2_500],
+  ['a slow handshake and the TUN datapath', { datapath: 'tun' }, 2_500],
+])('repeats no RST to a client that has reconnected from the same port, with %s', LONG, ([, setup, handshakeMs]) =>
   inCluster(setup, async (c) => {
     const clients = await connect(c)
+    const { stack } = machines.get(c)!
     const backend = c.names.find((name) => name !== clients.owner)!
-    const reopened = new Set<number>()
-    const wrong: number[] = []
+    /** The time of the new SYN, by client port. */
+    const reconnected = new Map<number, number>()
+    let opened = 0
     for (const old of clients.of(backend)) {
-      old.onEnd = () => {
-        const { stack } = machines.get(c)!
-        stack.after(10, () => (stack.tcp.connect(old.tuple).onOpen = () => reopened.add(old.tuple.localPort)))
-      }
+      old.onEnd = () =>
+        stack.after(10, () => {
+          reconnected.set(old.tuple.localPort, c.nowMs)
+          stack.tcp.connect(old.tuple).onOpen = () => opened++
+        })
     }
+    const wrong: number[] = []
     c.drop(({ to }, frame) => {
-      if (to === 'client' && hasPort(frame, PORTS.web) && (segmentOf(frame).flags & TCP_RST) !== 0)
-        wrong.push(...[...reopened].filter((port) => hasPort(frame, port)))
-      return false
+      const [port, sinceMs] = [...reconnected].find(([one]) => hasPort(frame, one)) ?? []
+      if (to !== 'client' || port === undefined) return false
+      if ((segmentOf(frame).flags & TCP_RST) !== 0) wrong.push(port)
+      return c.nowMs < sinceMs! + handshakeMs
     })
     c.powerOff(backend)
     await c.pass(40_000)
-    expect(reopened.size).toBeGreaterThan(0)
-    expect(reopened.size).toBe(clients.of(backend).length)
+    expect(opened).toBeGreaterThan(0)
+    expect(opened).toBe(clients.of(backend).length)
     expect(wrong).toEqual([])
   }),
 )

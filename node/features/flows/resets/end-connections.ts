@@ -169,7 +169,7 @@ export class ConnectionEnder {
   /**
    * Returns a function that lists the flows which have replaced those of a dead backend node. A client ignores a RST for
    * its earlier connection, but a firewall or NAT that does not check sequence numbers would drop the new one.
-   * Concurrent calls share one scan of the flow table.
+   * Concurrent calls share one scan of the flow table. If it fails, all clients get their RSTs.
    */
   #reconnectedLister({ reason, flows }: Job, clients: readonly ProbedConnection[]) {
     const dead = reason === 'server-gone' ? flows?.destination : undefined
@@ -180,7 +180,8 @@ export class ConnectionEnder {
       const matches: FlowSelection['matches'] = ({ ports, destination, generation }, i) =>
         clientPorts.has(ports[i]!) && (destination[i] !== dead.index || generation[i] !== dead.generation)
       listing ??= this.#options.connections
-        .list({ active: true, matches }, CLIENTS_MAX)
+        .list({ withoutShort: true, matches }, CLIENTS_MAX)
+        .catch(() => new Map<string, unknown>())
         .finally(() => (listing = undefined))
       return await listing
     }
