@@ -1,5 +1,5 @@
 /** `dpr node deploy` and `dpr node weight`: the command line, and the client against one node's deploy logic. */
-import { readdirSync, writeFileSync } from 'node:fs'
+import { readdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import * as fc from 'fast-check'
 import { expect, onTestFinished, test } from 'vitest'
@@ -110,14 +110,17 @@ test('a deploy is refused only while an earlier command runs', async () => {
   const [socket, proceed] = [join(directory, 'control.sock'), join(directory, 'proceed')]
   const script = `until [ -e ${proceed} ] || [ ! -d ${directory} ]; do sleep 0.02; done`
   const running = new DeployCommand('sh', ['-c', script], false, new DeployPidFile(socket)).run()
-  const deploy = () => runDpr(['node', 'deploy', '--socket', socket, '--', 'true'])
+  const link = join(scratchDirectory('deploy'), 'link.sock')
+  writeFileSync(socket, '')
+  symlinkSync(socket, link)
+  const deploy = () => runDpr(['node', 'deploy', '--socket', link, '--', 'true'])
   expect(await deploy()).toMatchObject({
     exitCode: 104,
     stderr: [expect.stringContaining('still running, as process')],
   })
   writeFileSync(proceed, '')
   await running
-  expect(readdirSync(directory)).toEqual(['proceed'])
+  expect(readdirSync(directory).toSorted()).toEqual(['control.sock', 'proceed'])
   expect(await deploy()).toMatchObject({ exitCode: 20 })
 })
 

@@ -83,7 +83,7 @@ export class DeployCommand {
     try {
       this.#pidFile.write(pid)
     } catch (error) {
-      console.error(`dpr: warning: ${(error as Error).message}`)
+      console.error(`dpr: warning: cannot record the command's process id: ${(error as Error).message}`)
     }
   }
 }

@@ -3,10 +3,9 @@
  * deploy. Killing that command instead could leave a release half installed, and an inherited lock would stay with
  * the servers that the command starts.
  */
-import { rmSync } from 'node:fs'
+import { existsSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { NodeError } from '../../base/errors.ts'
-import { writeFileAtomic } from '../files/atomic-file.ts'
 import { readTextOr } from '../../../system/files/optional-file.ts'
 import { startTicksOf } from '../../../system/linux/process-start.ts'
 
@@ -15,7 +14,7 @@ export class DeployPidFile {
 
   /** @param socket the control socket, whose directory holds the file */
   constructor(socket: string) {
-    this.#path = join(dirname(socket), 'deploy-command.pid')
+    this.#path = join(dirname(existsSync(socket) ? realpathSync(socket) : socket), 'deploy-command.pid')
   }
 
   /** @throws NodeError E_DEPLOY_BUSY if the recorded process is running */
@@ -27,10 +26,10 @@ export class DeployPidFile {
     })
   }
 
-  /** @throws NodeError E_FILE_UNWRITABLE */
+  /** Does not sync, because the command is unrecorded until this returns. @throws Error */
   write(pid: number): void {
     const startTicks = startTicksOf(pid)
-    if (startTicks !== undefined) writeFileAtomic(this.#path, `${pid} ${startTicks}\n`, { mode: 0o600 })
+    if (startTicks !== undefined) writeFileSync(this.#path, `${pid} ${startTicks}\n`, { mode: 0o600 })
   }
 
   remove(): void {
