@@ -42,6 +42,14 @@ describe('listeners', () => {
     expect(said(found)).toEqual(like('warning: tcp/80 is both a service and the gossip port'))
   })
 
+  it.each([
+    [80, 7_600, 'warning: tcp/7600 is both'],
+    [7_600, 80, 'ok'],
+  ])('the gossip port and a service on port %d with target port %d', (port, targetPort, found) => {
+    const services = [{ protocol: 'tcp' as const, port, targetPort }]
+    expect(said(evaluateGossipPort([], { ...config(), services }, false))).toEqual(like(found))
+  })
+
   it.each<[string, Listener[], typeof translating, string]>([
     ['a server on all addresses', [at('*')], [], 'ok'],
     [
