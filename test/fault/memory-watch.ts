@@ -1,6 +1,6 @@
 /**
- * Watches long-running daemons for memory leaks. A daemon collects its garbage once a minute, so the lowest sample of
- * each minute shows the memory that it really retains.
+ * Watches long-running daemons for memory leaks. The lowest sample of each minute leaves out short-lived garbage.
+ * It still includes compiled code, and up to 8 MiB that the daemon has not yet returned to the system.
  */
 import { slope } from './chaos-plan.ts'
 import type { FaultCluster } from './cluster.ts'
