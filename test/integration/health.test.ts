@@ -119,6 +119,12 @@ describe('a node whose server', () => {
 
   it('recovers is ramped up, and at first gets only a small share of the excess load of h1', async () => {
     const policy = (...words: string[]) => lab.exec('h1', ['dpr', 'policy', 'set', ...words])
+    const flows = async () =>
+      (await Promise.all(['h1', 'h3'].map((host) => lab.status(host)))).map((now) => now.activeFlows)
+    // The HTTPS requests above can count as load until a socket scan has seen a connection on their port.
+    const hold = `exec 3<>/dev/tcp/${lab.host('h1').published[0]!}/8443 && exec sleep 3600`
+    for (let i = 0; i < 2; i++) lab.spawn('client', ['bash', '-c', hold])
+    await eventually('flows', flows, (now) => now.every((count) => count === 1))
     const exact = ['--tolerance', '0', '--z', '0', '--min-load', '0']
     await policy('above-average', ...exact, '--slow-start-ms', String(RAMP_MS))
     try {
@@ -129,9 +135,7 @@ describe('a node whose server', () => {
         requests.push(await slowRequest(3_600_000))
         await sleep(400)
       }
-      const flows = async () =>
-        (await Promise.all(['h1', 'h3'].map((host) => lab.status(host)))).map((now) => now.activeFlows)
-      // The average with h2 will be ten.
+      // The average with h2 will be under eleven.
       await eventually('flows', flows, (now) => Math.min(...now) >= 12)
       const startedMs = performance.now()
       await lab.startServer('h2')
