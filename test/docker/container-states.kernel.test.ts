@@ -24,7 +24,12 @@ describe('a service with containers', { tags: 'long', timeout: HANG_MS }, () => 
     await site.each((engine) => composeUp(engine, { web }))
     await site.startDaemons({ services: [WEB] })
   }, HANG_MS)
-  afterEach(() => untilEligible(site.lab), HANG_MS)
+  afterEach(async () => {
+    // Otherwise one failure would make every later test wait for its timeout.
+    await site.engine('h2').signal('CONT')
+    await sh('rm -f control/closed')
+    await untilEligible(site.lab)
+  }, HANG_MS)
   afterAll(() => site.down(), HANG_MS)
 
   test.each([

@@ -108,8 +108,9 @@ export class PublishedPorts {
 
   /** Makes the next scan repeat a service's failed searches, which may have run while its container was starting. */
   restart(name: string): void {
-    for (const [key, { endpoint, target }] of this.#entries)
-      if (target === undefined && serviceName(endpoint) === name) this.#entries.delete(key)
+    for (const [key, { endpoint, socketsId, isInherited, target }] of this.#entries)
+      if (target === undefined && serviceName(endpoint) === name)
+        this.#entries.set(key, { endpoint, socketsId, isInherited })
   }
 
   /** Whether the last scan found that no container can publish a port. */
@@ -182,10 +183,10 @@ export class PublishedPorts {
     const updates: Promise<void>[] = []
     this.#servers = new Map()
     for (const entry of entries) {
-      const { target, socketsId, endpoint } = entry
+      const { target, socketsId, endpoint, isInherited } = entry
       const key = `${placeOf(entry)} ${socketsId}`
       if (target !== undefined && !this.#servers.has(key)) {
-        const server = known.get(key) ?? new ContainerServer()
+        const server = known.get(key) ?? new ContainerServer(!isInherited)
         this.#servers.set(key, server)
         // ICMP errors are limited per destination, and those for docker-proxy go to the bridge's address.
         const source = isIpv6Text(endpoint.address) === isIpv6Text(target.address) ? endpoint.address : '0.0.0.0'

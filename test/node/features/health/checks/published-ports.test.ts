@@ -16,6 +16,8 @@ const HEALTHY = {
   sockets: 'visible' as 'visible' | 'hidden' | 'unreadable',
   ipv6: 'proxy' as 'proxy' | 'hidden proxy' | 'other program',
   refusalEveryMs: 0,
+  /** The number of further probes that get no response. */
+  unanswered: 0,
 }
 
 /** A host that publishes a container's port 8053 as port 53. */
@@ -35,6 +37,7 @@ function hostWith(protocol: Protocol, changed: Partial<typeof HEALTHY> = {}) {
       host.sockets === 'unreadable' ? undefined : host.sockets === 'visible' && isOpen(address),
     async probe({ address }) {
       host.probes++
+      if (host.unanswered-- > 0) return undefined
       if (isOpen(address)) return protocol === 'tcp' ? 'open' : undefined
       if (host.nowMs - refusedMs < host.refusalEveryMs) return undefined
       refusedMs = host.nowMs
@@ -45,11 +48,12 @@ function hostWith(protocol: Protocol, changed: Partial<typeof HEALTHY> = {}) {
   }
   const read = async (): Promise<Listeners> => {
     const listeners = new Listeners()
-    listeners.add(protocol, 53, undefined, 'both', host.inode)
+    if (host.inode !== 0) listeners.add(protocol, 53, undefined, 'both', host.inode)
     return listeners
   }
+  const closed = async () => 'closed'
   const watch = new ListenerWatch({
-    probes: { containers } as ServerProbes,
+    probes: { containers, portProbe: closed, loopback: closed } as unknown as ServerProbes,
     table: { read, close: () => undefined },
     nowMs: () => host.nowMs,
     report: (faults) => (host.faults = faults),
@@ -146,6 +150,17 @@ test.each([
   expect(host.releases > 0).toBe(isReleased)
 })
 
+test('the UDP sessions of a container leave docker-proxy after a stop and a recheck', async () => {
+  const { host, run, watch } = hostWith('udp')
+  await run(3)
+  host.inode = 0
+  await run(1)
+  host.inode = 2
+  watch.restart('app')
+  await run(20)
+  expect(host.releases).toBeGreaterThan(0)
+})
+
 test('a rule that is added after the socket is found', async () => {
   const { host, run } = hostWith('tcp', { hasRule: false, listens: false, ipv6: 'other program' })
   await run(1)
@@ -177,6 +192,43 @@ test('only a new scan that finds the server confirms a socket', async () => {
   expect(await unconfirmedAfterScan(true)).toEqual(['app'])
   expect(await unconfirmedAfterScan(false)).toEqual(['app'])
   expect(await unconfirmedAfterScan(true)).toEqual([])
+})
+
+test.each(['tcp', 'udp'] as const)(
+  'a closed %s port of a new container is found despite a lost ARP request',
+  async (protocol) => {
+    const { host, run, watch } = hostWith(protocol)
+    await run(3)
+    host.inode = 0
+    await run(1)
+    Object.assign(host, { inode: 2, listens: false, unanswered: 4 })
+    watch.restart('app')
+    expect(await run(1)).toEqual(['all'])
+  },
+)
+
+test.each([
+  ['a new container', 'tcp', 'hidden', 2, 6],
+  ['a new container without a visible UDP socket', 'udp', 'hidden', 2, 6],
+  ['a new UDP server on a host without eBPF', 'udp', 'unreadable', 2, 1],
+  ['a container that is older than the daemon', 'tcp', 'hidden', 0, 1],
+] as const)('only the first scan repeats the unanswered probes of %s', async (_, protocol, sockets, inode, probes) => {
+  const { host, run } = hostWith(protocol, { sockets, unanswered: Infinity })
+  if (inode !== 0) await run(1)
+  Object.assign(host, { inode: inode || 1, probes: 0 })
+  expect(await run(1)).toEqual(['none'])
+  expect(host.probes).toBe(probes)
+  await run(1)
+  expect(host.probes).toBe(probes + 1)
+})
+
+test('the probes of a new container end when its socket appears', async () => {
+  const { host, run } = hostWith('udp')
+  await run(1)
+  Object.assign(host, { inode: 2, unanswered: Infinity })
+  Object.defineProperty(host, 'listens', { get: () => host.probes >= 2 })
+  expect(await run(1)).toEqual(['none'])
+  expect(host.probes).toBe(2)
 })
 
 test('a restart repeats a search that was too early', async () => {
