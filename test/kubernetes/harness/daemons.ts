@@ -47,14 +47,14 @@ export class Daemons {
     }
   }
 
-  /** The daemon's CPU time so far, and its resident memory. */
-  usage(node: NodeName): { cpuMs: number; rssMiB: number } {
+  /** The daemon's CPU time so far. */
+  cpuMs(node: NodeName): number {
     const fields = readFileSync(`/proc/${this.pid(node)}/stat`, 'utf8')
       .split(') ')[1]!
       .split(' ')
       .map(Number)
-    // proc_pid_stat(5): utime and stime in ticks of 10 ms, and rss in pages of 4 KiB.
-    return { cpuMs: 10 * (fields[11]! + fields[12]!), rssMiB: Math.round(fields[21]! / 256) }
+    // proc_pid_stat(5): utime and stime in ticks of 10 ms.
+    return 10 * (fields[11]! + fields[12]!)
   }
 
   /** Sends a signal to the daemon without the API server's help, and waits for its exit. */

@@ -15,7 +15,7 @@ const ENDPOINTS = 10
 const MEASURED_SECONDS = 15
 /** Beside other clusters on two cores, this test can exceed the default timeout without hanging. */
 const TIMEOUT_MS = 2_700_000
-/** The memory that the chart requests. */
+/** The memory that the chart requests. It does not cover the eBPF maps. */
 const RSS_MIB_MAX = 200
 /** Each daemon rewrites this file after changes. */
 const STATE_FILE = { path: '/var/lib/dpr-kubernetes/kubernetes.json', bytesMax: 400_000 }
@@ -84,14 +84,15 @@ export function scaleTests(site: Site): void {
   }
 
   async function checkUsage(what: string, action: () => Promise<unknown>): Promise<void> {
-    const usage = () => NODES.map((node) => site.daemons.usage(node))
+    const usage = () => NODES.map((node) => site.daemons.cpuMs(node))
     const [before, startedMs] = [usage(), performance.now()]
     await action()
-    const percents = usage().map(
-      ({ cpuMs }, at) => (100 * (cpuMs - before[at]!.cpuMs)) / (performance.now() - startedMs),
-    )
+    const percents = usage().map((cpuMs, at) => (100 * (cpuMs - before[at]!)) / (performance.now() - startedMs))
     report(site, `CPU per daemon, ${what}`, `${percents.map((one) => one.toFixed(1)).join(', ')} % of a core`, '5 %')
-    const sizes = usage().map(({ rssMiB }) => rssMiB)
+    // The kernel's figure would include the eBPF maps on some kernels, and their size depends on the machine.
+    const memories = await Promise.all(NODES.map(async (node) => (await site.daemons.status(node)).memory!))
+    const sizes = memories.map(({ daemonBytes }) => Math.round(daemonBytes / 2 ** 20))
+    report(site, 'eBPF maps per node', `${Math.round(memories[0]!.mapsBytes / 2 ** 20)} MiB`)
     report(site, `RSS per daemon, ${what}`, `${sizes.join(', ')} MiB`, `${RSS_MIB_MAX} MiB`)
     expect(Math.max(...sizes)).toBeLessThanOrEqual(RSS_MIB_MAX)
   }
