@@ -231,6 +231,16 @@ test('the probes of a new container end when its socket appears', async () => {
   expect(host.probes).toBe(2)
 })
 
+test('a container that had a socket at its first scan gets no repeated probes later', async () => {
+  const { host, run } = hostWith('tcp')
+  await run(1)
+  host.inode = 2
+  await run(1)
+  Object.assign(host, { listens: false, unanswered: Infinity })
+  await run(1)
+  expect(host.probes).toBe(1)
+})
+
 test('a restart repeats a search that was too early', async () => {
   const { host, run, watch } = hostWith('tcp', { hasRule: false, listens: false })
   await run(2)
