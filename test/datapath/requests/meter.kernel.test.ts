@@ -54,6 +54,8 @@ beforeAll(() => {
 beforeEach(() => {
   delivery.meter.configure(new Map())
   delivery.meter.configure(new Map(SERVICES.map(({ protocol }, i) => [protocol, [i + 1]])))
+  // The meter times only the first requests of each jiffy, and the previous test may have run in this one.
+  memory.words[METER.timings / 4] = 0
   startedMs = monotonicMs()
   read()
 })
