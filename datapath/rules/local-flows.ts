@@ -53,8 +53,9 @@ export class LocalFlows {
   /** Local sockets whose flow entry points to another node, summed over all lists. */
   elsewhere = 0
   /**
-   * Number of established local flows whose service has never appeared in a socket list. The server of such a service
-   * is behind NAT that bypasses conntrack, for example in an eBPF program, so only the flow table knows its flows.
+   * Number of established local flows whose service has had neither a listening socket nor a connection in a socket
+   * list. The server of such a service is behind NAT that bypasses conntrack, for example in an eBPF program, so only
+   * the flow table knows its flows.
    */
   unseen = 0
 
@@ -66,7 +67,7 @@ export class LocalFlows {
   readonly #marks: Uint32Array
   /** Per entry: `MAY_LINGER` and `SERVER_CLOSED`. */
   readonly #flags: Uint8Array
-  /** Per service port: 1 if any list has had a socket on that port. */
+  /** Per service port: 1 if any list has shown a socket on that port. */
   readonly #seenPorts = new Uint8Array(65_536)
   #round = 0
   #list: sockets.LocalSockets | undefined
@@ -96,7 +97,7 @@ export class LocalFlows {
     return this.#list !== undefined
   }
 
-  /** True if neither the socket list nor conntrack has ever shown a connection on this service port. */
+  /** True if neither the socket list nor conntrack has ever shown a socket on this service port. */
   isHidden(port: number): boolean {
     return this.#round > 0 && this.#list === undefined && this.#seenPorts[port] === 0
   }

@@ -59,7 +59,7 @@ export function partitionSockets(list: LocalSockets, choice: QueueChoice): Local
   const count = list.client.length
   const owners = new Uint8Array(count)
   const counts = new Uint32Array(workers)
-  const shownPorts = new Set<number>()
+  const shownPorts = new Set(list.shownPorts)
   for (let i = 0; i < count; i++) {
     const owner = workerOf(list.client[i]!, choice)
     owners[i] = owner

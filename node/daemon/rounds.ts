@@ -70,7 +70,7 @@ export interface RoundsParts {
   mesh: Pick<WireguardMesh, 'tick'> | undefined
   privateNetwork: PrivateNetwork
   metrics: Pick<Metrics, 'observeLate'>
-  health: Pick<HealthWatch, 'tick' | 'hasTestedChanges' | 'unsettled'>
+  health: Pick<HealthWatch, 'tick' | 'hasTestedChanges' | 'unsettled' | 'listenedPorts'>
   evidence: Pick<ClientEvidence, 'tick'>
   gates: Pick<ServiceGates, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
@@ -165,6 +165,7 @@ export class Rounds {
     evidence,
     forgetting,
     keptVips,
+    health,
     configWatch,
     privateNetwork,
     reloader,
@@ -217,7 +218,7 @@ export class Rounds {
       isReconciling = true
       control.record.followRoutes()
       sockets
-        .correct(doFlowsAffectPlacement(clusterState))
+        .correct(doFlowsAffectPlacement(clusterState), health.listenedPorts)
         .catch((error: unknown) =>
           log.warn({ event: 'socket-table', error }, 'failed to read the socket table; the local flow count may drift'),
         )

@@ -143,7 +143,10 @@ export interface LocalSockets {
   own?: SocketScope['own'] | undefined
   /** This node's IPs, which its local clients have as their source. */
   nodeIps?: readonly number[] | undefined
-  /** Only in a list that holds a subset of the sockets: the service ports that have a socket in the full list. */
+  /**
+   * Service ports whose connections are visible, even if this list has none: those with a listening socket, and those
+   * with a socket in another part of a partitioned list.
+   */
   shownPorts?: Uint16Array
   /** Number of sockets in the ESTABLISHED state. */
   established: number

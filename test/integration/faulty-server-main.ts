@@ -1,11 +1,12 @@
 /**
  * Lab server with switchable failure modes for health check tests: HTTP on port 80 and self-signed HTTPS on port 8443.
  * The file `mood` in its directory sets the behavior of port 80: `well`, `500` or `hang`. The value `deaf-8443` closes
- * port 8443.
+ * port 8443. Port 8081 answers every request with a RST.
  */
 import { execFileSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
 import { createServer } from 'node:https'
+import { Server } from 'node:net'
 import { join } from 'node:path'
 import { labServer } from '../../lab/server/server.ts'
 
@@ -28,6 +29,7 @@ web.on('request', (request, response) => {
   else answer?.call(web, request, response)
 })
 web.listen({ host: '0.0.0.0', port: 80, backlog: 4_096 }, () => console.log(`${host} serves`))
+new Server((socket) => socket.on('data', () => socket.resetAndDestroy())).listen(8081, '0.0.0.0')
 
 const made = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-days', '2', '-subj', '/CN=lab']
 execFileSync('openssl', ['req', '-x509', ...made, '-keyout', file('key.pem'), '-out', file('cert.pem')])

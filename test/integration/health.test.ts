@@ -22,6 +22,8 @@ const CHECK = { type: 'http', intervalMs: 500, timeoutMs: 5_000 }
 const SERVICES = [
   { protocol: 'tcp', port: 80, check: CHECK },
   { protocol: 'tcp', port: 8443, check: { type: 'https', insecure: true, intervalMs: 1_000, timeoutMs: 30_000 } },
+  // Without a check, no socket scan sees a connection on this port.
+  { protocol: 'tcp', port: 8081 },
 ]
 const HOSTS = ['h1', 'h2', 'h3']
 const RAMP_MS = 20_000
@@ -92,6 +94,16 @@ async function slowRequest(ms: number) {
 }
 
 describe('a node whose server', () => {
+  it('resets connections at once does not count them as load', async () => {
+    const urls = Array.from({ length: 6 }, () => `http://${lab.host('h1').published[0]!}:8081/`)
+    const { stderr } = await lab.exec('client', ['curl', '-sS', ...urls])
+    expect(stderr.match(/reset by peer/gu)).toHaveLength(urls.length)
+    // The daemon learns of short flows with a delay, so the first counts are 0 in any case.
+    await sleep(1_500)
+    const flows = () => Promise.all(HOSTS.map(async (host) => (await lab.status(host)).activeFlows))
+    await eventually('flows', flows, (now) => now.every((count) => count === 0))
+  })
+
   it('is killed gets no new connections, and peers serve its VIP without client errors', async () => {
     await onlyAnswer(80, HOSTS)
     const requests = await Promise.all(Array.from({ length: 9 }, () => slowRequest(12_000)))
@@ -119,12 +131,6 @@ describe('a node whose server', () => {
 
   it('recovers is ramped up, and at first gets only a small share of the excess load of h1', async () => {
     const policy = (...words: string[]) => lab.exec('h1', ['dpr', 'policy', 'set', ...words])
-    const flows = async () =>
-      (await Promise.all(['h1', 'h3'].map((host) => lab.status(host)))).map((now) => now.activeFlows)
-    // The HTTPS requests above can count as load until a socket scan has seen a connection on their port.
-    const hold = `exec 3<>/dev/tcp/${lab.host('h1').published[0]!}/8443 && exec sleep 3600`
-    for (let i = 0; i < 2; i++) lab.spawn('client', ['bash', '-c', hold])
-    await eventually('flows', flows, (now) => now.every((count) => count === 1))
     const exact = ['--tolerance', '0', '--z', '0', '--min-load', '0']
     await policy('above-average', ...exact, '--slow-start-ms', String(RAMP_MS))
     try {
@@ -135,7 +141,9 @@ describe('a node whose server', () => {
         requests.push(await slowRequest(3_600_000))
         await sleep(400)
       }
-      // The average with h2 will be under eleven.
+      const flows = async () =>
+        (await Promise.all(['h1', 'h3'].map((host) => lab.status(host)))).map((now) => now.activeFlows)
+      // The average with h2 will be ten.
       await eventually('flows', flows, (now) => Math.min(...now) >= 12)
       const startedMs = performance.now()
       await lab.startServer('h2')

@@ -80,6 +80,11 @@ describe('per-worker parts', () => {
     )
   })
 
+  it('all show the ports that have only a listening socket', () => {
+    const parts = partitionSockets({ ...socketsOn(P1, [], 77), shownPorts: Uint16Array.of(80) }, CHOICE)
+    expect(parts.map(({ shownPorts }) => [...shownPorts!])).toEqual([[80], [80], [80]])
+  })
+
   it('are the unchanged input if there is one worker', () => {
     const list = socketsOn(P1, [{ port: 1 }], 1)
     const flows: FlowEntry[] = []

@@ -420,17 +420,17 @@ describe('changes that publish a new snapshot', () => {
 describe('the local sockets', () => {
   it('are listed only for accepted addresses, and only while there are any', async () => {
     const { control, datapath, sockets, asked } = node('above-average', false)
-    await sockets.correct()
+    await sockets.correct(true, () => [80])
     expect(asked).toEqual([])
     control.setAccepted([P, '10.1.0.102'])
-    await sockets.correct()
+    await sockets.correct(true, () => [80])
     expect(asked.map(({ addresses, servicePorts }) => [[...addresses], [...servicePorts]])).toEqual([
       [[parseIpv4(P), parseIpv4('10.1.0.102')], [80]],
     ])
-    expect(datapath.lists).toMatchObject([{ established: 2, complete: true }])
+    expect(datapath.lists).toMatchObject([{ established: 2, complete: true, shownPorts: Uint16Array.of(80) }])
     // A list without these addresses would say that their flows are gone.
     control.record.leave()
-    await sockets.correct()
+    await sockets.correct(true, () => [80])
     expect(datapath.lists).toHaveLength(1)
     expect(sockets.counters().lists).toBe(1)
   })

@@ -379,6 +379,17 @@ export class HealthWatch {
     return this.#faults.get('containers')?.find(({ service }) => service === name)?.why
   }
 
+  /** Returns the TCP service ports whose servers have a listening socket on this host. */
+  readonly listenedPorts = (): number[] => {
+    const { ports, table, addressesOf } = this.#servers
+    const hasListener = (own: OwnService): boolean =>
+      own.protocol === 'tcp' && addressesOf.served(own).some((address) => this.#listeners.has({ ...own, address }))
+    return ports.filter(hasListener).map((own) => {
+      const service = table.all[table.placeOf(serviceName(own))]
+      return service?.targetPort === undefined ? own.port : service.port
+    })
+  }
+
   readonly unconfirmed: ListenerWatch['published']['unconfirmed'] = (listeners, sinceMs) =>
     this.#listeners.published.unconfirmed(listeners, sinceMs)
 

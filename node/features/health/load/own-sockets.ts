@@ -40,8 +40,9 @@ export class OwnSockets {
   /**
    * Reconciles the flow table with the socket list. Call it every second, never concurrently. Most calls are skipped on
    * a host without flows.
+   * @param listenedPorts see `LocalSockets.shownPorts`
    */
-  async correct(doFlowsAffectPlacement = true): Promise<void> {
+  async correct(doFlowsAffectPlacement: boolean, listenedPorts: () => number[]): Promise<void> {
     const { sockets, datapath } = this.#options
     const scope = this.#options.scope()
     if (scope === undefined) return
@@ -52,7 +53,7 @@ export class OwnSockets {
     const found = await sockets.list(scope, activeFlows)
     this.#quiet.scanned(found.established, this.#options.nowMs() - begunMs, doFlowsAffectPlacement)
     this.#options.observe?.(found)
-    datapath.reconcileLocal(found)
+    datapath.reconcileLocal({ ...found, shownPorts: Uint16Array.from(listenedPorts()) })
   }
 
   counters(): SocketCounters {
