@@ -220,6 +220,17 @@ it.for([false, true])("repeats a server's lost RSTs; with a daemon restart: %s",
   }),
 )
 
+it('resets no client of a host that loses its daemon during a short isolation, which looks like a reboot', LONG, () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    const clients = await connect(c)
+    const [endIsolation, endCrash] = [c.isolate('h1'), c.crash('h1')]
+    await during(c, 3_800, endIsolation)
+    await during(c, 45_000, endCrash)
+    await c.pass(15_000)
+    expect(new Set(c.names.flatMap(clients.of).map(({ state }) => state))).toEqual(new Set(['established']))
+  }),
+)
+
 it('resets the clients of a dead peer with two nodes on two segments', LONG, () =>
   inCluster({ nodes: 2, layout: 'two-segments' }, async (c) => {
     const clients = await connect(c)
