@@ -179,6 +179,17 @@ describe('a loss of contact', () => {
       await expectAgreement(c, 'h2')
     }))
 
+  it('permits a majority one takeover, not one for each candidate', () =>
+    inCloud({ nodes: 3 }, async (c) => {
+      c.partition(['h1'])
+      await c.pass(15_000)
+      c.site.cloud.assignAtOnce(VIP, 'h1')
+      await c.pass(25_000)
+      expect(movers(c)).toHaveLength(1)
+      // The silent holder may be dead.
+      await c.within(25_000, () => movers(c).length === 2)
+    }))
+
   it('causes no second move when it ends', () =>
     inCloud({}, async (c) => {
       const heal = c.partition(['h1'])

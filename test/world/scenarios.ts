@@ -55,6 +55,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'session-on-replica-after-crash': randomPlan(1_327),
   'floating-ip-partition-after-stall': randomPlan(1420),
   'floating-ip-partition-just-after-stall': randomPlan(862_837),
+  'floating-ip-taken-back-by-minority': plan({ ...CLOUD, moves: { moveMs: 2_000 } }, [
+    ['no-receive', 'h1', 0, 4.5],
+    ['partition', 'h1', 1.4, 30],
+  ]),
   'node-starts-while-floating-ip-is-partitioned': randomPlan(863_876),
   'stop-missed-by-peers': randomPlan(792),
   'reused-port-during-refused-failback': randomPlan(866_120),

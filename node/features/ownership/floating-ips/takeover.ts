@@ -76,7 +76,7 @@ export type Verdict =
   | { do: 'leave'; holder: Member | undefined; why?: string }
 
 export interface SavedTakeovers {
-  /** The unreachable nodes and foreign servers from which this node has taken the address. */
+  /** The unreachable nodes and foreign servers from which this node or its side has taken the address. */
   takenFrom: string[]
   /** Whether this host has seen the address with a live owner since it booted. */
   hasSeenOwner: boolean
@@ -131,7 +131,10 @@ export class Takeovers {
     this.#movedEpoch = claim.epoch
     this.#left = undefined
     // A side without a majority has one takeover, not one for each pair of nodes.
-    if (shareOf(votersOf(members)) !== 'majority') this.#remember(dead.map(({ record }) => record.id))
+    const isMajority = shareOf(votersOf(members)) === 'majority'
+    // In a majority, the move has superseded the claims of the dead nodes, so no candidate may act on them again.
+    const hasClaim = ({ record }: Member): boolean => (floatingIpOf(record, this.#address)?.epoch ?? 0) > 0
+    this.#remember((isMajority ? dead.filter(hasClaim) : dead).map(({ record }) => record.id))
   }
 
   /** Records that the address has moved from a server to this node. */
