@@ -1,4 +1,5 @@
 /** Finds the backend nodes of an address's services, and whether this node reaches them. Pure. */
+import type { Member } from '../../gossip/types.ts'
 import { present } from '../state/claims.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
 import { groupAt, type ServiceGroup, type ServiceState } from '../state/service-state.ts'
@@ -33,10 +34,16 @@ export function servableAt(view: View, address: string): ServiceState[] {
 /** The services that the reachable nodes can serve, compared with those that the unreachable ones last reported. */
 export type Coverage = 'none' | 'fewer' | 'comparable' | 'more' | 'only'
 
-export function coverageOf(view: View, address: string): Coverage {
+/** @param counts whether a healthy node on this side counts, given the service's healthy nodes on the other side */
+export function coverageOf(
+  view: View,
+  address: string,
+  counts: (node: Member, others: readonly Member[], state: ServiceState) => boolean = () => true,
+): Coverage {
   const sides = servicesAt(view, address).map((state) => {
     const healthy = healthyNodesOf(view, groupAt(state, address)).map(({ member }) => member)
-    return { here: healthy.some(present), there: !healthy.every(present) }
+    const others = healthy.filter((one) => !present(one))
+    return { here: healthy.some((one) => present(one) && counts(one, others, state)), there: others.length > 0 }
   })
   const gains = sides.some(({ here, there }) => here && !there)
   const loses = sides.some(({ here, there }) => there && !here)

@@ -77,8 +77,15 @@ export interface ServiceGroup extends Pick<Service, 'policy' | 'affinity'> {
   readonly backends: ReadonlyMap<number, Backend>
 }
 
+interface Change {
+  readonly health: Health
+  readonly sinceMs: number
+  /** Start of the latest period in which the node was not healthy. */
+  readonly failedMs: number
+}
+
 /** The last change of health on each node, by node id. A node that has always been healthy has none. */
-type Changes = ReadonlyMap<string, { readonly health: Health; readonly sinceMs: number }>
+type Changes = ReadonlyMap<string, Change>
 
 export interface ServiceState {
   readonly service: Service
@@ -127,6 +134,11 @@ export function groupAt({ group, ipv6Group = group, byVip }: ServiceState, addre
   return byVip.get(address) ?? (isIpv6Text(address) ? ipv6Group : group)
 }
 
+/** Returns a node's last change of health in the group of an address. */
+export function changeAt({ changes, byVip }: ServiceState, address: string, id: string): Change | undefined {
+  return changes.get(byVip.has(address) ? address : isIpv6Text(address) ? 'IPv6' : 'IPv4')?.get(id)
+}
+
 /** Returns a service's IPv4 health on a node for display, and the time of its last change, if there was one. */
 export function shownHealth(state: ServiceState, node: ServingNode): { health: Health; sinceMs?: number } {
   return state.changes.get(SHOWN)?.get(node.id) ?? { health: stateOn(state, node)?.health ?? 'refused' }
@@ -152,12 +164,13 @@ export function deriveService(
   /** Records health changes. @param usual the health of a node that needs no record */
   const follow = (scope: string, health: readonly Health[], usual: (place: number) => Health): Changes => {
     const known = before?.changes.get(scope)
-    const next = new Map<string, { health: Health; sinceMs: number }>()
+    const next = new Map<string, Change>()
     nodes.forEach(({ id }, place) => {
       const last = known?.get(id)
+      const failedMs = last === undefined || last.health === 'healthy' ? nowMs : last.failedMs
       if (last?.health === health[place]) next.set(id, last!)
       else if (last !== undefined || health[place] !== usual(place))
-        next.set(id, { health: health[place]!, sinceMs: nowMs })
+        next.set(id, { health: health[place]!, sinceMs: nowMs, failedMs })
     })
     if (next.size > 0) changes.set(scope, next)
     return next

@@ -135,6 +135,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'reused-port-after-tun-restart': randomPlan(11_470),
   'reused-port-of-tunnelled-flow': { ...randomPlan(11_720), steps: randomPlan(11_720).steps.slice(0, 1) },
   'vip-stays-on-one-side': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
+  'server-recovers-in-partition': plan({ nodes: 2 }, [
+    ['dead-server', 'h2', 0, 3.3],
+    ['partition', 'h1', 4.2, 25],
+  ]),
   'router-reaches-isolated-node-first': plan({ mode: 'anycast', nodes: 2 }, [['isolation', 'h1', 0, 40]]),
   'router-reaches-new-node-first': plan({ mode: 'anycast' }, [
     ['partition', 'h3', 0, 8],

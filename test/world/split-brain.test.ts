@@ -21,6 +21,41 @@ it.each<[string, number, (c: Cluster) => () => void]>([
   }),
 )
 
+it.each([2, 3])('of %i nodes, the side whose servers recover in a partition keeps yielding', (nodes) =>
+  inCluster({ nodes }, async (c) => {
+    await c.request()
+    const starts = c.names.slice(1).map((name) => c.node(name).kill('server'))
+    await c.pass(15_000)
+    c.partition(['h1'])
+    await c.pass(15_000)
+    for (const start of starts) start()
+    await c.pass(30_000)
+    expect(holders(c)).toEqual(['h1', expect.any(String), 'h1'])
+  }),
+)
+
+it('a server that restarts in a partition does not make its side yield', () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    await c.pass(10_000)
+    c.partition(['h1'])
+    await c.pass(5_000)
+    const start = c.node('h2').kill('server')
+    await c.pass(5_000)
+    start()
+    // h1 tries once a minute, and h2 takes the clients back.
+    await c.within(70_000, () => holders(c).at(-1) === 'h1')
+    await c.within(5_100, () => holders(c).at(-1) === 'h2')
+  }))
+
+it('a primary that is promoted in a partition gets the VIP', () =>
+  inCluster({ nodes: 2, services: ['db'] }, async (c) => {
+    c.partition(['h1'])
+    await c.pass(20_000)
+    expect(holders(c).at(-1)).toBe('h1')
+    for (const name of c.names) c.node(name).isPrimary = name === 'h2'
+    await c.within(15_000, () => holders(c).at(-1) === 'h2')
+  }))
+
 it('without failback, a second partition moves the VIP once too', () =>
   inCluster({ nodes: 2, config: { nopreempt: true } }, async (c) => {
     for (const name of c.names) {

@@ -9,6 +9,7 @@ import { coverageOf } from '../../../routing/backends.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ClaimState } from '../../../state/inputs.ts'
 import { shareOf, votersOf } from '../../../state/quorum.ts'
+import { changeAt, type ServiceState } from '../../../state/service-state.ts'
 import { present } from '../../../state/claims.ts'
 import type { FailoverActions, FailoverInput, Side } from './failover-actions.ts'
 
@@ -17,13 +18,22 @@ const TAKEOVER_MS = 7_000
 /** A peer's claim arrives within this time of its return. */
 const RETURN_MS = 3_000
 const YIELD_MS = 1_000
+/**
+ * A peer may have missed the health changes of this time before its death verdict, which takes a last survivor about
+ * 6 s. If the peer did receive them, both sides yield, which is safer than two winners.
+ */
+const UNREPORTED_MS = 8_000
 
 /**
  * Compares this node's side with the dead nodes: by whether they serve at all, by size, and then by their services.
  * @param sawLeave whether a peer still lists this node as `left`
  */
 export function sideOf(clusterState: ClusterState, address: string, sawLeave: (peer: Member) => boolean): Side {
-  const coverage = coverageOf(clusterState, address)
+  const coverage = coverageOf(
+    clusterState,
+    address,
+    (node, others, state) => !isRecoveryUnknown(node, others, state, address),
+  )
   if (coverage === 'none' || coverage === 'only') return coverage === 'only' ? 'stronger' : 'weaker'
   const voters = votersOf(clusterState.members)
   const share = shareOf(voters, present)
@@ -31,6 +41,21 @@ export function sideOf(clusterState: ClusterState, address: string, sawLeave: (p
   // Without this node's vote, the other half counts itself as a majority.
   if (voters.every((one) => present(one) || sawLeave(one))) return 'weaker'
   return ({ more: 'stronger', comparable: 'equal', fewer: 'weaker' } as const)[coverage]
+}
+
+/**
+ * Whether the other side last saw a node's server as unhealthy. That side then acts as the stronger one for the whole
+ * partition, so this side must not count the recovery. A service that fails closed is exempt, because its recovery may
+ * be a promotion, which ends the service on the other side.
+ */
+function isRecoveryUnknown(node: Member, others: readonly Member[], state: ServiceState, address: string): boolean {
+  const change = changeAt(state, address, node.record.id)
+  if (change === undefined || state.group.selection?.failsClosed === true) return false
+  // A peer that this daemon has never met knows only the health from before the daemon's start.
+  const lostMs = Math.max(
+    ...others.map(({ metAt, statusSinceMs }) => (metAt === undefined ? -Infinity : statusSinceMs)),
+  )
+  return change.failedMs < lostMs && lostMs - UNREPORTED_MS < change.sinceMs
 }
 
 export interface ContestedClaim {
