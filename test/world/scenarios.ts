@@ -179,6 +179,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['drain', 'h2', 0, 30],
     ['partial', 'h1 h2', 3, 27],
   ]),
+  'sticky-clients-after-unnoticed-reboot': plan({ nodes: 2, mode: 'anycast', services: ['ftp'] }, [
+    ['stop', 'h1', 0, 36],
+    ['power-loss', 'h1', 2.6, 0.2],
+  ]),
   'last-server-on-drained-peer': plan({ nodes: 2, mode: 'node-ip' }, [
     ['drain', 'h1', 0, 22],
     ['dead-server', 'h2', 1, 22],

@@ -1,6 +1,7 @@
 /** `keepStickyClients` with whole daemons: where a client's next connection goes while it has a session. */
 import { expect, it } from 'vitest'
-import { addressesOf } from '../../lab/world/spec.ts'
+import { hasPort } from '../../lab/world/network/frames.ts'
+import { addressesOf, PORTS } from '../../lab/world/spec.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import type { DrainJson } from '../../node/base/schema/drain-api.ts'
@@ -94,6 +95,36 @@ it('a host that boots without its daemon does not get back its pinned clients', 
     await cluster.pass(3_000)
     boot()
     expect(await cluster.watch(3_000, visit)).toEqual(['h1'])
+  }))
+
+it('a host that reboots unnoticed loses its pinned clients when their handshakes fail', () =>
+  inCluster({ ...FTP, nodes: 2 }, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await connect()
+    await drain(cluster)
+    cluster.node('h2').hold('daemon')
+    const boot = cluster.powerOff('h2')
+    await cluster.pass(200)
+    boot()
+    for (let i = 0; i < 2; i++) await connect()
+    await cluster.pass(12_000)
+    expect(await visit()).toBe('h1')
+  }))
+
+it('a node without a daemon keeps its pinned clients if only a few SYNs are lost', () =>
+  inCluster(FTP, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await connect()
+    await drain(cluster)
+    cluster.crash('h2')
+    await cluster.pass(11_500)
+    for (let i = 0; i < 4; i++) {
+      const repair = cluster.drop(({ to }, frame) => to === 'h2' && hasPort(frame, PORTS.ftp))
+      await connect()
+      repair()
+      await cluster.pass(2_000)
+    }
+    expect(await visit()).toBe('h2')
   }))
 
 it.each(['stop', 'reboot'])('after a %s, a client returns only when the host is set up', { tags: 'long' }, (kind) =>

@@ -79,6 +79,7 @@ export function wireCore(wiring: Wiring) {
   })
   control.record.setPushNonce(choice.push?.nonce)
   pins.onChange(() => control.requestRound())
+  control.onHandshakes((rows) => pins.observeHandshakes(rows))
   const localClients = host.sockets.localClients()
   undo.add('local clients', () => localClients.close())
   const localClientUse = new LocalClientUse({

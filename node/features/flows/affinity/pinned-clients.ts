@@ -1,6 +1,7 @@
 /** Applies `keepStickyClients` to all affinity tables of this node (pinned-table.ts), also across a daemon restart. */
 import { join } from 'node:path'
 import { z } from 'zod'
+import type { HandshakeCounts } from '../../../../datapath/datapath.ts'
 import type { SnapshotTable } from '../../../../datapath/snapshot.ts'
 import type { Membership } from '../../../../gossip/types.ts'
 import type { Files } from '../../../host/files.ts'
@@ -16,6 +17,8 @@ import { PinnedTable, type PinnedTableParts, TIMEOUT_MS } from './pinned-table.t
 
 const FILE = 'pinned-clients.json'
 const FILE_BYTES_MAX = 4 * 1_048_576
+/** A dead node serves no clients if this many SYNs are retransmitted in a row. One client needs up to 7 s for that. */
+const RETRANSMITTED_MAX = 3
 const clientsSchema = z.array(z.tuple([z.string(), z.array(z.uint32()).max(HELD_CLIENTS_MAX)]))
 const fileSchema = z.object({ version: z.literal(1), tables: z.array(z.tuple([z.string(), clientsSchema])) })
 
@@ -42,6 +45,8 @@ export class PinnedClients {
   readonly #result = new Memo<readonly SnapshotTable[]>()
   readonly #inherited: Map<string, z.infer<typeof clientsSchema>>
   #onChange: (() => void) | undefined
+  /** For each dead node, by member index: the retransmitted SYNs since its last completed handshake. */
+  #retransmitted = new Map<number, number>()
 
   constructor({ files, membership, runtimeDirectory, ...parts }: PinnedClientsParts) {
     const ask: PinnedTableParts['ask'] = (id, request, timeoutMs) =>
@@ -58,6 +63,17 @@ export class PinnedClients {
     this.#onChange = listener
   }
 
+  /** Host probes cannot show that a host has rebooted without its daemon, and so without the VIPs. Handshakes can. */
+  observeHandshakes(rows: readonly HandshakeCounts[]): void {
+    for (const { member, completed, retransmitted } of rows) {
+      const before = this.#retransmitted.get(member)
+      if (before === undefined) continue
+      const count = completed > 0 ? 0 : before + retransmitted
+      this.#retransmitted.set(member, count)
+      if (before < RETRANSMITTED_MAX && count >= RETRANSMITTED_MAX) this.#onChange?.()
+    }
+  }
+
   /** Returns the routing tables with the pinned clients. The array keeps its identity while nothing changes. */
   apply(
     { config, services, known, isAwaiting, nowMs }: ClusterState,
@@ -70,8 +86,10 @@ export class PinnedClients {
       for (const [key, table] of this.#tables) if (!keys.has(key) && this.#tables.delete(key)) table.close()
       return found
     })
+    const dead = uses.size === 0 ? [] : known.filter(({ status }) => status === 'dead')
+    this.#retransmitted = new Map(dead.map(({ index }) => [index, this.#retransmitted.get(index) ?? 0]))
     if (uses.size === 0) return routing.tables
-    const serving = known.filter((node) => mayKeepClients(node, nowMs))
+    const serving = known.filter((node) => mayKeepClients(node, this.#retransmitted.get(node.index) ?? 0, nowMs))
     // Until this daemon has met its peers, its old table may lack some of them, and is not worth keeping.
     const restarting = isAwaiting ? [] : serving.filter(isRestarting).map(({ id }) => id)
     const pinned = [...uses].map(([index, { key, group, services: ids }]) => {
@@ -111,9 +129,11 @@ export class PinnedClients {
 }
 
 /** A stalled daemon answers no path probes although its kernel serves, so it gets the time of one request. */
-function mayKeepClients({ status, existing, policy, member, mode }: KnownMember, nowMs: number): boolean {
+function mayKeepClients(node: KnownMember, retransmitted: number, nowMs: number): boolean {
+  const { status, existing, policy, member, mode } = node
   if (status === 'left' || existing !== 'forward') return false
   const mayBeStalled = status === 'dead' && nowMs - member.statusSinceMs < TIMEOUT_MS
+  if (retransmitted >= RETRANSMITTED_MAX && policy.isLeased !== true) return mayBeStalled
   // With the TUN datapath, only MAC forwarding works without a daemon, and peers do not know a node's datapath.
   const mayServe = status !== 'dead' || policy.isLeased === true || mode === 'mac'
   return mayBeStalled || policy.reachable || (policy.forwarding !== undefined && mayServe)
