@@ -1,7 +1,7 @@
 /**
  * IP fragment tracking. Non-first fragments carry no ports, so they follow the first fragment (RFC 791, 3.2). A
- * fixed-size direct-mapped table maps (source, destination, ID, protocol) to the first fragment's destination for two
- * seconds. A collision evicts the older entry.
+ * fixed-size set-associative table maps (source, destination, ID, protocol) to the first fragment's destination for two
+ * seconds. A full set evicts its oldest entry.
  *
  *   first fragment ─▶ route by ports, record the result, release queued fragments
  *   later fragment ─▶ first seen? ──▶ follow it; drop if the first was dropped or if they overlap
@@ -31,6 +31,8 @@ import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 /** Size (a power of two) and entry lifetime of the first-fragment table. */
 const SLOTS = 1_024
 const LIFETIME_MS = 2_000
+/** Slots per set (a power of two). With one, any two datagrams whose fragments interleave could evict each other. */
+const WAYS = 4
 /** Pseudo-destinations for first fragments that were not delivered. Greater than `LOCAL` and all node indices. */
 const DROPPED = 0x1_0000
 const HELD = 0x1_0001
@@ -55,6 +57,8 @@ export class Fragments {
   /** Offset at which the first fragment's payload ends, in bytes. */
   readonly #firstEnd = new Uint16Array(SLOTS)
   readonly #untilMs = new Float64Array(SLOTS)
+  /** Per set: the number of insertions, modulo 256. It selects the slot of the oldest entry. */
+  readonly #inserted = new Uint8Array(SLOTS / WAYS)
   readonly #key: SipKey
   readonly #routing: Routing
   readonly #choice: DestinationChoice
@@ -73,7 +77,9 @@ export class Fragments {
   first(verdict: number, nowMs: number): void {
     const packet = this.#packet
     const { member } = packet
-    const slot = this.#slot()
+    const set = this.#set()
+    let slot = this.#find(set, nowMs)
+    if (slot < 0) slot = set * WAYS + (this.#inserted[set]!++ % WAYS)
     this.#source[slot] = packet.source
     this.#destination[slot] = packet.destination
     this.#idProtocol[slot] = idProtocolOf(packet)
@@ -93,13 +99,8 @@ export class Fragments {
   /** Returns the verdict for a non-first fragment. */
   later(sentByMember: boolean, nowMs: number): number {
     const packet = this.#packet
-    const slot = this.#slot()
-    const known =
-      this.#source[slot] === packet.source &&
-      this.#destination[slot] === packet.destination &&
-      this.#idProtocol[slot] === idProtocolOf(packet) &&
-      this.#untilMs[slot]! > nowMs
-    if (!known) {
+    const slot = this.#find(this.#set(), nowMs)
+    if (slot < 0) {
       if (sentByMember) return packet.local(REASON['from-member'])
       this.#values[COUNTER.fragmentsWaited]!++
       packet.why = REASON.fragment
@@ -129,9 +130,22 @@ export class Fragments {
     return VERDICT_REPLY
   }
 
-  #slot(): number {
+  #set(): number {
     const packet = this.#packet
-    return sipHash4(this.#key, packet.source, packet.destination, idProtocolOf(packet), 0) & (SLOTS - 1)
+    return sipHash4(this.#key, packet.source, packet.destination, idProtocolOf(packet), 0) & (SLOTS / WAYS - 1)
+  }
+
+  /** Returns the slot of the packet's datagram, or −1. */
+  #find(set: number, nowMs: number): number {
+    const packet = this.#packet
+    for (let slot = set * WAYS; slot < (set + 1) * WAYS; slot++) {
+      const isSame =
+        this.#source[slot] === packet.source &&
+        this.#destination[slot] === packet.destination &&
+        this.#idProtocol[slot] === idProtocolOf(packet)
+      if (isSame && this.#untilMs[slot]! > nowMs) return slot
+    }
+    return -1
   }
 }
 

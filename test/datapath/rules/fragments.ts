@@ -158,6 +158,17 @@ export function fragmentRules(Kind: typeof Harness): void {
       expect(h.send(later(77))).toBe('wait')
     })
 
+    it('of interleaved datagrams do not evict one another', () => {
+      const h = new Kind()
+      h.send(tcpPacket({ sourcePort: 1 }))
+      for (let round = 0; round < 200; round++) {
+        const ids = Array.from({ length: 10 }, (_, i) => 10 * round + i + 1)
+        h.nowMs++
+        for (const id of ids) h.send(tcpPacket({ ...first, sourcePort: 1, id }))
+        expect(ids.filter((id) => h.send(later(id)) !== 'mac b')).toEqual([])
+      }
+    })
+
     it('are held or dropped if the first fragment was', () => {
       const h = new Loop()
       expect(h.frame(tcpPacket({ ...first, destination: P2, id: 1 })).map((it) => it[1])).toEqual(['hold'])
