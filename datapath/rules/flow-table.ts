@@ -91,10 +91,7 @@ export class FlowTable {
   readonly initialSequence: Uint32Array
   /** The client's next expected sequence number. Used to detect blind FIN and RST attacks. */
   readonly nextSequence: Uint32Array
-  /**
-   * TCP: the client's last ACK number, for redirected flows; 0 if not yet seen. UDP: 1 if the backend node has reported
-   * the session.
-   */
+  /** The client's last ACK number, for redirected TCP flows. 0 if not yet seen. */
   readonly lastAck: Uint32Array
   /** QUIC connection IDs of UDP flows. */
   readonly ids: QuicIds

@@ -25,7 +25,7 @@ import {
 import * as flow from './flow-table.ts'
 import { NO_TABLE, type Routing } from './routing.ts'
 import { STATE_CODES } from './flow-states.ts'
-import { firstPacketMs, hasLasted, reportWins, ASSUMED_DURATION_MS, type SessionRecord } from './udp-session-times.ts'
+import { firstPacketMs, hasLasted, reportWins, ASSUMED_DURATION_MS, type SessionTimes } from './udp-session-times.ts'
 
 /**
  * Every node imports the anycast UDP sessions of the whole cluster. They may fill only this share of its flow table,
@@ -117,7 +117,6 @@ function takeOne(
         ? existingUdpEntryWins(table, routing, known, flows, i, times, {
             firstMs: firstPacketMs(table, known, nowMs),
             lastMs: seenAtMs(known),
-            isDelivered: table.destination[known] === flow.LOCAL || table.lastAck[known] === 1,
           })
         : existingTcpEntryWins(table, routing, known, flows, state)
     )
@@ -143,7 +142,6 @@ function takeOne(
   if (entry < 0) return false
   if (times !== undefined) {
     table.initialSequence[entry] = times.firstMs
-    table.lastAck[entry] = Number(times.isDelivered)
     table.setSeen(entry, times.lastMs)
   }
   if (flows.ids !== undefined) table.ids.take(entry, flows.ids, i * ID_WORDS)
@@ -163,11 +161,9 @@ function isHandshakeDisputed(table: flow.FlowTable, entry: number, handed: numbe
 }
 
 /** Returns the packet times of a handed-off UDP flow. A session without times is assumed to be active. */
-function timesAt({ udpTimes, word }: HandoffFlows, i: number, state: number, nowMs: number): SessionRecord {
-  const isDelivered = word === 'destination'
-  if (udpTimes !== undefined)
-    return { firstMs: udpTimes[i * TIME_WORDS]!, lastMs: udpTimes[i * TIME_WORDS + 1]!, isDelivered }
-  return { firstMs: state === flow.UDP_CONFIRMED ? nowMs - ASSUMED_DURATION_MS : nowMs, lastMs: nowMs, isDelivered }
+function timesAt({ udpTimes }: HandoffFlows, i: number, state: number, nowMs: number): SessionTimes {
+  if (udpTimes !== undefined) return { firstMs: udpTimes[i * TIME_WORDS]!, lastMs: udpTimes[i * TIME_WORDS + 1]! }
+  return { firstMs: state === flow.UDP_CONFIRMED ? nowMs - ASSUMED_DURATION_MS : nowMs, lastMs: nowMs }
 }
 
 /**
@@ -181,8 +177,8 @@ function existingUdpEntryWins(
   entry: number,
   { state, ids, udpTimes }: HandoffFlows,
   i: number,
-  reported: SessionRecord,
-  known: SessionRecord,
+  reported: SessionTimes,
+  known: SessionTimes,
 ): boolean {
   if (isGone(table, routing, entry)) return false
   if (table.ids.isOpen(entry) || CODES[state[i]!] !== flow.UDP_CONFIRMED) return true
@@ -192,11 +188,10 @@ function existingUdpEntryWins(
 }
 
 /** Adds a peer's report to a UDP entry with the same backend node, so that a stale report cannot replace the entry. */
-function confirmUdp(table: flow.FlowTable, entry: number, state: number, times: SessionRecord, nowMs: number): void {
+function confirmUdp(table: flow.FlowTable, entry: number, state: number, times: SessionTimes, nowMs: number): void {
   const lastMs = Math.max(table.seenAtMs(entry), times.lastMs)
   if (state === flow.UDP_CONFIRMED) {
     table.initialSequence[entry] = Math.min(firstPacketMs(table, entry, nowMs), times.firstMs)
-    if (times.isDelivered) table.lastAck[entry] = 1
     if (flow.isUnproven(table.state[entry]!)) table.setState(entry, state, nowMs)
   }
   table.setSeen(entry, lastMs)

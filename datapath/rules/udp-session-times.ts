@@ -9,9 +9,6 @@
  *            older wins: the younger is a guess     older wins: corrected    younger wins: the session has moved
  *
  * The result does not depend on who asks or when, so all entry nodes of an anycast VIP agree.
- *
- * An entry node's times show only that it has sent the packets, perhaps over a failed path. Until the older session's
- * backend node reports it too, it loses to a session that began after its last packet.
  */
 import { SESSION_AGE_MS_MAX } from '../flows/transfer.ts'
 import { type FlowTable, UDP_CONFIRMED_AFTER_MS } from './flow-table.ts'
@@ -20,11 +17,6 @@ import { type FlowTable, UDP_CONFIRMED_AFTER_MS } from './flow-table.ts'
 export interface SessionTimes {
   firstMs: number
   lastMs: number
-}
-
-export interface SessionRecord extends SessionTimes {
-  /** Whether the backend node itself has reported the session, so the packets have arrived there. */
-  isDelivered: boolean
 }
 
 /**
@@ -50,11 +42,10 @@ export function hasLasted({ firstMs, lastMs }: SessionTimes): boolean {
 }
 
 /** True if a session belongs to the backend node that a peer reports, instead of the one in the flow table. */
-export function reportWins(known: SessionRecord, reported: SessionRecord): boolean {
+export function reportWins(known: SessionTimes, reported: SessionTimes): boolean {
   return reported.firstMs < known.firstMs ? !hasMoved(reported, known) : hasMoved(known, reported)
 }
 
-function hasMoved(older: SessionRecord, younger: SessionTimes): boolean {
-  if (!older.isDelivered && older.lastMs <= younger.firstMs) return true
+function hasMoved(older: SessionTimes, younger: SessionTimes): boolean {
   return younger.lastMs - Math.max(older.lastMs, younger.firstMs) >= MOVED_AFTER_MS
 }

@@ -103,15 +103,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
   'udp-sessions-after-both-nodes-fail': randomPlan(107),
   'udp-backend-stalls-after-partition': randomPlan(861_729),
-  'udp-session-begins-on-failed-path': randomPlan(866_017),
-  'udp-session-of-returning-owner': plan(
-    randomPlan(866_017).site,
-    [
-      ['one-way', 'h1 h3', 0, 6],
-      ['crash', 'h1', 1.2, 0.355],
-    ],
-    866_017,
-  ),
   'udp-sessions-while-old-owner-boots': randomPlan(865_379),
   'connection-after-unnoticed-reboot': randomPlan(2_515),
   'connection-after-reboot-without-gossip': randomPlan(863_314),

@@ -369,10 +369,10 @@ export function udpRules(Kind: typeof Harness): void {
       }
     }
 
-    /** A peer's session: its backend node, the seconds since its first and last packet, and who reports it. */
-    type Report = [backend: number, first?: number, last?: number, word?: 'destination' | 'rewriter']
+    /** A peer's session: its backend node, and the seconds since its first and last packet. */
+    type Report = [backend: number, first?: number, last?: number]
 
-    function report(h: Harness, [backend, first, last, word = 'destination']: Report, port = 1): number {
+    function report(h: Harness, [backend, first, last]: Report, port = 1): number {
       const source = new Harness()
       source.send(query(port))
       const { protocol, client, vip, ports, state, destination, generation } = source.core.exportFlows(
@@ -380,7 +380,7 @@ export function udpRules(Kind: typeof Harness): void {
         source.nowMs,
       )
       const flows = {
-        word,
+        word: 'destination' as const,
         sinceMs: h.nowMs,
         protocol,
         client,
@@ -403,29 +403,7 @@ export function udpRules(Kind: typeof Harness): void {
       ['corrects an entry that remains from an earlier guess', 3, 20, [[C, 60, 1]], 'ipip c'],
       ['corrects an entry of a session that has moved since', 3, 40, [[C, 35, 0]], 'ipip c'],
       ["ignores a peer's earlier guess", 8, 0, [[C, 6, 4]], 'mac b'],
-      [
-        "ignores a peer's current guess",
-        8,
-        3,
-        [
-          [B, 11, 3],
-          [C, 3, 0],
-        ],
-        'mac b',
-      ],
-      [
-        "undoes a peer's current guess",
-        8,
-        3,
-        [
-          [C, 3, 0],
-          [B, 11, 3],
-        ],
-        'mac b',
-      ],
-      ['leaves a backend node that may never have received the session', 3, 4, [[C, 3, 0]], 'ipip c'],
-      ['leaves it if the previous owner reports the later session', 3, 4, [[C, 3, 0, 'rewriter']], 'ipip c'],
-      ["ignores a previous owner's undelivered session", 3, 0, [[SELF, 7, 4, 'rewriter']], 'mac b'],
+      ["ignores a peer's current guess", 8, 3, [[C, 3, 0]], 'mac b'],
       ["ignores a peer's repeated guesses", 40, 1, [[C, 38, 0]], 'mac b'],
       ['ignores a backend node that the session has left', 32, 0, [[C, 60, 33]], 'mac b'],
       [
