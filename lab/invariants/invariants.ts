@@ -221,7 +221,7 @@ function* missedResets(history: History): Generator<Violation> {
     for (const { atMs: fromMs, toMs, active } of history.periods()) {
       const limitMs = RESET_WITHIN_MS[active.length === 0 ? 'afterFault' : 'duringFault']
       const atMs = fromMs + limitMs + (history.extraMs.get(address) ?? 0)
-      if (fromMs < outage.fromMs || atMs > Math.min(toMs, end.atMs)) continue
+      if (fromMs < outage.fromMs || atMs < connection.startedMs || atMs > Math.min(toMs, end.atMs)) continue
       const isReached = ({ target, backend, startedMs }: Attempt): boolean =>
         target === address && backend !== undefined && startedMs > fromMs && startedMs < atMs
       if (!history.attempts.some(isReached)) continue

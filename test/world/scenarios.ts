@@ -174,6 +174,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stop', 'h1', 0, 36],
     ['power-loss', 'h1', 2.6, 0.2],
   ]),
+  'reboot-ends-drain': plan({ nodes: 2 }, [
+    ['drain', 'h1', 0, 30],
+    ['power-loss', 'h1', 1, 1],
+  ]),
   'last-server-on-drained-peer': plan({ nodes: 2, mode: 'node-ip' }, [
     ['drain', 'h1', 0, 22],
     ['dead-server', 'h2', 1, 22],

@@ -81,9 +81,13 @@ async function maintain(context: StepContext, work: (context: StepContext) => Pr
   node.isDrained = false
 }
 
+/** A reboot ends a drain, and therefore this step. */
 async function drain(context: StepContext): Promise<void> {
   const { site, node, durationMs } = context
-  if (await attempt(context, node.daemon!.post('/v1/drain'))) await site.pass(durationMs)
+  const { bootId } = node
+  if (!(await attempt(context, node.daemon!.post('/v1/drain')))) return
+  for (let leftMs = durationMs; leftMs > 0 && node.bootId === bootId; leftMs -= POLL_MS)
+    await site.pass(Math.min(leftMs, POLL_MS))
 }
 
 /** A deploy may cost connections only if its drain has timed out, after the step's duration. */
