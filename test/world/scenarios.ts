@@ -174,6 +174,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stop', 'h1', 0, 36],
     ['power-loss', 'h1', 2.6, 0.2],
   ]),
+  'sticky-clients-when-vip-rejoins-table': randomPlan(902_529),
   'reboot-ends-drain': plan({ nodes: 2 }, [
     ['drain', 'h1', 0, 30],
     ['power-loss', 'h1', 1, 1],

@@ -162,6 +162,26 @@ it('a restarted server does not get back the clients whose sessions it has lost'
     expect(await cluster.watch(4_000, visit)).toEqual([connection!.backend])
   }))
 
+it.each([
+  ['web', 'ftp'],
+  ['ftp', 'web'],
+] as const)('a client stays when a recovery lets %s and %s share a table again', (...services) => {
+  const sticky = services.map((name) => ({ name, protocol: 'tcp', port: PORTS[name], affinity: 'client' }))
+  return inCluster({ services, config: { services: sticky } }, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    const { listeners } = cluster.node('h2').stack.tcp
+    const listener = listeners.get(PORTS.ftp)!
+    listeners.delete(PORTS.ftp)
+    await cluster.within(5_000, async () => (await visit()) !== undefined)
+    const session = await connect()
+    listeners.set(PORTS.ftp, listener)
+    expect(await cluster.watch(6_000, visit)).toEqual([session.connection!.backend])
+    session.finish()
+    await cluster.pass(1_100)
+    expect(await visit()).toBe('h2')
+  })
+})
+
 it('a drain pins no client whose session a healthy server has reset', () =>
   inCluster({ ...FTP, nodes: 2, load: 'requests' }, async (cluster) => {
     const { connect, visit } = await clientOfH2(cluster)

@@ -4,6 +4,7 @@ import { z } from 'zod'
 import type { HandshakeCounts } from '../../../../datapath/datapath.ts'
 import type { SnapshotTable } from '../../../../datapath/snapshot.ts'
 import type { Membership } from '../../../../gossip/types.ts'
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { Files } from '../../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { Memo } from '../../../base/memo.ts'
@@ -34,6 +35,8 @@ interface Use {
   key: string
   group: ServiceGroup
   services: number[]
+  /** Each service with its address family or VIP, and the scope that applies while a VIP has no table of its own. */
+  scopes: (readonly [scope: string, fallback: string])[]
 }
 
 export class PinnedClients {
@@ -44,6 +47,8 @@ export class PinnedClients {
   readonly #uses = new Memo<ReadonlyMap<number, Use>>()
   readonly #result = new Memo<readonly SnapshotTable[]>()
   readonly #inherited: Map<string, z.infer<typeof clientsSchema>>
+  /** The table and fallback of each scope. */
+  #scopes = new Map<string, { table: PinnedTable; fallback: string }>()
   #onChange: (() => void) | undefined
   /** For each dead node, by member index: the retransmitted SYNs since its last completed handshake. */
   #retransmitted = new Map<number, number>()
@@ -82,6 +87,7 @@ export class PinnedClients {
     const isOn = config.keepStickyClients === true
     const uses = this.#uses.get([isOn && services, routing.bindingsVersion], () => {
       const found = isOn ? usesOf(services, routing) : new Map<number, Use>()
+      this.#followScopes(found)
       const keys = new Set(found.values().map(({ key }) => key))
       for (const [key, table] of this.#tables) if (!keys.has(key) && this.#tables.delete(key)) table.close()
       return found
@@ -117,6 +123,22 @@ export class PinnedClients {
 
   close(): void {
     for (const table of this.#tables.values()) table.close()
+  }
+
+  /** Services and VIPs share a table while their nodes are the same, so a change of health moves them between tables. */
+  #followScopes(uses: ReadonlyMap<number, Use>): void {
+    const before = this.#scopes
+    const now: typeof before = new Map()
+    for (const { key, scopes } of uses.values())
+      for (const [scope, fallback] of scopes) now.set(scope, { table: this.#tableOf(key), fallback })
+    const sources = new Map<PinnedTable, Set<PinnedTable>>()
+    for (const [scope, { fallback }] of new Map([...before, ...now])) {
+      const [from, to] = [before, now].map((scopes) => (scopes.get(scope) ?? scopes.get(fallback))?.table)
+      if (from !== undefined && to !== undefined && from !== to)
+        sources.set(to, (sources.get(to) ?? new Set()).add(from))
+    }
+    for (const [to, tables] of sources) for (const from of tables) to.adopt(from)
+    this.#scopes = now
   }
 
   #tableOf(key: string): PinnedTable {
@@ -160,7 +182,9 @@ function usesOf({ states }: ClusterState['services'], routing: RoutingTables): M
       ...[...tables.byVip].map(([vip, table]) => [vip, table, byVip.get(vip) ?? group] as const),
     ]
     for (const [scope, { index }, own] of [['IPv4', tables.table, group] as const, ...scopes]) {
-      const use = uses.get(index) ?? { key: `${service.name} ${scope}`, group: own, services: [] }
+      const use = uses.get(index) ?? { key: `${service.name} ${scope}`, group: own, services: [], scopes: [] }
+      const family = scope === 'IPv6' || isIpv6Text(scope) ? 'IPv6' : 'IPv4'
+      use.scopes.push([`${service.name} ${scope}`, `${service.name} ${family}`])
       if (!use.services.includes(hashesOf(service).id)) use.services.push(hashesOf(service).id)
       uses.set(index, use)
     }

@@ -54,6 +54,8 @@ export class PinnedTable {
   #target: Uint16Array | undefined
   #inForce: Pick<SnapshotTable, 'hashTable' | 'settled'> | undefined
   #isChanging = false
+  /** Whether all nodes must be asked, because the table has taken over clients. */
+  #hasAdopted = false
   #version = 0
 
   /** @param inherited the previous daemon's `clients` */
@@ -98,13 +100,27 @@ export class PinnedTable {
     )
   }
 
+  /** Takes over another table's pins and slots, because a service or VIP moves from that table to this one. */
+  adopt(other: PinnedTable): void {
+    for (const { id, index, slots, clients, isAwaited } of other.#holders.values()) {
+      const holder = this.#holders.get(id) ?? this.#add(id, index, slots)
+      holder.slots = Buffer.from(holder.slots.map((bits, i) => bits | slots[i]!))
+      holder.clients = [...new Set([...holder.clients, ...clients])].slice(0, HELD_CLIENTS_MAX)
+      holder.isAwaited ||= isAwaited
+    }
+    this.#target ??= other.#target
+    this.#inForce ??= other.#inForce
+    this.#hasAdopted = true
+    this.#version++
+  }
+
   close(): void {
     for (const holder of this.#holders.values()) this.#remove(holder)
   }
 
   #follow(target: Uint16Array, nodes: ReadonlyMap<string, number>): void {
     for (const holder of this.#holders.values()) if (nodes.get(holder.id) !== holder.index) this.#remove(holder)
-    if (target === this.#target && nodes.size === this.#holders.size) return
+    if (target === this.#target && nodes.size === this.#holders.size && !this.#hasAdopted) return
     const isResized = target.length !== this.#target?.length
     this.#target = target
     const slotsOf = slotsByMember(target)
@@ -114,12 +130,13 @@ export class PinnedTable {
       const hasLost = known !== undefined && (isResized || known.slots.some((bits, i) => bits & ~slots[i]!))
       const holder = known ?? this.#add(id, index, slots)
       holder.slots = slots
-      if (known !== undefined && !hasLost) continue
-      holder.isAwaited = hasLost
-      holder.step = hasLost ? 0 : FOLLOW_UP_MS.length
+      if (known !== undefined && !hasLost && !this.#hasAdopted) continue
+      holder.isAwaited ||= hasLost
+      holder.step = holder.isAwaited || this.#hasAdopted ? 0 : FOLLOW_UP_MS.length
       holder.respondedMs = this.#parts.nowMs()
       this.#ask(holder)
     }
+    this.#hasAdopted = false
   }
 
   #add(id: string, index: number, slots: Buffer): Holder {
