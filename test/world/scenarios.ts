@@ -175,6 +175,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 2.6, 0.2],
   ]),
   'sticky-clients-when-vip-rejoins-table': randomPlan(902_529),
+  'failback-after-reboot-in-partial-partition': randomPlan(902_770),
   'reboot-ends-drain': plan({ nodes: 2 }, [
     ['drain', 'h1', 0, 30],
     ['power-loss', 'h1', 1, 1],

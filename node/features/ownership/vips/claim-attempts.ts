@@ -334,8 +334,11 @@ export class ClaimAttempts {
       return
     }
     const mayRequest = (): boolean => (isPreferredOwner || arp.isOn(segment, nowMs)) && this.#releases < RELEASES_MAX
-    if (attempt.transfer.advance(epoch, place, mayRequest, input, nowMs))
-      this.#reportNotClaimed(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
+    const obstacle = attempt.transfer.advance(epoch, place, mayRequest, input, nowMs)
+    if (obstacle !== undefined) {
+      const what = obstacle === 'refused' ? 'refuses' : 'does not respond to the request'
+      this.#reportNotClaimed(address, attempt, obstacle, from, `${from.record.name} ${what} to release the VIP`)
+    }
     if (attempt.transfer.isAwaitingRelease) this.#releases++
   }
 

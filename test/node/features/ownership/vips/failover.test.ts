@@ -263,7 +263,10 @@ describe('a failback', () => {
     node.run(5_000)
     expect(node.did('pull')).toHaveLength(16)
     node.input.isPulledFromAll = () => true
-    node.run(10_000)
+    node.run(10_000, () => {
+      for (const { address, epoch } of node.did('release')) node.failover.releaseAnswered(address, epoch, true)
+      return false
+    })
     expect(node.failover.announced.size).toBe(40)
   })
 
@@ -282,12 +285,18 @@ describe('a failback', () => {
     expect(node.untilOwner()).toSatisfy((ms: number) => ms >= turnMs && ms < turnMs + 500)
   })
 
-  it('respects a refusal, but takes the VIP from an owner that does not respond', () => {
+  it('waits while the owner refuses or does not respond', () => {
     const node = returning([VIP])
     node.input.isPulledFromAll = () => true
     node.run(6_000, () => (node.failover.releaseAnswered(VIP, 2, false), false))
     expect([node.failover.claims, node.events('not-claimed')]).toEqual([[], ['h2 refuses to release the VIP']])
-    expect(node.untilOwner()).toBeLessThan(2_100)
+    node.run(30_000)
+    expect([node.failover.claims, node.events('not-claimed').slice(1)]).toEqual([
+      [],
+      ['h2 does not respond to the request to release the VIP'],
+    ])
+    node.run(2_100, () => (node.failover.releaseAnswered(VIP, 2, true), node.failover.announced.has(VIP)))
+    expect(node.failover.announced.has(VIP)).toBe(true)
   })
 
   it.each([
