@@ -176,6 +176,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
   'sticky-clients-when-vip-rejoins-table': randomPlan(902_529),
   'failback-after-reboot-in-partial-partition': randomPlan(902_770),
+  'status-just-after-stall': randomPlan(903_152),
   'reboot-ends-drain': plan({ nodes: 2 }, [
     ['drain', 'h1', 0, 30],
     ['power-loss', 'h1', 1, 1],

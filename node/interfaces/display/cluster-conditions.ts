@@ -63,14 +63,14 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
 
 /**
  * Lists the services that are down. If no reachable node gets clients while some nodes are unreachable, those may serve
- * all of them, so nothing is known.
+ * all of them, so nothing is known. After a stall of the queried node, they may have returned unnoticed.
  */
 export function knownOutages(
   { hosts, addresses }: ConditionSources,
   services: readonly ServiceStatusJson[],
 ): ServiceStatusJson[] {
   const isCutOff = hosts.some(
-    ({ self, own }) => self && own?.conditions?.some(({ code }) => code === 'announcing-passive'),
+    ({ self, own }) => self && (own?.unsure || own?.conditions?.some(({ code }) => code === 'announcing-passive')),
   )
   const getsNoClients = isCutOff || (addresses.length > 0 && !addresses.some(bringsClients))
   return getsNoClients && withoutReplacedNodes(hosts).some(({ status }) => status === 'dead')
