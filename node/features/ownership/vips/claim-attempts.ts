@@ -192,10 +192,18 @@ export class ClaimAttempts {
   #step(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
     const { candidacy, vip, claimants, isPreferredOwner } = now
     const { address } = vip
-    const transfer = this.#attempts.get(address)?.transfer
+    const attempt = this.#attempts.get(address)
+    const transfer = attempt?.transfer
     // Once the owner has released the VIP or timed out, do not wait for its claim to disappear from gossip.
     const release = transfer?.releaseState(now.isTop, nowMs)
     if (release === 'waiting') return undefined
+    if (release === 'released' && isCutOffOwner(transfer!, claimants, input)) {
+      const { from } = transfer!
+      const why = `failback postponed: ${from.record.name} does not respond, and this node has no path to it`
+      this.#reportNotClaimed(address, attempt!, 'unanswered', from, why)
+      this.#forget(address)
+      return undefined
+    }
     if (release === 'released') {
       // Clients may have reused the ports of the synced flows. The claim then starts a new sync, as in a failover.
       if (transfer!.isSyncOutdated(nowMs)) this.#parts.actions.add({ do: 'end-pull', address })
@@ -334,11 +342,8 @@ export class ClaimAttempts {
       return
     }
     const mayRequest = (): boolean => (isPreferredOwner || arp.isOn(segment, nowMs)) && this.#releases < RELEASES_MAX
-    const obstacle = attempt.transfer.advance(epoch, place, mayRequest, input, nowMs)
-    if (obstacle !== undefined) {
-      const what = obstacle === 'refused' ? 'refuses' : 'does not respond to the request'
-      this.#reportNotClaimed(address, attempt, obstacle, from, `${from.record.name} ${what} to release the VIP`)
-    }
+    if (attempt.transfer.advance(epoch, place, mayRequest, input, nowMs))
+      this.#reportNotClaimed(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
     if (attempt.transfer.isAwaitingRelease) this.#releases++
   }
 
@@ -419,4 +424,15 @@ export class ClaimAttempts {
 /** @param withDraining whether draining nodes are candidates too, because no working owner is left */
 function placeOf({ candidacy, vip, claimants, segment, isWithheld }: Situation, withDraining: boolean, nowMs: number) {
   return isWithheld ? 0 : candidacy.place(vip, claimants, segment, withDraining, nowMs)
+}
+
+/** Whether a failback would take a VIP from a working owner whose connections this node could not forward. */
+function isCutOffOwner(
+  { kind, from, isAwaitingRelease }: VipTransfer,
+  { first }: Claimants,
+  input: FailoverInput,
+): boolean {
+  const { id } = from.record
+  const isOwner = first?.member.record.id === id && first.member.status === 'alive'
+  return kind === 'returned' && isAwaitingRelease && isOwner && !input.hasPathTo(id)
 }

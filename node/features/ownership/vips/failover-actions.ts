@@ -15,6 +15,8 @@ export interface Ability {
   isProven: (address: string) => boolean
   /** Whether this node reaches a healthy backend node of any service at the VIP. */
   hasBackend: (address: string) => boolean
+  /** Whether this node can forward packets to a peer. */
+  hasPathTo: (id: string) => boolean
   sideOf: (address: string) => Side
 }
 

@@ -5,8 +5,6 @@
  *   wait for this node's turn ─▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim
  *                                                     ▲                    │
  *                                                     └──── refused ───────┘
- *
- * A failback needs the owner's confirmation. Without contact, this node could not forward the owner's connections.
  */
 import type { Member } from '../../../../gossip/types.ts'
 import { previousOf } from '../../../state/claims.ts'
@@ -51,8 +49,6 @@ export const FAILBACK_SYNCS_MAX = 16
 const REFUSED_RETRY_MS = 1_000
 
 export type TransferKind = 'returned' | 'drained' | 'excluded' | 'unfit'
-/** Why a release request must be repeated. */
-type Obstacle = 'refused' | 'unanswered'
 
 export class VipTransfer {
   readonly from: Member
@@ -63,7 +59,7 @@ export class VipTransfer {
   readonly #actions: FailoverActions
   readonly #sinceMs: number
   /** The pending release request. */
-  #request: { epoch: number; sentMs: number; outcome?: 'stopped' | Obstacle } | undefined
+  #request: { epoch: number; sentMs: number; outcome?: 'stopped' | 'refused' } | undefined
   #retryMs = -Infinity
 
   constructor(address: string, from: Member, kind: TransferKind, actions: FailoverActions, nowMs: number) {
@@ -89,25 +85,25 @@ export class VipTransfer {
     return this.#request !== undefined && this.#request.outcome === undefined
   }
 
-  /** Whether failed requests have delayed the move until the peers no longer report their new flows. */
+  /** Whether refusals have delayed the move until the peers no longer report their new flows. */
   isSyncOutdated(nowMs: number): boolean {
     return this.#retryMs > -Infinity && nowMs - this.#pullSinceMs! >= SUBSCRIPTION_MS
   }
 
   /**
-   * Returns the state of the release request: `waiting`, `released`, or undefined if none is pending or it has failed.
-   * @param isTop whether the epoch is at its maximum. A timeout is then a failure, because the new claim could not
+   * Returns the state of the release request: `waiting`, `released`, or undefined if none is pending or it was refused.
+   * @param isTop whether the epoch is at its maximum. A timeout then counts as a refusal, because the new claim could not
    * outrank the old claim and both nodes would announce the VIP.
    */
   releaseState(isTop: boolean, nowMs: number): 'waiting' | 'released' | undefined {
     const request = this.#request
-    if (request === undefined || request.outcome === 'unanswered') return undefined
+    if (request === undefined) return undefined
     if (request.outcome === 'refused' && (this.kind !== 'excluded' || isTop)) return undefined
     this.#actions.wakeSoon(nowMs)
     if (request.outcome !== undefined) return 'released'
     if (nowMs - request.sentMs < RELEASE_WAIT_MS) return 'waiting'
-    if (!isTop && this.kind !== 'returned') return 'released'
-    request.outcome = 'unanswered'
+    if (!isTop) return 'released'
+    request.outcome = 'refused'
     return undefined
   }
 
@@ -115,30 +111,23 @@ export class VipTransfer {
    * Starts the flow sync and sends the release request when they are due.
    * @param place number of candidates ahead of this node
    * @param mayRequest tests whether this host is connected to the VIP's segment and below `RELEASES_MAX`
-   * @returns the reason if the release request has just failed
+   * @returns whether the owner has just refused to release the VIP
    */
-  advance(
-    epoch: number,
-    place: number,
-    mayRequest: () => boolean,
-    input: FailoverInput,
-    nowMs: number,
-  ): Obstacle | undefined {
+  advance(epoch: number, place: number, mayRequest: () => boolean, input: FailoverInput, nowMs: number): boolean {
     const address = this.#address
     const dueMs = this.#sinceMs + place * (this.kind === 'unfit' ? UNFIT_TURN_MS : TRANSFER_TURN_MS)
     this.#actions.wake(Math.max(dueMs, nowMs + ACTION_STEP_MS))
-    if (nowMs < dueMs) return undefined
+    if (nowMs < dueMs) return false
     // If the router has failed, the owner is merely the first node to notice.
-    if (this.kind === 'unfit' && !input.isReached(address, this.#sinceMs)) return undefined
+    if (this.kind === 'unfit' && !input.isReached(address, this.#sinceMs)) return false
     if (this.#pullSinceMs === undefined) {
       this.#pullSinceMs = this.kind === 'returned' || this.kind === 'unfit' ? nowMs : dueMs
       this.#actions.add({ do: 'pull', address, epoch, previous: previousOf(this.from, this.kind) })
       // Until this action has run, the input describes the sync from this node's earlier time as the owner.
-      return undefined
+      return false
     }
-    const outcome = this.#request?.outcome
-    const obstacle = outcome === 'stopped' ? undefined : outcome
-    if (obstacle !== undefined) {
+    const isRefused = this.#request?.outcome === 'refused'
+    if (isRefused) {
       this.#request = undefined
       this.#retryMs = nowMs + REFUSED_RETRY_MS
     }
@@ -147,7 +136,7 @@ export class VipTransfer {
       this.#request = { epoch, sentMs: nowMs }
       this.#actions.add({ do: 'release', address, epoch, from: this.from.record.id })
     }
-    return obstacle
+    return isRefused
   }
 
   #isSynced({ members, isPulled, isPulledFromAll }: FailoverInput, forMs: number, nowMs: number): boolean {

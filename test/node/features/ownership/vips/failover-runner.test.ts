@@ -48,7 +48,13 @@ function run(
     leases: new RestartLeases(),
     prober: fakeProber(ask),
     handoff: { begin: () => undefined, isPulled: () => true, isPulledFromAll: () => true, end: () => undefined },
-    ability: { isReached: () => true, isProven: () => true, hasBackend: () => true, sideOf: () => 'equal' },
+    ability: {
+      isReached: () => true,
+      isProven: () => true,
+      hasPathTo: () => true,
+      hasBackend: () => true,
+      sideOf: () => 'equal',
+    },
     eventLog: { record: () => undefined },
     log: createLogger({ level: 'silent', format: 'json' }, { write: () => undefined }),
   })

@@ -48,6 +48,7 @@ class Driver {
     lastExchangeAgeMs: 0,
     isReached: () => true,
     isProven: () => true,
+    hasPathTo: () => true,
     hasBackend: () => true,
     sideOf: () => 'equal',
     isPulled: () => false,
@@ -263,10 +264,7 @@ describe('a failback', () => {
     node.run(5_000)
     expect(node.did('pull')).toHaveLength(16)
     node.input.isPulledFromAll = () => true
-    node.run(10_000, () => {
-      for (const { address, epoch } of node.did('release')) node.failover.releaseAnswered(address, epoch, true)
-      return false
-    })
+    node.run(10_000)
     expect(node.failover.announced.size).toBe(40)
   })
 
@@ -285,18 +283,26 @@ describe('a failback', () => {
     expect(node.untilOwner()).toSatisfy((ms: number) => ms >= turnMs && ms < turnMs + 500)
   })
 
-  it('waits while the owner refuses or does not respond', () => {
+  it('respects a refusal, but takes the VIP from an owner that does not respond', () => {
     const node = returning([VIP])
     node.input.isPulledFromAll = () => true
     node.run(6_000, () => (node.failover.releaseAnswered(VIP, 2, false), false))
     expect([node.failover.claims, node.events('not-claimed')]).toEqual([[], ['h2 refuses to release the VIP']])
+    expect(node.untilOwner()).toBeLessThan(2_100)
+  })
+
+  it.each<[string, (node: Driver) => unknown]>([
+    ['a path opens', (node) => (node.input.hasPathTo = () => true)],
+    ['the owner withdraws its claim', (node) => node.update(memberOf('h2'))],
+  ])('waits for an unresponsive owner without a path, until %s', (_, change) => {
+    const node = returning([VIP])
+    node.input.isPulledFromAll = () => true
+    node.input.hasPathTo = () => false
     node.run(30_000)
-    expect([node.failover.claims, node.events('not-claimed').slice(1)]).toEqual([
-      [],
-      ['h2 does not respond to the request to release the VIP'],
-    ])
-    node.run(2_100, () => (node.failover.releaseAnswered(VIP, 2, true), node.failover.announced.has(VIP)))
-    expect(node.failover.announced.has(VIP)).toBe(true)
+    expect(node.failover.claims).toEqual([])
+    expect(node.events('not-claimed')[0]).toMatch(/^failback postponed: h2 does not respond/)
+    change(node)
+    expect(node.untilOwner()).toBeLessThan(2_100)
   })
 
   it.each([
