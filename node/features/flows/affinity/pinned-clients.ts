@@ -36,7 +36,7 @@ interface Use {
   group: ServiceGroup
   services: number[]
   /** Each service with its address family or VIP, and the scope that applies while a VIP has no table of its own. */
-  scopes: (readonly [scope: string, fallback: string])[]
+  scopes: (readonly [scope: string, family: string])[]
 }
 
 export class PinnedClients {
@@ -47,8 +47,8 @@ export class PinnedClients {
   readonly #uses = new Memo<ReadonlyMap<number, Use>>()
   readonly #result = new Memo<readonly SnapshotTable[]>()
   readonly #inherited: Map<string, z.infer<typeof clientsSchema>>
-  /** The table and fallback of each scope. */
-  #scopes = new Map<string, { table: PinnedTable; fallback: string }>()
+  /** The table of each scope, and the scope of its address family. */
+  #scopes = new Map<string, { table: PinnedTable; family: string }>()
   #onChange: (() => void) | undefined
   /** For each dead node, by member index: the retransmitted SYNs since its last completed handshake. */
   #retransmitted = new Map<number, number>()
@@ -130,10 +130,10 @@ export class PinnedClients {
     const before = this.#scopes
     const now: typeof before = new Map()
     for (const { key, scopes } of uses.values())
-      for (const [scope, fallback] of scopes) now.set(scope, { table: this.#tableOf(key), fallback })
+      for (const [scope, family] of scopes) now.set(scope, { table: this.#tableOf(key), family })
     const sources = new Map<PinnedTable, Set<PinnedTable>>()
-    for (const [scope, { fallback }] of new Map([...before, ...now])) {
-      const [from, to] = [before, now].map((scopes) => (scopes.get(scope) ?? scopes.get(fallback))?.table)
+    for (const [scope, { family }] of new Map([...before, ...now])) {
+      const [from, to] = [before, now].map((scopes) => (scopes.get(scope) ?? scopes.get(family))?.table)
       if (from !== undefined && to !== undefined && from !== to)
         sources.set(to, (sources.get(to) ?? new Set()).add(from))
     }
@@ -183,8 +183,8 @@ function usesOf({ states }: ClusterState['services'], routing: RoutingTables): M
     ]
     for (const [scope, { index }, own] of [['IPv4', tables.table, group] as const, ...scopes]) {
       const use = uses.get(index) ?? { key: `${service.name} ${scope}`, group: own, services: [], scopes: [] }
-      const family = scope === 'IPv6' || isIpv6Text(scope) ? 'IPv6' : 'IPv4'
-      use.scopes.push([`${service.name} ${scope}`, `${service.name} ${family}`])
+      const version = scope === 'IPv6' || isIpv6Text(scope) ? 'IPv6' : 'IPv4'
+      use.scopes.push([`${service.name} ${scope}`, `${service.name} ${version}`])
       if (!use.services.includes(hashesOf(service).id)) use.services.push(hashesOf(service).id)
       uses.set(index, use)
     }
