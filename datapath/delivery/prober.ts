@@ -70,10 +70,11 @@ export class DeliveryProber {
     const { fd, name } = openTun('probe-dpr%d')
     try {
       await writeFile(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '2')
-      const address = isIpv6
-        ? `${formatIpv6(destination)}/128 nodad preferred_lft 0`
-        : `${formatIpv4(u32(destination, 0))}/32 scope link`
-      await createCommands().run('ip', ['-batch', '-'], `link set dev ${name} up\naddress add ${address} dev ${name}\n`)
+      // The kernel activates an IPv6 address later, even with `nodad`. A probe that arrived earlier would seem blocked.
+      const local = isIpv6
+        ? `route add local ${formatIpv6(destination)}/128`
+        : `address add ${formatIpv4(u32(destination, 0))}/32 scope link`
+      await createCommands().run('ip', ['-batch', '-'], `link set dev ${name} up\n${local} dev ${name}\n`)
       const send = (bytes: number): void => void libc.write(fd, this.#frame.address + ETHERNET_BYTES, bytes)
       return (await this.#run(service, client, [{ destination, send }]))[0]!
     } finally {
