@@ -119,7 +119,8 @@ export interface HostSetup {
   update(plan: HostPlan): Promise<void>
   /**
    * Sets which connections of containers and routed clients stay on this host. Call it regularly: it also notices that
-   * the host has begun to forward or has lost the rules, and otherwise runs no external command.
+   * the host has begun to forward or has lost the rules, and otherwise runs no external command. A newer plan replaces
+   * one that still waits, so that no backlog builds up.
    */
   routeClients(plan: RoutedPlan | undefined): Promise<void>
   /**
@@ -190,6 +191,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
    * which case `mayHaveChanged` returns true until one more update has run.
    */
   let seen = ''
+  let latestRouted: RoutedPlan | undefined
 
   let lastStep: Promise<unknown> = Promise.resolve()
   function inTurn<T>(step: () => Promise<T>): Promise<T> {
@@ -464,14 +466,15 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
     update: (plan) => inTurn(() => goTo(plan)),
 
-    routeClients: (plan) =>
-      inTurn(async () => {
-        const wanted = options.loopbackProgram === undefined ? undefined : plan
-        if (routed.isCurrent(wanted)) return
+    routeClients: (plan) => {
+      latestRouted = options.loopbackProgram === undefined ? undefined : plan
+      return inTurn(async () => {
+        if (routed.isCurrent(latestRouted)) return
         const { exitScript } = routed
-        await routed.follow(wanted)
+        await routed.follow(latestRouted)
         if (steering && routed.exitScript !== exitScript) await armGuard()
-      }).then(() => routed.sweep()),
+      }).then(() => routed.sweep())
+    },
 
     mayHaveChanged: () => untold() !== seen,
     mayLackZone: () => relayZone.mayBeMissing(),

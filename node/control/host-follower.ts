@@ -51,7 +51,7 @@ export interface HostFollowerOptions {
   decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setVips'>
   /** UDP tunnels; absent if tunnels use IPIP. */
   udp?: Pick<UdpTunnels, 'attach' | 'isMissing' | 'setMembers'> | undefined
-  routed?: Pick<RoutedFollower, 'follow'>
+  routed?: Pick<RoutedFollower, 'follow' | 'isUpdated'>
   /** Absent without floating IPs. */
   floating?: Pick<FloatingFilter, 'attach' | 'isMissing'> | undefined
   /** Whether this node encrypts. If so, it accepts unencrypted tunnel packets only from peers that do not encrypt. */
@@ -127,7 +127,7 @@ export class HostFollower {
   /** Whether the host has the configuration that the cluster state asks for. */
   get isUpdated(): boolean {
     const { plan, wanted } = this.#control.clusterState
-    return wanted === this.#datapathHas && samePlan(plan, this.#applied)
+    return wanted === this.#datapathHas && samePlan(plan, this.#applied) && this.#routed?.isUpdated !== false
   }
 
   /** Attaches the fallback decapsulator, which handles tunnel packets if the daemon dies. */

@@ -37,11 +37,17 @@ export class RoutedFollower {
   readonly #plan = new Memo<RoutedPlan | undefined>(isDeepStrictEqual)
   readonly #sending = new Memo<string>()
   #applied: RoutedPlan | undefined
+  #isPending = false
   #dueMs = -Infinity
   #retryMs = RETRY_MS.first
 
   constructor(options: RoutedFollowerOptions) {
     this.#options = options
+  }
+
+  /** Whether no update is waiting or running. Rejected rules count as done, because a kernel may never accept them. */
+  get isUpdated(): boolean {
+    return !this.#isPending && this.#wanted() === this.#applied
   }
 
   /** Call it after each round, and before the host gets new VIPs. Never rejects. */
@@ -50,6 +56,7 @@ export class RoutedFollower {
     const { nowMs } = control.clusterState
     const plan = this.#wanted()
     if (plan === this.#applied && nowMs < this.#dueMs) return
+    this.#isPending ||= plan !== this.#applied
     this.#applied = plan
     this.#dueMs = Infinity
     try {
@@ -65,6 +72,7 @@ export class RoutedFollower {
       if (warnings.raise('host-update-failed', error, WARNING))
         log.warn({ event: 'host-update-failed', error }, 'failed to update the rules for containers and routed clients')
     }
+    if (plan === this.#applied) this.#isPending = false
   }
 
   #wanted(): RoutedPlan | undefined {

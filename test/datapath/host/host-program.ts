@@ -25,7 +25,7 @@ import { openTap, type Tap } from './tap.ts'
 export type HostRequest =
   | { do: 'preflight' | 'deviceReady' | 'undo' | 'tap' | 'frames' }
   | { do: 'prepare' | 'steer' | 'update' | 'twice'; plan: HostPlan }
-  | { do: 'routeClients'; plan: RoutedPlan }
+  | { do: 'routeClients'; plans: RoutedPlan[] }
   | { do: 'put'; frame: string }
   | { do: 'open'; holdResets: boolean; holdSeconds?: number }
   | { do: 'repair'; starting?: boolean }
@@ -81,7 +81,7 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
       await setup[request.do](request.plan)
       return undefined
     case 'routeClients':
-      await setup.routeClients(request.plan)
+      await Promise.all(request.plans.map((plan) => setup.routeClients(plan)))
       return undefined
     case 'open':
       await setup.open({

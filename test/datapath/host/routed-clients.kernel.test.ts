@@ -44,16 +44,17 @@ const addVips = (verb = 'add') =>
   host.run([V4, V6].map(({ vip, bits }) => `ip address ${verb} ${vip}/${bits} dev lo`).join(';'))
 const nft = (script: string) => host.run(`nft '${script}'`)
 
-function route(decision: Partial<RoutedRule> & Pick<RoutedRule, 'action'>) {
-  const plan: RoutedPlan = {
+/** Requests one plan for each decision, without waiting in between. */
+function route(...decisions: (Partial<RoutedRule> & Pick<RoutedRule, 'action'>)[]) {
+  const plans = decisions.map((decision): RoutedPlan => ({
     interfaces: ['eth0'],
     addresses: VIPS.map((address) => ({ address, interface: 'eth0', owner: 'other' })),
     rules: PROTOCOLS.map((protocol) => ({ addresses: VIPS, protocol, ports: [{ first: 80, last: 80 }], ...decision })),
     nodeIps: [V4.node, V6.node],
     leaseSeconds: 1,
     isStarting: false,
-  }
-  return program.must({ do: 'routeClients', plan })
+  }))
+  return program.must({ do: 'routeClients', plans })
 }
 
 beforeAll(async () => {
@@ -90,6 +91,11 @@ describe('while every client stays', { tags: 'long' }, () => {
 
   it('a host with NAT gets no chain that every packet passes', async () => {
     await route({ action: 'stay' })
+    expect(hooks()).toEqual(['nat hook prerouting'])
+  })
+
+  it('a plan that a newer one has replaced is never installed', async () => {
+    await route({ action: 'leave' }, { action: 'stay' })
     expect(hooks()).toEqual(['nat hook prerouting'])
   })
 

@@ -1,4 +1,4 @@
-/** The retries of a failed update of the rules for routed clients. */
+/** The retries and the progress of updates of the rules for routed clients. */
 import { expect, test } from 'vitest'
 import { RoutedFollower, type RoutedFollowerOptions } from '../../../node/control/routed-follower.ts'
 
@@ -13,4 +13,34 @@ test('rejected rules are retried with back-off, which a success resets', async (
   const follower = new RoutedFollower(options as unknown as RoutedFollowerOptions)
   for (; clusterState.nowMs < 625_000; clusterState.nowMs += 1_000) await follower.follow()
   expect(seconds).toEqual([0, 5, 15, 35, 75, 155, 315, 615, 616, 621])
+})
+
+test.for(['installed', 'rejected'])('the follower is not updated until the latest rules are %s', async (outcome) => {
+  const updates: PromiseWithResolvers<void>[] = []
+  const routeClients = () => updates[updates.push(Promise.withResolvers()) - 1]!.promise
+  const plan = { hasLocalClients: true, interfaces: [], vips: [], device: 'dpr0' }
+  const config = { nodeAddress: '10.1.0.1', exits: { restartLeaseMs: 0 } }
+  const [services, self] = [{ table: { all: [] }, states: [] }, { policy: {} }]
+  const clusterState = { nowMs: 0, plan, config, services, self, wanted: [{ interface: 'eth0' }], addresses: [] }
+  const control = { clusterState, published: { routing: { tables: [] } } }
+  const warnings = { raise: () => false, clear: () => undefined }
+  const options = { host: { routeClients }, control, nodeIpv6: () => undefined, warnings }
+  const follower = new RoutedFollower(options as unknown as RoutedFollowerOptions)
+  expect(follower.isUpdated).toBe(false)
+
+  const first = follower.follow()
+  clusterState.plan = { ...plan, device: 'dpr1' }
+  const second = follower.follow()
+  updates[0]!.resolve()
+  await first
+  expect(follower.isUpdated).toBe(false)
+  if (outcome === 'installed') updates[1]!.resolve()
+  else updates[1]!.reject(new Error('rejected'))
+  await second
+  expect(follower.isUpdated).toBe(true)
+
+  // A periodic check of the same rules is no pending work.
+  clusterState.nowMs += 10_000
+  void follower.follow()
+  expect([updates.length, follower.isUpdated]).toEqual([3, true])
 })
