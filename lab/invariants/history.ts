@@ -58,6 +58,8 @@ export interface Allowance {
   mayStall: boolean
   /** The node that must get no new connections while it lasts. */
   drained?: string
+  /** The node that hands over its addresses while it lasts, also one that it has taken back from a failed peer. */
+  yielding?: string
   /** Whether it is an operator's planned work, which must leave no warning behind. */
   isPlanned?: boolean
 }

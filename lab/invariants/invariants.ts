@@ -254,7 +254,8 @@ function* excessMoves(history: History): Generator<Violation> {
   for (const [subject, all] of Map.groupBy(history.moves, (move) => move.subject)) {
     const kind = isIP(subject) === 0 ? 'role' : 'address'
     // The first entry only says where the subject started.
-    const moves = withoutDefenses(all).slice(1)
+    const seen = withoutDefenses(all).slice(1)
+    const moves = kind === 'role' ? seen : seen.filter((move, i) => !repeatsDrain(history, seen[i - 1], move))
     let [fromMs, limit, before] = [history.changes[0]?.atMs ?? 0, 0, 0]
     for (const { atMs, toMs, active } of history.periods()) {
       if (active.length > before) limit += history.allowances.get(active.at(-1)!)!.moves[kind]
@@ -268,6 +269,15 @@ function* excessMoves(history: History): Generator<Violation> {
       if (active.length === 0 && toMs - atMs > SERVED_WITHIN_MS) [fromMs, limit] = [toMs, 0]
     }
   }
+}
+
+/** Whether an address leaves a node that has both got it and handed it over during one drain. */
+function repeatsDrain({ changes, allowances }: History, arrival: Move | undefined, departure: Move): boolean {
+  if (arrival === undefined) return false
+  const activeAt = ({ atMs }: Move) => changes.findLast((change) => change.atMs <= atMs)?.active ?? []
+  return activeAt(arrival).some(
+    (name) => allowances.get(name)!.yielding === arrival.to && activeAt(departure).includes(name),
+  )
 }
 
 function withoutDefenses(moves: readonly Move[]): Move[] {

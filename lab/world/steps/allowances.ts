@@ -33,5 +33,6 @@ export function allowanceOf({ kind, node }: Step, { mode, datapath, hooks, nodes
     mayStall: !isSeamless && !keepsForwarding,
     isPlanned,
     ...(kind === 'drain' && { drained: node }),
+    ...((kind === 'drain' || kind === 'deploy') && mode === 'floating-ip' && { yielding: node }),
   }
 }
