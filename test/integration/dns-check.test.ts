@@ -67,7 +67,12 @@ test(
     first.kill('SIGKILL')
     await untilSessionsOn('h2')
     start('h1')
-    await untilHealth('h1', 'healthy')
+    // Each VIP has its own check, and h2 refuses the drain until it knows that all of them pass.
+    await eventually(
+      'the services of h1, as h2 sees them',
+      async () => (await lab.peers('h2')).find(({ self }) => !self)!.services,
+      (all) => all.every(({ health, byVip }) => health === 'healthy' && byVip === undefined),
+    )
 
     await dprJson(lab, 'h2', 'node', 'drain')
     await untilConverged(lab, HOSTS)
