@@ -5,6 +5,7 @@ import { allowanceOf } from '../../lab/world/steps/allowances.ts'
 import { DEFAULT_SITE } from '../../lab/world/spec.ts'
 
 const SITE = { ...DEFAULT_SITE, mode: 'floating-ip' } as const
+const TIMES = { atMs: 0, durationMs: 10_000 }
 
 it.each([
   ['drain', 'h2 h1 h2', true],
@@ -16,8 +17,8 @@ it.each([
   let nowMs = 0
   const history = new History(() => (nowMs += 1_000))
   history.place('203.0.113.101', 'h1')
-  history.begin('first', allowanceOf({ kind, node: 'h1' }, SITE))
-  history.begin('second', allowanceOf({ kind: 'stall', node: 'h2' }, SITE))
+  history.begin('first', allowanceOf({ ...TIMES, kind, node: 'h1' }, SITE))
+  history.begin('second', allowanceOf({ ...TIMES, kind: 'stall', node: 'h2' }, SITE))
   for (const node of route.split(' ')) history.place('203.0.113.101', node)
   expect(violationsOf(history).map(({ invariant }) => invariant)).toEqual(isAllowed ? [] : ['moves are bounded'])
 })
