@@ -8,6 +8,7 @@ import { writeFile } from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { putAddress } from '../kernel/loader/bpf-maps.ts'
 import { createCommands } from '../../system/linux/command.ts'
+import { HostError } from '../../system/errors.ts'
 import * as libc from '../../system/linux/libc.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 import { formatIpv4, parseMac, put16, u32 } from '../../system/ip/bytes.ts'
@@ -21,6 +22,8 @@ import { type Outcome, outcomeOf } from './routes.ts'
 
 /** Reply timeout. The network stack replies within microseconds, but the reply may have to wait for ARP resolution. */
 const ANSWER_MS = 50
+/** Longest pause while waiting for a new IPv6 address. The pauses double, so they add up to about twice this time. */
+const ACTIVATION_MS = 1_024
 /** Source ports, above Linux's ephemeral range. */
 const PORT_MIN = 61_000
 const PORT_MAX = 65_536 - PROBE_PORTS
@@ -70,11 +73,11 @@ export class DeliveryProber {
     const { fd, name } = openTun('probe-dpr%d')
     try {
       await writeFile(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '2')
-      // The kernel activates an IPv6 address later, even with `nodad`. A probe that arrived earlier would seem blocked.
-      const local = isIpv6
-        ? `route add local ${formatIpv6(destination)}/128`
-        : `address add ${formatIpv4(u32(destination, 0))}/32 scope link`
-      await createCommands().run('ip', ['-batch', '-'], `link set dev ${name} up\n${local} dev ${name}\n`)
+      const address = isIpv6
+        ? `${formatIpv6(destination)}/128 nodad preferred_lft 0`
+        : `${formatIpv4(u32(destination, 0))}/32 scope link`
+      await createCommands().run('ip', ['-batch', '-'], `link set dev ${name} up\naddress add ${address} dev ${name}\n`)
+      if (isIpv6) await untilActive(name)
       const send = (bytes: number): void => void libc.write(fd, this.#frame.address + ETHERNET_BYTES, bytes)
       return (await this.#run(service, client, [{ destination, send }]))[0]!
     } finally {
@@ -126,5 +129,18 @@ export class DeliveryProber {
     view.setUint32(8, ETHERNET_BYTES + packetBytes, true)
     putAddress(view, 16, this.#frame.address)
     libc.bpf(TEST_RUN, address, RUN_ATTRIBUTES_BYTES)
+  }
+}
+
+/**
+ * Waits for an interface's IPv6 address. The kernel activates it in a work queue, even with `nodad`, and an earlier
+ * probe would seem blocked by the firewall. A local route alone would not pass a strong host rule (`fib daddr . iif`).
+ */
+async function untilActive(name: string): Promise<void> {
+  const query = ['-6', 'route', 'show', 'table', 'local', formatIpv6(CONTROL_IPV6), 'dev', name]
+  for (let delayMs = 1; (await createCommands().run('ip', query)) === ''; delayMs *= 2) {
+    if (delayMs > ACTIVATION_MS)
+      throw new HostError('E_HOST_COMMAND', `the IPv6 address of ${name} is not active`, 'Check the load of this host.')
+    await sleep(delayMs)
   }
 }

@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { beforeAll, describe, expect, it, vi } from 'vitest'
+import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { DeliveryProber } from '../../../datapath/delivery/prober.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
@@ -27,20 +27,32 @@ beforeAll(() => {
   return () => delivery.close()
 })
 
-// The kernel activates new IPv6 addresses in a work queue, which can lag on a busy host. Here, it never gets to them.
-beforeAll(() => {
-  writeFileSync(join(directory, 'ip'), `#!/bin/sh\nsed '/^address add .*:/d' | ${IP} "$@"`, { mode: 0o755 })
+/**
+ * The kernel activates IPv6 addresses in a work queue, which can lag on a busy host. With this `ip`, an address becomes
+ * active only after a later command.
+ */
+function delayAddresses(activation = `${IP} -batch $0.held`): void {
+  const script = `if [ "$1" = -batch ]; then sed -e "/^address add .*:/{w $0.held" -e 'd}' | ${IP} "$@"
+    else ${IP} "$@"; ${activation}; : >$0.held; fi`
+  writeFileSync(join(directory, 'ip'), `#!/bin/sh\n${script}`, { mode: 0o755 })
   vi.stubEnv('PATH', `${directory}:${process.env['PATH']}`)
-  return () => vi.unstubAllEnvs()
-})
+  onTestFinished(() => void vi.unstubAllEnvs())
+}
 
 describe.for(['192.0.2.66', '2001:db8::66'])('client %s', (client) => {
   it.for([
-    ['accept', true],
-    ['drop', false],
-  ] as const)('finds the policy %s', async ([policy, isReached]) => {
-    const chain = `type filter hook input priority 0; policy ${policy}; iifname lo drop;`
+    ['policy accept', true],
+    ['policy accept; fib daddr . iif type != local drop', true],
+    ['policy drop', false],
+  ] as const)('finds the default of a chain with %s', async ([rules, isReached]) => {
+    const chain = `type filter hook input priority 0; ${rules}; iifname lo drop;`
     execFileSync('nft', [`flush ruleset; table inet host { chain input { ${chain} }; }`])
+    delayAddresses()
     expect(await prober.probeUnnamed(SERVICE, ipBytes(client))).toMatchObject({ isReached })
   })
+})
+
+it('gives no verdict if the address never becomes active', async () => {
+  delayAddresses('true')
+  await expect(prober.probeUnnamed(SERVICE, ipBytes('2001:db8::66'))).rejects.toThrow('is not active')
 })
