@@ -254,8 +254,9 @@ function* excessMoves(history: History): Generator<Violation> {
   for (const [subject, all] of Map.groupBy(history.moves, (move) => move.subject)) {
     const kind = isIP(subject) === 0 ? 'role' : 'address'
     // The first entry only says where the subject started.
-    const seen = withoutDefenses(all).slice(1)
-    const moves = kind === 'role' ? seen : seen.filter((move, i) => !repeatsDrain(history, seen[i - 1], move))
+    const moves = (kind === 'role' ? withoutDefenses(all) : withoutRepeatedDrains(history, withoutDefenses(all))).slice(
+      1,
+    )
     let [fromMs, limit, before] = [history.changes[0]?.atMs ?? 0, 0, 0]
     for (const { atMs, toMs, active } of history.periods()) {
       if (active.length > before) limit += history.allowances.get(active.at(-1)!)!.moves[kind]
@@ -271,13 +272,23 @@ function* excessMoves(history: History): Generator<Violation> {
   }
 }
 
-/** Whether an address leaves a node that has both got it and handed it over during one drain. */
-function repeatsDrain({ changes, allowances }: History, arrival: Move | undefined, departure: Move): boolean {
-  if (arrival === undefined) return false
-  const activeAt = ({ atMs }: Move) => changes.findLast((change) => change.atMs <= atMs)?.active ?? []
-  return activeAt(arrival).some(
-    (name) => allowances.get(name)!.yielding === arrival.to && activeAt(departure).includes(name),
-  )
+/** Omits the second handover of a drained node that has taken an address back, once for each outage of the new owner. */
+function withoutRepeatedDrains({ changes, allowances, outages, extraMs }: History, moves: readonly Move[]): Move[] {
+  const unused = new Set(outages)
+  const isYielding = (node: string, { atMs }: Move): boolean =>
+    changes
+      .findLast((change) => change.atMs <= atMs)
+      ?.active.some((name) => allowances.get(name)!.yielding === node) === true
+  return moves.filter((departure, i) => {
+    const [before, arrival] = [moves[i - 2], moves[i - 1]]
+    if (!before || !arrival || isYielding(before.to, arrival)) return true
+    if (!isYielding(arrival.to, arrival) || !isYielding(arrival.to, departure)) return true
+    const startedMs = arrival.atMs - (extraMs.get(arrival.subject) ?? 0)
+    const cause = unused
+      .values()
+      .find(({ host, fromMs, toMs = Infinity }) => host === before.to && fromMs <= arrival.atMs && toMs >= startedMs)
+    return cause === undefined || !unused.delete(cause)
+  })
 }
 
 function withoutDefenses(moves: readonly Move[]): Move[] {
