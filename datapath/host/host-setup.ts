@@ -123,6 +123,8 @@ export interface HostSetup {
    * one that still waits, so that no backlog builds up.
    */
   routeClients(plan: RoutedPlan | undefined): Promise<void>
+  /** Makes the open connections follow these rules. With a large conntrack table, that takes seconds. */
+  sweepClients(): Promise<void>
   /**
    * Whether nftables rules, sysctls or IPv6 addresses may have changed since the last `update`. They must be polled,
    * because the daemon gets no rtnetlink notifications for them. Runs no external command.
@@ -473,8 +475,9 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         const { exitScript } = routed
         await routed.follow(latestRouted)
         if (steering && routed.exitScript !== exitScript) await armGuard()
-      }).then(() => routed.sweep())
+      })
     },
+    sweepClients: () => routed.sweep(),
 
     mayHaveChanged: () => untold() !== seen,
     mayLackZone: () => relayZone.mayBeMissing(),

@@ -21,7 +21,7 @@ const RETRY_MS = { first: 5_000, max: 300_000 }
 const WARNING = { key: 'routed-clients' }
 
 export interface RoutedFollowerOptions {
-  host: Pick<HostSetup, 'routeClients'>
+  host: Pick<HostSetup, 'routeClients' | 'sweepClients'>
   control: Pick<ControlPlane, 'clusterState' | 'published'>
   health: Pick<HealthWatch, 'isAtAnchor'>
   gateStates: Pick<GateStates, 'gatesOf'>
@@ -45,7 +45,7 @@ export class RoutedFollower {
     this.#options = options
   }
 
-  /** Whether no update is waiting or running. Rejected rules count as done, because a kernel may never accept them. */
+  /** Whether the host has the latest rules. Rejected rules count as done, because a kernel may never accept them. */
   get isUpdated(): boolean {
     return !this.#isPending && this.#wanted() === this.#applied
   }
@@ -60,7 +60,8 @@ export class RoutedFollower {
     this.#applied = plan
     this.#dueMs = Infinity
     try {
-      await host.routeClients(plan)
+      await host.routeClients(plan).finally(() => (this.#isPending &&= plan !== this.#applied))
+      await host.sweepClients()
       // The update for a later plan may have ended first.
       if (plan !== this.#applied) return
       this.#dueMs = nowMs + CHECK_MS
@@ -72,7 +73,6 @@ export class RoutedFollower {
       if (warnings.raise('host-update-failed', error, WARNING))
         log.warn({ event: 'host-update-failed', error }, 'failed to update the rules for containers and routed clients')
     }
-    if (plan === this.#applied) this.#isPending = false
   }
 
   #wanted(): RoutedPlan | undefined {

@@ -81,6 +81,10 @@ export class SimulatedSetup implements HostSetup {
     return Promise.resolve()
   }
 
+  sweepClients(): Promise<void> {
+    return Promise.resolve()
+  }
+
   /** No other program changes a simulated host. */
   mayHaveChanged(): boolean {
     return false

@@ -82,6 +82,7 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
       return undefined
     case 'routeClients':
       await Promise.all(request.plans.map((plan) => setup.routeClients(plan)))
+      await setup.sweepClients()
       return undefined
     case 'open':
       await setup.open({

@@ -1,4 +1,5 @@
 /** The retries and the progress of updates of the rules for routed clients. */
+import { setImmediate } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { RoutedFollower, type RoutedFollowerOptions } from '../../../node/control/routed-follower.ts'
 
@@ -9,7 +10,11 @@ test('rejected rules are retried with back-off, which a success resets', async (
     if (seconds.push(clusterState.nowMs / 1_000) !== 8) throw new Error('rejected')
   }
   const warnings = { raise: () => false, clear: () => undefined }
-  const options = { host: { routeClients }, control: { clusterState, published: {} }, warnings }
+  const options = {
+    host: { routeClients, sweepClients: async () => {} },
+    control: { clusterState, published: {} },
+    warnings,
+  }
   const follower = new RoutedFollower(options as unknown as RoutedFollowerOptions)
   for (; clusterState.nowMs < 625_000; clusterState.nowMs += 1_000) await follower.follow()
   expect(seconds).toEqual([0, 5, 15, 35, 75, 155, 315, 615, 616, 621])
@@ -24,23 +29,25 @@ test.for(['installed', 'rejected'])('the follower is not updated until the lates
   const clusterState = { nowMs: 0, plan, config, services, self, wanted: [{ interface: 'eth0' }], addresses: [] }
   const control = { clusterState, published: { routing: { tables: [] } } }
   const warnings = { raise: () => false, clear: () => undefined }
-  const options = { host: { routeClients }, control, nodeIpv6: () => undefined, warnings }
+  // A sweep of the conntrack table may take long.
+  const host = { routeClients, sweepClients: () => new Promise(() => {}) }
+  const options = { host, control, nodeIpv6: () => undefined, warnings }
   const follower = new RoutedFollower(options as unknown as RoutedFollowerOptions)
   expect(follower.isUpdated).toBe(false)
 
-  const first = follower.follow()
+  void follower.follow()
   clusterState.plan = { ...plan, device: 'dpr1' }
-  const second = follower.follow()
+  void follower.follow()
   updates[0]!.resolve()
-  await first
+  await setImmediate()
   expect(follower.isUpdated).toBe(false)
   if (outcome === 'installed') updates[1]!.resolve()
   else updates[1]!.reject(new Error('rejected'))
-  await second
+  await setImmediate()
   expect(follower.isUpdated).toBe(true)
 
-  // A periodic check of the same rules is no pending work.
+  // A retry of the same rules is no pending work.
   clusterState.nowMs += 10_000
   void follower.follow()
-  expect([updates.length, follower.isUpdated]).toEqual([3, true])
+  expect([updates.length, follower.isUpdated]).toEqual([outcome === 'rejected' ? 3 : 2, true])
 })
