@@ -282,11 +282,8 @@ export interface Snapshot {
    * continue briefly after the restart. Absent if no peer does so.
    */
   guessesUntilMs?: number
-  /**
-   * Time (CLOCK_BOOTTIME, ms) until which unknown UDP flows stay local. After a crash of the TUN datapath, the host has
-   * served every flow that reached it, and no flow table records them.
-   */
-  localUdpUntilMs?: number
+  /** True while unknown UDP flows stay local, because the host may be serving sessions that no flow table records. */
+  keepsUdpLocal?: true
   /**
    * Lease expiry (CLOCK_BOOTTIME, ms). After it, the control plane is assumed dead or stuck: new flows are served
    * locally, and the datapath sends no RST or ARP.

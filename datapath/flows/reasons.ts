@@ -86,8 +86,8 @@ export const REASONS = {
   'after-table-full': 'tablePressure',
   crowded: 'tablePressure',
   takeover: undefined,
-  /** The host may have served the UDP flow before this daemon started. */
-  'after-crash': undefined,
+  /** The host may have served the UDP flow before the datapath began to track it. */
+  untracked: undefined,
   /** Flow miss: a mid-stream packet without a flow entry. */
   'orphan-local': 'orphansLocal',
   'orphan-held': 'orphansHeld',

@@ -9,7 +9,7 @@
  *   known QUIC connection ID ─────────▶ that connection's backend node: the client's port has changed (quic-ids.ts)
  *   flow table full, VIP failover
  *   or anycast VIP ───────────────────▶ Maglev table, so that all entry nodes choose the same backend node
- *   just after a crash ───────────────▶ local, because the host has served all flows in the meantime
+ *   flow tracking has just begun ─────▶ local, because the host has served all flows until then
  *   other new flow ───────────────────▶ local if below the local limit, otherwise the next ring slot
  */
 import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
@@ -203,18 +203,22 @@ export class UdpFlows {
       return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.verdictByHash(table.ring)
     }
     if (entry < 0 && this.#flows.isFull(nowMs)) return choice.byMaglev(table, REASON['table-full'])
+    if (entry < 0 && this.#mayBeUntracked(table, nowMs)) return this.#packet.local(REASON.untracked)
     // Policy `hash` always selects by ring slot.
     if (table.stateless && (choice.leaseFresh || table.isRemote)) return choice.choose(table, tableIndex, entry, nowMs)
     if (nowMs < this.#pressureUntilMs) return choice.byMaglev(table, REASON['after-table-full'])
     // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
     if (this.#routing.isAnycast(this.#packet.destination))
       return choice.byMaglev(table, table.affinity ? REASON.affinity : REASON.slot)
-    if (entry < 0 && nowMs < this.#routing.localUdpUntilMs) {
-      const mayServe = !table.isRemote && !table.affinity && !choice.isRefusing(table, flow.LOCAL)
-      if (mayServe) return this.#packet.local(REASON['after-crash'])
-    }
     if (missPolicy === FLOW_MISSES_HOLD && !table.stateless) return choice.byMaglev(table, REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
+  }
+
+  /** True if an unknown flow may be a session that this host already serves, and no Maglev table must place it. */
+  #mayBeUntracked(table: SnapshotTable, nowMs: number): boolean {
+    if (!this.#routing.keepsUdpLocal || table.isRemote || table.affinity) return false
+    const isByMaglev = nowMs < this.#pressureUntilMs || this.#routing.isAnycast(this.#packet.destination)
+    return !isByMaglev && !this.#choice.isRefusing(table, flow.LOCAL)
   }
 
   /** Updates the flow table after `#place`. Returns the new entry, or −1. */

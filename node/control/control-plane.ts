@@ -49,6 +49,7 @@ import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
 import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
 import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/snapshot-publisher.ts'
 import { RoundPace } from './round-pace.ts'
+import { UntrackedUdp } from './untracked-udp.ts'
 import { VipRollout } from './vip-rollout.ts'
 import type { Prober } from '../features/health/evidence/prober.ts'
 
@@ -66,8 +67,6 @@ const EXCHANGE_AGE_MS_MAX = 5 * LOAD_SAMPLE_MS
  * Maximum age of the cluster state used for an API response. Requests within this time share one control loop round.
  */
 const ANSWER_MS = 5
-/** How long unknown UDP flows stay local after a crash. An active session sends a datagram in this time. */
-const LOCAL_UDP_MS = 10_000
 /** Time after a start or a new VIP in which peers redial, accept this node's VIPs and answer its first path probes. */
 const LEARNING_MS = 3_000
 /** The part of the flow handoff that decides how flow misses are handled. */
@@ -159,7 +158,7 @@ export class ControlPlane {
    * this node starts steering, and while its cluster state may be stale.
    */
   #guessesUntilMs = Infinity
-  #localUdpUntilMs: number | undefined
+  readonly #untrackedUdp: UntrackedUdp
   #learnsUntilMs = Infinity
   #vipCount = 0
   readonly #rollout = new VipRollout()
@@ -205,7 +204,7 @@ export class ControlPlane {
     this.#mesh = options.mesh
     this.#services = options.services
     const { drained = false, mesh, routes, nowMs } = options
-    if (options.hasLostFlows === true && !drained) this.#localUdpUntilMs = Infinity
+    this.#untrackedUdp = new UntrackedUdp(options)
     this.#routes = routes
     this.#routers = new RouterWatch((links) => readRouters(routes, links))
     const routesIpv6 = (interfaces: readonly number[]): boolean => routes.ipv6(interfaces).toClients
@@ -464,7 +463,7 @@ export class ControlPlane {
       flowMissVersion: this.#handoff?.version ?? 0,
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
       uncheckedReboots: this.#handoff?.uncheckedReboots,
-      localUdpUntilMs: this.#localUdpUntilMs,
+      keepsUdpLocal: this.#untrackedUdp.isPending(clusterState),
       isLearning: this.#rollout.isPending(clusterState) || nowMs < this.#learnsUntilMs,
       slots: this.#slots.update(clusterState.stored, clusterState.config),
     })
@@ -516,7 +515,7 @@ export class ControlPlane {
     if (attachments !== this.record.attachments) this.#links = ownLinks(this.#routes, attachments)
     this.record.serve(addresses, attachments, routes)
     this.record.followRoutes()
-    if (this.#localUdpUntilMs === Infinity) this.#localUdpUntilMs = this.#nowMs() + LOCAL_UDP_MS
+    this.#untrackedUdp.noteSteering(this.#nowMs())
     if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = this.#nowMs() + GUESSES_MS
   }
 

@@ -70,7 +70,6 @@ const snapshot = fields(
     bans: texts,
     wireguard: fields({ ifindex: number, mtu: number }, { wgIngress: fields({ ifindex: number, mac }) }),
     guessesUntilMs: number,
-    localUdpUntilMs: number,
     rivals: fields({ addresses: numbers, macs: texts }, { late: numbers }),
   },
 )

@@ -30,8 +30,8 @@ export interface Concluded {
   flowMissesOf: FlowMissesOf
   /** The rebooted peers whose earlier flows must not be reset yet. */
   uncheckedReboots?: readonly string[] | undefined
-  /** See `Snapshot.localUdpUntilMs`. */
-  localUdpUntilMs?: number | undefined
+  /** See `Snapshot.keepsUdpLocal`. */
+  keepsUdpLocal?: boolean
   /** See `Snapshot.isLearning`. */
   isLearning?: boolean
   slots: Slots | undefined
@@ -162,9 +162,9 @@ export class SnapshotPublisher {
   }
 
   #clusterOf(clusterState: ClusterState, concluded: Concluded): SnapshotCluster {
-    const { hostsVersion, flowMissVersion, flowMissesOf, uncheckedReboots, localUdpUntilMs } = concluded
+    const { hostsVersion, flowMissVersion, flowMissesOf, uncheckedReboots, keepsUdpLocal } = concluded
     const { membershipState, services, isStale, guessesUntilMs, isAwaiting, wireguard, own, engine } = clusterState
-    const versions = [engine.paths?.version, hostsVersion, flowMissVersion, uncheckedReboots?.join(), localUdpUntilMs]
+    const versions = [engine.paths?.version, hostsVersion, flowMissVersion, uncheckedReboots?.join(), keepsUdpLocal]
     const floatingIps = clusterState.addresses.filter(({ isFloatingIp }) => isFloatingIp)
     const madeOf = [
       floatingIps.map((row) => elsewhereMsOf(row, clusterState)).join(),
@@ -182,7 +182,7 @@ export class SnapshotPublisher {
       const { before } = this.#options
       const built = {
         ...buildCluster(clusterState, flowMissesOf, uncheckedReboots),
-        ...(localUdpUntilMs !== undefined && { localUdpUntilMs }),
+        ...(keepsUdpLocal === true && { keepsUdpLocal }),
         ...(concluded.isLearning === true && { isLearning: true as const }),
       }
       return before !== undefined && isAwaiting ? withBefore(built, before) : built

@@ -155,6 +155,7 @@ export class ConfigWriter {
       view.setUint8(slot + at.MEMBER.flags, forward | down | hook | learning | placesAll | eligible)
       if (isSelf) {
         if (snapshot.isStarting) bytes[slot + at.MEMBER.flags]! |= at.MEMBER_STARTING
+        if (routing.keepsUdpLocal) bytes[slot + at.MEMBER.flags]! |= at.MEMBER_KEEPS_UDP
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue
       }

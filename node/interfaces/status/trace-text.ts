@@ -171,8 +171,8 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol, 
       return 'half-open flows were recently evicted, so the Maglev table selects the node'
     case 'takeover':
       return 'a VIP failover is in progress, so the Maglev table selects the node'
-    case 'after-crash':
-      return 'the previous daemon has crashed, so this host may already be serving the UDP flow'
+    case 'untracked':
+      return 'flow tracking has just begun, so this host may already be serving the UDP flow'
     case 'orphan-local':
       return 'flow miss; the local network stack sends a RST if it has no such connection'
     case 'orphan-held':

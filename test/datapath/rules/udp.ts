@@ -468,16 +468,28 @@ export function udpRules(Kind: typeof Harness): void {
       expect([report(h, [C, 7, 4]), h.send(query(1))]).toEqual([0, 'mac b'])
     })
 
-    // Only the TUN datapath loses its flows in a crash.
-    if (Kind.isAlone)
-      it('keeps unknown flows local after a crash, until a peer reports them', () => {
-        const h = new Kind()
-        h.change({ localUdpUntilMs: h.nowMs + 1_000 })
-        expect([1, 2].map((port) => h.send(query(port)))).toEqual(['local', 'local'])
-        report(h, [C, 60, 5])
-        pass(h, 1_000)
-        expect([1, 2, 3].map((port) => h.send(query(port)))).toEqual(['ipip c', 'local', 'mac b'])
-      })
+    it('keeps unknown flows local while they may be untracked sessions, until a peer reports them', () => {
+      const h = new Kind()
+      expect(h.send(query(4))).toBe('mac b')
+      h.change({ keepsUdpLocal: true })
+      for (let i = 0; i < 2; i++) {
+        expect([1, 2, 4].map((port) => h.send(query(port)))).toEqual(['local', 'local', 'mac b'])
+      }
+      expect(h.send(tcpPacket({ sourcePort: 5, flags: 'S' }))).toBe('ipip c')
+      h.keepUp()
+      report(h, [C, 60, 5])
+      h.change({ keepsUdpLocal: undefined })
+      expect([1, 2, 3].map((port) => h.send(query(port)))).toEqual(['ipip c', 'local', 'mac b'])
+    })
+
+    it.each([
+      ['its server is down', { refusing: Uint16Array.of(SELF) }],
+      ['it is no backend node', { isRemote: true }],
+    ])('redirects a possibly untracked session if %s', (_, change) => {
+      const h = new Kind()
+      h.change({ keepsUdpLocal: true, tables: h.snapshot.tables.map((table) => ({ ...table, ...change })) })
+      expect(h.send(query(1))).toBe('mac b')
+    })
 
     it("reports the times of a session's first and last packet", () => {
       const h = new Kind()

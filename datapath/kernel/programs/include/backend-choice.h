@@ -319,6 +319,19 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 	return destination;
 }
 
+inline_always int is_under_pressure(const struct packet *packet)
+{
+	return packet->now - shared.crowded + CLOCK_LAG < PRESSURE;
+}
+
+/* True if an unknown UDP flow may be a session that this host already serves, and no Maglev table must place it. */
+inline_always int may_be_untracked(const struct config *config, const struct table *table, const struct packet *packet)
+{
+	return (member_at(config, config->self)->flags & MEMBER_KEEPS_UDP) &&
+	       !(table->options & (OPTION_IS_REMOTE | OPTION_AFFINITY)) && !(packet->address_flags & ADDRESS_ANYCAST) &&
+	       !is_under_pressure(packet) && !is_refusing(config, table, HERE);
+}
+
 /* Like `place`, for any flow that gets an entry. */
 inline_always __u32 choose_backend(const struct config *config, struct per_cpu *per_cpu, const struct packet *packet)
 {
@@ -328,9 +341,11 @@ inline_always __u32 choose_backend(const struct config *config, struct per_cpu *
 
 	if (is_settled && table->settled.at == 0)
 		return UNPLACED;
+	if (is_udp(packet) && may_be_untracked(config, table, packet))
+		return HERE;
 	/* Use the Maglev table, which is the same on all nodes, if another entry node may receive packets of a UDP flow. */
 	if (is_udp(packet) && !(table->options & OPTION_STATELESS) &&
-	    ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) || packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
+	    ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) || is_under_pressure(packet)))
 		destination = assign(config, table, packet, maglev_slot(is_settled));
 	else if (!is_stateless(table, packet))
 		destination = place(config, per_cpu, table, packet);
