@@ -314,6 +314,7 @@ export async function dprJson<T>(lab: Lab, host: string, ...args: string[]): Pro
 
 export interface LogLine {
   level: string
+  time: string
   event?: string
   msg: string
   [field: string]: unknown
