@@ -282,8 +282,8 @@ export interface Snapshot {
    * continue briefly after the restart. Absent if no peer does so.
    */
   guessesUntilMs?: number
-  /** True while unknown UDP flows stay local, because the host may be serving sessions that no flow table records. */
-  keepsUdpLocal?: true
+  /** Ports whose unknown UDP flows stay local, because the host may be serving sessions that no flow table records. */
+  untrackedUdp?: { readonly first: number; readonly last: number }
   /**
    * Lease expiry (CLOCK_BOOTTIME, ms). After it, the control plane is assumed dead or stuck: new flows are served
    * locally, and the datapath sends no RST or ARP.

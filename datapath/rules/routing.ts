@@ -108,8 +108,8 @@ export class Routing {
    * −Infinity if no peer does.
    */
   guessesUntilMs = -Infinity
-  /** See `Snapshot.keepsUdpLocal`. */
-  keepsUdpLocal = false
+  /** See `Snapshot.untrackedUdp`. */
+  untrackedUdp: Snapshot['untrackedUdp']
   /** True if a peer shares no L2 segment with this node, so that its packets arrive with a router's MAC. */
   hasRoutedMember = false
   /** Two cursors per service table: the next ring slot, and the next slot of the fixed shares. */
@@ -307,7 +307,7 @@ export class Routing {
       ),
     )
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
-    this.keepsUdpLocal = snapshot.keepsUdpLocal === true
+    this.untrackedUdp = snapshot.untrackedUdp
     const { restores } = snapshot
     this.restores = restores !== undefined && this.#vips.has(restores) ? restores : undefined
     this.#announced = new Set(

@@ -203,7 +203,7 @@ export class UdpFlows {
       return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.verdictByHash(table.ring)
     }
     if (entry < 0 && this.#flows.isFull(nowMs)) return choice.byMaglev(table, REASON['table-full'])
-    if (entry < 0 && this.#mayBeUntracked(table, nowMs)) return this.#packet.local(REASON.untracked)
+    if (entry < 0 && this.#mayBeUntracked(table)) return this.#packet.local(REASON.untracked)
     // Policy `hash` always selects by ring slot.
     if (table.stateless && (choice.leaseFresh || table.isRemote)) return choice.choose(table, tableIndex, entry, nowMs)
     if (nowMs < this.#pressureUntilMs) return choice.byMaglev(table, REASON['after-table-full'])
@@ -214,11 +214,13 @@ export class UdpFlows {
     return choice.choose(table, tableIndex, entry, nowMs)
   }
 
-  /** True if an unknown flow may be a session that this host already serves, and no Maglev table must place it. */
-  #mayBeUntracked(table: SnapshotTable, nowMs: number): boolean {
-    if (!this.#routing.keepsUdpLocal || table.isRemote || table.affinity) return false
-    const isByMaglev = nowMs < this.#pressureUntilMs || this.#routing.isAnycast(this.#packet.destination)
-    return !isByMaglev && !this.#choice.isRefusing(table, flow.LOCAL)
+  /** True if an unknown flow may be a session that this host already serves, and may go on serving. */
+  #mayBeUntracked(table: SnapshotTable): boolean {
+    const ports = this.#routing.untrackedUdp
+    const { destination, destinationPort: port } = this.#packet
+    if (ports === undefined || port < ports.first || port > ports.last) return false
+    if (table.isRemote || table.sendsLocalClients || table.affinity) return false
+    return !this.#routing.isAnycast(destination) && !this.#choice.isRefusing(table, flow.LOCAL)
   }
 
   /** Updates the flow table after `#place`. Returns the new entry, or −1. */

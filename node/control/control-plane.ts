@@ -463,7 +463,7 @@ export class ControlPlane {
       flowMissVersion: this.#handoff?.version ?? 0,
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
       uncheckedReboots: this.#handoff?.uncheckedReboots,
-      keepsUdpLocal: this.#untrackedUdp.isPending(clusterState),
+      untrackedUdp: this.#untrackedUdp.update(clusterState),
       isLearning: this.#rollout.isPending(clusterState) || nowMs < this.#learnsUntilMs,
       slots: this.#slots.update(clusterState.stored, clusterState.config),
     })

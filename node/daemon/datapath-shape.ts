@@ -70,6 +70,7 @@ const snapshot = fields(
     bans: texts,
     wireguard: fields({ ifindex: number, mtu: number }, { wgIngress: fields({ ifindex: number, mac }) }),
     guessesUntilMs: number,
+    untrackedUdp: fields({ first: number, last: number }),
     rivals: fields({ addresses: numbers, macs: texts }, { late: numbers }),
   },
 )

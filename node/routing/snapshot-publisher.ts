@@ -30,8 +30,8 @@ export interface Concluded {
   flowMissesOf: FlowMissesOf
   /** The rebooted peers whose earlier flows must not be reset yet. */
   uncheckedReboots?: readonly string[] | undefined
-  /** See `Snapshot.keepsUdpLocal`. */
-  keepsUdpLocal?: boolean
+  /** See `Snapshot.untrackedUdp`. */
+  untrackedUdp?: Snapshot['untrackedUdp'] | undefined
   /** See `Snapshot.isLearning`. */
   isLearning?: boolean
   slots: Slots | undefined
@@ -126,7 +126,14 @@ export class SnapshotPublisher {
       leaseUntilMs: nowMs + CONTROL_LEASE_MS,
     }))
     const { membershipState, stored, engine } = clusterState
-    const causes = [membershipState, stored, this.#policy, engine.paths?.version, routing.isBehind]
+    const causes = [
+      membershipState,
+      stored,
+      this.#policy,
+      engine.paths?.version,
+      routing.isBehind,
+      concluded.untrackedUdp,
+    ]
     this.#neededVersion.get(causes, () => snapshot.version)
     if (snapshot === last) this.renew(nowMs)
     else this.#options.datapath.publish(snapshot)
@@ -162,9 +169,9 @@ export class SnapshotPublisher {
   }
 
   #clusterOf(clusterState: ClusterState, concluded: Concluded): SnapshotCluster {
-    const { hostsVersion, flowMissVersion, flowMissesOf, uncheckedReboots, keepsUdpLocal } = concluded
+    const { hostsVersion, flowMissVersion, flowMissesOf, uncheckedReboots, untrackedUdp } = concluded
     const { membershipState, services, isStale, guessesUntilMs, isAwaiting, wireguard, own, engine } = clusterState
-    const versions = [engine.paths?.version, hostsVersion, flowMissVersion, uncheckedReboots?.join(), keepsUdpLocal]
+    const versions = [engine.paths?.version, hostsVersion, flowMissVersion, uncheckedReboots?.join(), untrackedUdp]
     const floatingIps = clusterState.addresses.filter(({ isFloatingIp }) => isFloatingIp)
     const madeOf = [
       floatingIps.map((row) => elsewhereMsOf(row, clusterState)).join(),
@@ -182,7 +189,7 @@ export class SnapshotPublisher {
       const { before } = this.#options
       const built = {
         ...buildCluster(clusterState, flowMissesOf, uncheckedReboots),
-        ...(keepsUdpLocal === true && { keepsUdpLocal }),
+        ...(untrackedUdp && { untrackedUdp }),
         ...(concluded.isLearning === true && { isLearning: true as const }),
       }
       return before !== undefined && isAwaiting ? withBefore(built, before) : built

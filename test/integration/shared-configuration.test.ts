@@ -50,9 +50,7 @@ async function startCluster(network: 'own' | 'provider'): Promise<Lab> {
 /** Returns the time from the first node's receipt of the latest document to the last node's last step. */
 function inForceMs(lab: Lab): number {
   const times = (event: string) =>
-    HOSTS.map((host) =>
-      new Date(logLines(lab, host).findLast((line) => line.event === event)!['time'] as string).getTime(),
-    )
+    HOSTS.map((host) => new Date(logLines(lab, host).findLast((line) => line.event === event)!.time).getTime())
   return Math.max(...times('services-in-force')) - Math.min(...times('document'))
 }
 

@@ -3,6 +3,7 @@ import { expect, it } from 'vitest'
 import { addressesOf } from '../../lab/world/spec.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { UdpSession } from '../../lab/world/traffic/sessions.ts'
+import type { ConvergenceJson } from '../../node/base/schema/convergence-api.ts'
 import { type Cluster, inCluster } from './cluster.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
@@ -26,7 +27,8 @@ it.for(['bpf', 'tun'] as const)(
     inCluster({ ...VOICE, mode: 'node-ip', datapath }, async (cluster) => {
       const call = callerOf(cluster)
       expect(await call()).toEqual(['h1'])
-      await cluster.pass(10_000)
+      const isSettled = async () => (await cluster.get<ConvergenceJson>('h1', 'cluster/convergence')).settled
+      await cluster.within(10_000, isSettled)
       expect(await call()).toEqual(HOSTS)
       cluster.terminate('h1')()
       await cluster.pass(6_000)
@@ -34,17 +36,21 @@ it.for(['bpf', 'tun'] as const)(
     }),
 )
 
-it('a drained node keeps no flows', () =>
+it.for([
+  ['drain', undefined],
+  ['weights', { service: 'voice', percent: 0 }],
+] as const)('a node that is out of service by %s keeps no flows', ([path, body]) =>
   inCluster({ ...VOICE, mode: 'node-ip' }, async (cluster) => {
-    await cluster.post('h1', 'drain')
+    await cluster.post('h1', path, body)
     await cluster.pass(100)
     expect(await callerOf(cluster)()).toEqual(['h2', 'h3'])
-  }))
+  }),
+)
 
 it('a VIP keeps its flows only after a reload has added their port', () =>
   inCluster(VOICE, async (cluster) => {
     const call = callerOf(cluster)
-    const services = cluster.node('h1').config.services as { name: string }[]
+    const services = cluster.node('h1').config['services'] as { name: string }[]
     const reload = async (wanted: object[]) => {
       for (const host of HOSTS) await cluster.reload(host, { services: wanted })
       await cluster.pass(2_000)
@@ -53,6 +59,6 @@ it('a VIP keeps its flows only after a reload has added their port', () =>
     await reload(services)
     expect(await call()).toEqual(['h1'])
     await cluster.pass(4_000)
-    await reload(services.filter(({ name }) => name !== 'web'))
+    await reload([...services, { protocol: 'udp', port: 7_777 }])
     expect(await call()).toEqual(HOSTS)
   }))

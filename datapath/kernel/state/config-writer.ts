@@ -155,7 +155,8 @@ export class ConfigWriter {
       view.setUint8(slot + at.MEMBER.flags, forward | down | hook | learning | placesAll | eligible)
       if (isSelf) {
         if (snapshot.isStarting) bytes[slot + at.MEMBER.flags]! |= at.MEMBER_STARTING
-        if (routing.keepsUdpLocal) bytes[slot + at.MEMBER.flags]! |= at.MEMBER_KEEPS_UDP
+        const { first = 0, last = 0 } = routing.untrackedUdp ?? {}
+        view.setUint32(slot + at.MEMBER.size, (first << 16) | last, true)
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue
       }

@@ -95,6 +95,7 @@ export class NodeReporter {
         !isHostUpdated() && "the host's addresses, routes and steering filters are not up to date",
         !this.#hasTables() && 'the datapath does not have the latest routing tables',
         naming('syncing the flows of VIP', unsynced),
+        this.#of.control.published.snapshot?.untrackedUdp !== undefined && "learning the host's existing UDP sessions",
       ],
     }
   }

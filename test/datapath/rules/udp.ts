@@ -471,23 +471,36 @@ export function udpRules(Kind: typeof Harness): void {
     it('keeps unknown flows local while they may be untracked sessions, until a peer reports them', () => {
       const h = new Kind()
       expect(h.send(query(4))).toBe('mac b')
-      h.change({ keepsUdpLocal: true })
+      h.change({ untrackedUdp: { first: 53, last: 53 } })
       for (let i = 0; i < 2; i++) {
         expect([1, 2, 4].map((port) => h.send(query(port)))).toEqual(['local', 'local', 'mac b'])
       }
       expect(h.send(tcpPacket({ sourcePort: 5, flags: 'S' }))).toBe('ipip c')
       h.keepUp()
       report(h, [C, 60, 5])
-      h.change({ keepsUdpLocal: undefined })
+      h.change({ untrackedUdp: { first: 54, last: 54 } })
       expect([1, 2, 3].map((port) => h.send(query(port)))).toEqual(['ipip c', 'local', 'mac b'])
     })
 
     it.each([
-      ['its server is down', { refusing: Uint16Array.of(SELF) }],
-      ['it is no backend node', { isRemote: true }],
-    ])('redirects a possibly untracked session if %s', (_, change) => {
+      ['the local server is down', { refusing: Uint16Array.of(SELF) }],
+      ['this node is no backend node', { isRemote: true }],
+      ['this node is out of service', { sendsLocalClients: true }],
+    ] as const)('redirects an untracked flow if %s', (_, change) => {
       const h = new Kind()
-      h.change({ keepsUdpLocal: true, tables: h.snapshot.tables.map((table) => ({ ...table, ...change })) })
+      h.change({
+        untrackedUdp: { first: 53, last: 53 },
+        tables: h.snapshot.tables.map((table) => ({ ...table, ...change })),
+      })
+      expect(h.send(query(1))).toBe('mac b')
+    })
+
+    it.each([
+      { first: 1, last: 52 },
+      { first: 54, last: 65_535 },
+    ])('redirects a flow outside the untracked ports $first to $last', (untrackedUdp) => {
+      const h = new Kind()
+      h.change({ untrackedUdp })
       expect(h.send(query(1))).toBe('mac b')
     })
 

@@ -319,17 +319,14 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 	return destination;
 }
 
-inline_always int is_under_pressure(const struct packet *packet)
-{
-	return packet->now - shared.crowded + CLOCK_LAG < PRESSURE;
-}
-
-/* True if an unknown UDP flow may be a session that this host already serves, and no Maglev table must place it. */
+/* True if an unknown UDP flow may be a session that this host already serves, and may go on serving. */
 inline_always int may_be_untracked(const struct config *config, const struct table *table, const struct packet *packet)
 {
-	return (member_at(config, config->self)->flags & MEMBER_KEEPS_UDP) &&
-	       !(table->options & (OPTION_IS_REMOTE | OPTION_AFFINITY)) && !(packet->address_flags & ADDRESS_ANYCAST) &&
-	       !is_under_pressure(packet) && !is_refusing(config, table, HERE);
+	__u32 ports = member_at(config, config->self)->size, port = bpf_ntohs(packet->key.service_port);
+
+	return port >= ports >> 16 && port <= (ports & 0xffff) && !(packet->address_flags & ADDRESS_ANYCAST) &&
+	       !(table->options & (OPTION_IS_REMOTE | OPTION_SENDS_LOCAL_CLIENTS | OPTION_AFFINITY)) &&
+	       !is_refusing(config, table, HERE);
 }
 
 /* Like `place`, for any flow that gets an entry. */
@@ -345,7 +342,7 @@ inline_always __u32 choose_backend(const struct config *config, struct per_cpu *
 		return HERE;
 	/* Use the Maglev table, which is the same on all nodes, if another entry node may receive packets of a UDP flow. */
 	if (is_udp(packet) && !(table->options & OPTION_STATELESS) &&
-	    ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) || is_under_pressure(packet)))
+	    ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) || packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
 		destination = assign(config, table, packet, maglev_slot(is_settled));
 	else if (!is_stateless(table, packet))
 		destination = place(config, per_cpu, table, packet);

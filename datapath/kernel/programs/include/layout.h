@@ -133,14 +133,13 @@ enum mode {
 #define MEMBER_LOCAL_CLIENTS 8 /* see `SnapshotMember.hasLoopbackHook` */
 #define MEMBER_LEARNING 16 /* only for this node: see `Snapshot.isLearning` */
 #define MEMBER_PLACES_ALL 32 /* only for this node: see `Snapshot.placesAllLocalClients` */
-#define MEMBER_KEEPS_UDP 64 /* only for this node: see `Snapshot.keepsUdpLocal` */
 #define MEMBER_STARTING 128 /* only for this node: see `Snapshot.isStarting` */
 
 struct member {
 	__u32 generation;
 	__be32 address;
 	__u32 ifindex;
-	__u32 size; /* largest inner packet that fits in the tunnel, in bytes */
+	__u32 size; /* largest inner packet of the tunnel, bytes; for this node, `Snapshot.untrackedUdp` in two halves */
 	__u8 mac[6]; /* next hop MAC; all zeros if the kernel must resolve it */
 	__u8 own_mac[6];
 	__u8 mode;
