@@ -202,7 +202,7 @@ export class Rounds {
       evidence.tick()
       control.peerServices.tick(clusterState, reloader.isShared)
       privateNetwork.tick(clusterState)
-      const version = `${clusterState.engine.paths?.version} ${clusterState.version}`
+      const version = `${clusterState.pathsKey} ${clusterState.version}`
       if (version !== pathsVersion) pathLog.update(pathsJson(clusterState))
       pathsVersion = version
       reloader

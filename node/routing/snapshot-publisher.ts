@@ -125,15 +125,8 @@ export class SnapshotPublisher {
       tables,
       leaseUntilMs: nowMs + CONTROL_LEASE_MS,
     }))
-    const { membershipState, stored, engine } = clusterState
-    const causes = [
-      membershipState,
-      stored,
-      this.#policy,
-      engine.paths?.version,
-      routing.isBehind,
-      concluded.untrackedUdp,
-    ]
+    const { membershipState, stored, pathsKey } = clusterState
+    const causes = [membershipState, stored, this.#policy, pathsKey, routing.isBehind, concluded.untrackedUdp]
     this.#neededVersion.get(causes, () => snapshot.version)
     if (snapshot === last) this.renew(nowMs)
     else this.#options.datapath.publish(snapshot)
@@ -170,8 +163,8 @@ export class SnapshotPublisher {
 
   #clusterOf(clusterState: ClusterState, concluded: Concluded): SnapshotCluster {
     const { hostsVersion, flowMissVersion, flowMissesOf, uncheckedReboots, untrackedUdp } = concluded
-    const { membershipState, services, isStale, guessesUntilMs, isAwaiting, wireguard, own, engine } = clusterState
-    const versions = [engine.paths?.version, hostsVersion, flowMissVersion, uncheckedReboots?.join(), untrackedUdp]
+    const { membershipState, services, isStale, guessesUntilMs, isAwaiting, wireguard, own, pathsKey } = clusterState
+    const versions = [pathsKey, hostsVersion, flowMissVersion, uncheckedReboots?.join(), untrackedUdp]
     const floatingIps = clusterState.addresses.filter(({ isFloatingIp }) => isFloatingIp)
     const madeOf = [
       floatingIps.map((row) => elsewhereMsOf(row, clusterState)).join(),

@@ -150,6 +150,8 @@ export interface ClusterState extends RoundFacts, MembershipState {
   readonly known: readonly KnownMember[]
   readonly services: ServiceStates
   readonly hasHealthyService: (id: string) => boolean
+  /** Changes with any path. The datapath's version is not enough, because a further reply can qualify a tunnel. */
+  readonly pathsKey: string
   /** Desired network configuration of this host; the same object as long as it does not change. */
   readonly plan: HostPlan
   /** The membership-dependent part of the cluster state; the same object as long as the membership does not change. */
@@ -374,7 +376,7 @@ export function concludeMembers(
   membershipState: MembershipState,
   services: ServiceStates,
   memory: Memory,
-): Pick<ClusterState, 'self' | 'known' | 'hasHealthyService'> {
+): Pick<ClusterState, 'self' | 'known' | 'hasHealthyService' | 'pathsKey'> {
   // `bases` omits the nodes that were not assigned an index, so its positions can differ from those in `members`.
   let next = 0
   const known: KnownMember[] = []
@@ -390,7 +392,8 @@ export function concludeMembers(
     const node = known.find((one) => one.id === id)
     return node !== undefined && services.states.some((state) => shownHealth(state, node).health === 'healthy')
   }
-  return { self, known, hasHealthyService }
+  const openModes = known.map(({ path }) => (path?.open === true ? path.mode : ''))
+  return { self, known, hasHealthyService, pathsKey: `${facts.engine.paths?.version} ${openModes.join()}` }
 }
 
 function conclude(

@@ -88,10 +88,11 @@ describe('on one segment', () => {
     const repair = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`)
     const path = await untilPath(lab, 'h1', 'h2', { mode: 'ipip', open: true })
     expect(path.why).toMatch(/^no probe reply over mac for \d+ s$/u)
+    // The path closes in between if the tunnel's latest reply came too early.
     await eventually(
       'the log',
       () => logLines(lab, 'h1'),
-      (lines) => lines.some(({ event, from, way }) => event === 'path' && from === 'mac' && way === 'ipip'),
+      (lines) => lines.findLast(({ event }) => event === 'path')?.['way'] === 'ipip',
     )
     expect((await pathFrom(lab, 'h2', 'h1')).mode, 'the other direction is not to blame').toBe('mac')
     await served(lab, p1, 'h2')

@@ -1,0 +1,22 @@
+/** MAC forwarding fails, and the tunnel qualifies only after the MAC path is known to be down. */
+import { expect, it } from 'vitest'
+import { DESTINATION_AT, isIpv4, PROTOCOL_AT } from '../../lab/world/network/frames.ts'
+import { PROTOCOL_IPIP } from '../../system/ip/protocols.ts'
+import { inCluster } from './cluster.ts'
+
+const isToVip = (frame: Uint8Array): boolean => isIpv4(frame) && frame[DESTINATION_AT + 3]! > 100
+const isTunneled = (frame: Uint8Array): boolean => isIpv4(frame) && frame[PROTOCOL_AT] === PROTOCOL_IPIP
+
+it.for([800, 1_400])('the datapath and the log follow a tunnel that has also failed for %i ms', (lossMs) =>
+  inCluster({ nodes: 2, config: { policy: { name: 'router' } } }, async (cluster) => {
+    expect(await cluster.request()).toBe('h2')
+    cluster.drop(({ from, to }, frame) => from === 'h1' && to === 'h2' && isToVip(frame))
+    const repair = cluster.drop(({ from }, frame) => from === 'h1' && isTunneled(frame))
+    await cluster.pass(lossMs)
+    repair()
+    await cluster.pass(6_000)
+    expect(await cluster.request()).toBe('h2')
+    const changes = (await cluster.events('path', ['h1'])).map((text) => text.split(':')[0])
+    expect(changes).toEqual(['mac', 'mac → closed', 'closed → ipip'])
+  }),
+)
