@@ -24,16 +24,13 @@ export interface SeedOutcome {
   outcome: 'joined' | 'refused-key' | 'unreachable'
 }
 
-/**
- * Attempts per seed. A key mismatch and a crashing peer both look like a failed handshake, and only retries distinguish
- * them.
- */
-const TRIES = 3
+/** Failed attempts after which a seed counts as unreachable. */
+const FAILURES = 3
+/** Rejections that prove a key mismatch. A seed that stops during a handshake seems to reject the key once. */
+const REJECTIONS = 2
 const TRY_TIMEOUT_MS = 1_000
 
-/**
- * Tries all seeds in parallel, up to three times each, in at most 3 s. Opens no listener and uses a temporary identity.
- */
+/** Tries all seeds in parallel, in at most 4 s. Opens no listener and uses a temporary identity. */
 export async function probeSeeds(options: {
   /** Content of the cluster key file. */
   clusterKey?: Uint8Array
@@ -49,22 +46,22 @@ export async function probeSeeds(options: {
   })
   try {
     await network.start(DEAF)
-    return await Promise.all(options.seeds.map(async (seed) => ({ seed, outcome: await tryOften(network, seed) })))
+    const check = (seed: string) => network.checkKey(endpointText(parseSeed(seed)), TRY_TIMEOUT_MS)
+    return await Promise.all(options.seeds.map(async (seed) => ({ seed, outcome: await tryOften(() => check(seed)) })))
   } finally {
     await network.stop()
   }
 }
 
-async function tryOften(network: Libp2pNetwork, seed: string): Promise<SeedOutcome['outcome']> {
-  const address = endpointText(parseSeed(seed))
-  let refused = false
-  for (let i = 0; i < TRIES; i++) {
-    const answer = await network.checkKey(address, TRY_TIMEOUT_MS)
+export async function tryOften(check: () => ReturnType<Libp2pNetwork['checkKey']>): Promise<SeedOutcome['outcome']> {
+  const answers = { key: 0, closed: 0 }
+  while (answers.closed < FAILURES) {
+    const answer = await check()
     if (answer === 'open') return 'joined'
-    // Report a key mismatch if any attempt had its key rejected, even if later attempts time out.
-    refused ||= answer === 'key'
+    answers[answer]++
+    if (answers.key === REJECTIONS) return 'refused-key'
   }
-  return refused ? 'refused-key' : 'unreachable'
+  return 'unreachable'
 }
 
 const ignore = (): void => undefined

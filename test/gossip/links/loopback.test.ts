@@ -99,7 +99,7 @@ describe('a wrong cluster key', () => {
     const outside = await cleanups.startNode(1, { seeds: [inside.port], keys: [Buffer.from(generateClusterKey())] })
     const unknownPeers = (node: Node): MembershipEvent[] => node.events.filter(({ type }) => type === 'stranger')
     await until('both report', () => unknownPeers(inside).length > 0 && unknownPeers(outside).length > 0)
-    // The probe makes three more tries with a third key: still one report inside, for they come from the same address.
+    // The probe makes two more tries with a third key: still one report inside, for they come from the same address.
     const outcomes = await probeSeeds({
       clusterKey: Buffer.from(generateClusterKey()),
       seeds: [`${HOST}:${inside.port}`, `${HOST}:${await freePort()}`],
