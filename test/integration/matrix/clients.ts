@@ -71,8 +71,20 @@ export async function httpGetFrom(lab: Lab, source: string, address: string, por
   return output(lab, 'client', argv)
 }
 
+let lastTransfer: Promise<unknown> = Promise.resolve()
+
+/**
+ * Runs one transfer at a time. A transfer fills a VPN's queues, so other transfers may have to retransmit their SYN,
+ * and the entry node serves a retransmitted SYN itself.
+ */
+export const transfer: Client = (...request) => {
+  const answer = lastTransfer.then(() => downloadAndUpload(...request))
+  lastTransfer = answer.catch(() => undefined)
+  return answer
+}
+
 /** Downloads a large file, uploads it again, and compares both copies with the original. */
-export const transfer: Client = async (lab, address, port, origin) => {
+const downloadAndUpload: Client = async (lab, address, port, origin) => {
   const files = `http://${endpoint(address, port)}/files`
   const name = randomUUID()
   const { work } = lab.paths(BACKEND)

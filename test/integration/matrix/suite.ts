@@ -99,8 +99,9 @@ async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
   await Promise.all(['client', BACKEND].map((node) => sh(lab, node, 'ip route flush cache; ip -6 route flush cache')))
   const [direct, redirected] = await Promise.all([answersAt(lab, BACKEND, setUp), answersAt(lab, ENTRY, setUp)])
   const expected = serviceAddressesOf(lab.host(BACKEND)).map((address) => `${BACKEND} ${clientAddress(address)}`)
-  // After a stall, the entry node may serve a client itself.
-  const served = redirected.map((answer) => answer.replace(new RegExp(`^${ENTRY} `, 'u'), `${BACKEND} `))
+  // After a stall, the entry node may serve any of a client's connections itself.
+  const asBackend = (one: string): string => one.replace(new RegExp(`^${ENTRY} `, 'u'), `${BACKEND} `)
+  const served = redirected.map((answer) => [...new Set(answer.split('; ').map(asBackend))].join('; '))
   expect({ direct, served }).toEqual({ direct: expected, served: expected })
   unlessStalled(() => expect(redirected).toEqual(expected))
 }
