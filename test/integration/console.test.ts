@@ -83,11 +83,16 @@ describe('cluster console', () => {
 
   it('shows the load on a node and where the node redirects it', async () => {
     const [address] = serviceAddressesOf(lab.host('h1'))
-    const load = { counts: { echo: 120, idle: 30 }, intervalMs: 1_000 }
+    // An idle node redirects nothing until its next load sample, so new connections must keep arriving. The screenshots
+    // need a constant count.
+    const turnover = PICTURES === undefined && { replace: true, lifeMs: 5_000 }
+    const load = { counts: { echo: 120, idle: 30 }, intervalMs: 1_000, ...turnover }
     const client = new SteadyClient(lab, [address!], load, 1)
-    await client.untilOpen(60_000)
     await page.locator('[title*="redirects"][title*="to h2"]').waitFor(WAIT)
-    expect(await page.locator('path.sent').count()).toBeGreaterThanOrEqual(2)
+    await page
+      .locator('path.sent')
+      .nth(1)
+      .waitFor({ ...WAIT, state: 'attached' })
     if (PICTURES !== undefined) await takePictures(PICTURES)
     await client.end()
   })
