@@ -58,7 +58,7 @@ export async function runChange(
   const result = await changeServices(daemonOf(flags), change, {
     dryRun,
     skip: flags.skip ?? [],
-    timeoutMs: milliseconds('--timeout', flags.timeout),
+    timeoutMs: milliseconds('timeout', flags.timeout),
     nowMs: () => performance.now(),
     sleep,
     onDiff: print,

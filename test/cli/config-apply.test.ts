@@ -39,6 +39,11 @@ test.for([
   ['empty input', 'true | "$DPR" config apply -', /E_CONFIG_INVALID: standard input is empty/u],
   ['endless input', '"$DPR" config apply - </dev/zero', /E_CONFIG_INVALID: standard input is too large/u],
   ['two uses of standard input', 'true | "$DPR" config apply - --key -', /E_USAGE/u],
+  [
+    'a timeout without a unit',
+    'echo "services: [{ protocol: tcp, port: 80 }]" | "$DPR" config apply - --timeout 5',
+    /E_USAGE: --timeout is "5"/u,
+  ],
 ] as const)('apply refuses %s', { tags: 'long' }, async ([, script, error]) => {
   expect((await runScript(script, stoppedNode().env)).stderr).toEqual([expect.stringMatching(error)])
 })
