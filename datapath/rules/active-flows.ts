@@ -152,6 +152,7 @@ export class ActiveFlows implements FlowListener {
   ) {
     this.#addresses = addresses
     this.flows = new FlowTable(flowTableEntries, key, this, unprovenShare)
+    this.flows.ignoresHalfOpenSockets = kernel !== undefined
     this.local = new LocalFlows(this.flows, (entry) => this.#queueCloseNotification(entry))
     this.#routing = routing
     this.#flowsByMember = flowsByMember

@@ -103,6 +103,11 @@ export class FlowTable {
   /** Last time a half-open or unconfirmed entry younger than `EARLY_EVICTION_MS` was evicted. */
   crowdedMs = -Infinity
 
+  /**
+   * Whether this host's half-open sockets get no entry. The eBPF programs track handshakes themselves. They would take
+   * a new entry for a recent SYN, and deliver packets of a connection that the client has since opened on another node.
+   */
+  ignoresHalfOpenSockets = false
   /** Maximum number of half-open and unconfirmed entries. */
   readonly unprovenMax: number
   readonly #created: Uint32Array

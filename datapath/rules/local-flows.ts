@@ -15,7 +15,7 @@
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { SOCKET_STATE_NAMES } from '../flows/flow.ts'
 import { STATE_CODES } from './flow-states.ts'
-import { ENDED, ESTABLISHED, FIN, LOCAL, OPENED, type FlowTable } from './flow-table.ts'
+import { ENDED, ESTABLISHED, FIN, HALF_OPEN, LOCAL, OPENED, type FlowTable } from './flow-table.ts'
 import * as sockets from '../../system/sockets/local-sockets.ts'
 
 /**
@@ -167,6 +167,7 @@ export class LocalFlows {
     const hash = flows.hashOf(client, vip, ports, PROTOCOL_TCP)
     let entry = flows.find(hash, client, vip, ports, PROTOCOL_TCP)
     if (entry < 0) {
+      if (wanted === HALF_OPEN && flows.ignoresHalfOpenSockets) return
       entry = flows.insert(hash, client, vip, ports, PROTOCOL_TCP, wanted, LOCAL, 0, nowMs)
       if (entry < 0) return // the table is full
       this.restored++

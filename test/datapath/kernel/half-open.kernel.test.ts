@@ -1,12 +1,17 @@
-/** Tests half-open flows that share a bucket of the eBPF map. */
+/** Tests half-open flows in the eBPF maps. */
 import { afterEach, describe, expect, it } from 'vitest'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
 import { SHARED } from '../../../datapath/kernel/state/layout.ts'
 import { FlowHash } from '../../../datapath/kernel/state/half-open.ts'
+import { mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
+import type { SnapshotAddress } from '../../../datapath/snapshot.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { B, P1 } from '../../../lab/harness/core-harness.ts'
+import { B, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
 import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
+import { socketsOn } from '../../system/sockets/socket-lists.ts'
 
 const DAY_MS = 86_400_000
 const CLIENT = '192.0.2.9'
@@ -49,5 +54,62 @@ describe.each([0, 30, 60])('on a host that has been up for %i days', (days) => {
     for (const packet of [syn(one), syn(other), ack(other), syn(third), ack(one)]) {
       expect(h.sendUnread(packet)).toBe('mac b')
     }
+  })
+})
+
+function scan(h: Harness): void {
+  h.core.reconcileLocal(socketsOn(P1, [{ client: CLIENT, port: 7, state: 'handshake' }], h.nowMs))
+  while (h.core.reconciling) h.core.reconcileStep(h.nowMs)
+}
+
+function sync(h: Harness): void {
+  const flows = createHandoffFlows(1, 'destination', h.nowMs)
+  flows.protocol[0] = PROTOCOL_TCP
+  flows.client[0] = parseIpv4(CLIENT)
+  flows.vip[0] = parseIpv4(P1)
+  flows.ports[0] = (7 << 16) | 80
+  flows.state[0] = FLOW_STATES.indexOf('half-open')
+  flows.destination[0] = SELF
+  mergeHandoffFlows(h.core.flows, h.core.routing, flows, h.nowMs)
+}
+
+describe.each([
+  ['a socket scan', 'user space', scan, Harness],
+  ['a socket scan', 'eBPF', scan, KernelHarness],
+  ['a flow sync', 'user space', sync, Harness],
+  ['a flow sync', 'eBPF', sync, KernelHarness],
+])('a half-open socket that %s finds, in %s', (_finder, _datapath, find, Datapath) => {
+  const fields = { source: CLIENT, sourcePort: 7 }
+  const syn = tcpPacket({ ...fields, sequence: 1_000 })
+  const ack = tcpPacket({ ...fields, sequence: 1_001, acknowledgement: 5_000, flags: 'A' })
+
+  function setRole(h: Harness, role: SnapshotAddress['role'], flowMisses: SnapshotAddress['flowMisses']): void {
+    const [p1, p2] = h.snapshot.addresses
+    h.change({ addresses: [{ ...p1!, role, flowMisses }, p2!] })
+    h.nowMs += 1_000
+  }
+
+  // The reply to the SYN was lost, and the retransmission has opened the connection on the previous VIP owner.
+  it.each([
+    [{ do: 'previous', member: B }, 'mac b'],
+    [{ do: 'wait' }, 'hold'],
+  ] as const)('does not capture a connection after a failover: %j', (flowMisses, verdict) => {
+    const h = new Datapath({ ring: Uint16Array.of(B) })
+    setRole(h, 'other', { do: 'wait' })
+    expect(h.send(syn, { fromMember: true })).toBe('local')
+    h.nowMs += 30_000
+    setRole(h, 'announcer', flowMisses)
+    for (let round = 0; round < 2; round++) {
+      find(h)
+      expect(h.send(ack)).toBe(verdict)
+    }
+  })
+
+  it('does not disturb a handshake in progress', () => {
+    const h = new Datapath({ ring: Uint16Array.of(SELF) })
+    setRole(h, 'announcer', { do: 'previous', member: B })
+    expect(h.send(syn)).toBe('local')
+    find(h)
+    expect(h.send(ack)).toBe('local')
   })
 })
