@@ -160,6 +160,19 @@ describe('dpr config apply', { tags: 'long' }, () => {
       expect(await run(c, services)).toMatchObject({ warnings })
     }))
 
+  test('warns about a VIP that no node publishes, and about the gossip port', () =>
+    inCluster(TWO, async (c) => {
+      const dryRun = (service: object) =>
+        run(c, [...marked(1), { name: 'new', protocol: 'tcp', ...service }], { dryRun: true })
+      expect(await dryRun({ port: 81, vips: ['10.1.0.101'] })).toMatchObject({ warnings: [] })
+      expect(await dryRun({ port: 81, vips: ['10.1.0.101', '10.1.0.110'] })).toMatchObject({
+        warnings: ['no node publishes 10.1.0.110 in vips, so no client can connect there'],
+      })
+      expect(await dryRun({ port: 7600 })).toMatchObject({
+        warnings: [expect.stringMatching(/^tcp\/7600 is both a service and/u)],
+      })
+    }))
+
   test('counts the missing servers that have not been probed yet', () =>
     inCluster({ ...TWO, nodes: 1 }, async (c) => {
       const services = Array.from({ length: 300 }, (_, i) => ({ protocol: 'tcp', port: 1_000 + i }))

@@ -1,7 +1,10 @@
 /** The control API routes behind `dpr config apply`, and the handlers for the queries that they send to each node. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { z } from 'zod'
 import type { Membership } from '../../../gossip/types.ts'
+import { gossipPortConflict } from '../../base/config/gossip-port.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
+import { readEntries, readEntriesInSteps } from '../../base/config/service-entries.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import { resolveServices, shareableServices } from '../../base/config/shared-services.ts'
 import { NodeError } from '../../base/errors.ts'
@@ -152,9 +155,10 @@ async function queryReports({ host, membership }: ConfigSources, skip: string[])
 }
 
 async function validate(
-  { host, membership }: ConfigSources,
+  sources: ConfigSources,
   { services, toFiles, skip }: z.output<typeof validateBody>,
 ): Promise<ValidateJson> {
+  const { host, membership } = sources
   const json = Buffer.from(JSON.stringify(services))
   if (json.length > SERVICES_BYTES_MAX) {
     const message = `the services are too large (${json.length} bytes as JSON, limit ${SERVICES_BYTES_MAX})`
@@ -162,8 +166,25 @@ async function validate(
   }
   const query = { topic: TOPIC_CONFIG_VALIDATE, requests: encodePages(json, toFiles), read: readValidation, skip }
   const nodes = await queryNodes(membership, host.clock.boottimeMs, query)
+  // Reading large services at once would stall gossip.
+  for (const step of readEntriesInSteps(services)) await nextTurn(step)
+  return { nodes, warnings: warningsOf(sources, services) }
+}
+
+/** Names settings that are valid, but probably mistakes. */
+function warningsOf({ membership, clusterState, file }: ConfigSources, services: readonly unknown[]): string[] {
   const members = membership.members()
   const selectors = services.flatMap((entry) => Object.values(selectorKeys.safeParse(entry).data ?? {}).flat())
   const unmatched = [...new Set(selectors)].filter((one) => !members.some(({ record }) => matches(one, record)))
-  return { nodes, warnings: unmatched.length === 0 ? [] : [`no node matches ${someOf(unmatched)} in nodes or backups`] }
+  const entries = readEntries(services).entries.map(({ service }) => service)
+  const published = new Set(clusterState().addresses.map(({ address }) => address))
+  const unpublished = [...new Set(entries.flatMap(({ vips = [] }) => vips)).difference(published)]
+  const conflict = gossipPortConflict({ services: entries, gossip: file().gossip })
+  return [
+    ...(unmatched.length === 0 ? [] : [`no node matches ${someOf(unmatched)} in nodes or backups`]),
+    ...(unpublished.length === 0
+      ? []
+      : [`no node publishes ${someOf(unpublished)} in vips, so no client can connect there`]),
+    ...(conflict === undefined ? [] : [`${conflict.found}; ${conflict.remedy}`]),
+  ]
 }
