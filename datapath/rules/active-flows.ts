@@ -152,7 +152,13 @@ export class ActiveFlows implements FlowListener {
   ) {
     this.#addresses = addresses
     this.flows = new FlowTable(flowTableEntries, key, this, unprovenShare)
-    this.flows.ignoresHalfOpenSockets = kernel !== undefined
+    if (kernel !== undefined) {
+      // A stateless service has no lookups, so only an entry keeps a handshake from going to the node of its hash.
+      this.flows.ignoresHalfOpenSocket = (vip, port) => {
+        const table = routing.tables[routing.tableOf(PROTOCOL_TCP, port, vip)]
+        return table === undefined || !routing.isStateless(table, vip)
+      }
+    }
     this.local = new LocalFlows(this.flows, (entry) => this.#queueCloseNotification(entry))
     this.#routing = routing
     this.#flowsByMember = flowsByMember

@@ -104,10 +104,10 @@ export class FlowTable {
   crowdedMs = -Infinity
 
   /**
-   * Whether this host's half-open sockets get no entry. The eBPF programs track handshakes themselves. They would take
+   * Whether a half-open socket of this host gets no entry. The eBPF programs track handshakes themselves. They would take
    * a new entry for a recent SYN, and deliver packets of a connection that the client has since opened on another node.
    */
-  ignoresHalfOpenSockets = false
+  ignoresHalfOpenSocket: (vip: number, port: number) => boolean = () => false
   /** Maximum number of half-open and unconfirmed entries. */
   readonly unprovenMax: number
   readonly #created: Uint32Array

@@ -167,7 +167,7 @@ export class LocalFlows {
     const hash = flows.hashOf(client, vip, ports, PROTOCOL_TCP)
     let entry = flows.find(hash, client, vip, ports, PROTOCOL_TCP)
     if (entry < 0) {
-      if (wanted === HALF_OPEN && flows.ignoresHalfOpenSockets) return
+      if (wanted === HALF_OPEN && flows.ignoresHalfOpenSocket(vip, ports & 0xffff)) return
       entry = flows.insert(hash, client, vip, ports, PROTOCOL_TCP, wanted, LOCAL, 0, nowMs)
       if (entry < 0) return // the table is full
       this.restored++

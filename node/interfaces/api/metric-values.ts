@@ -112,8 +112,8 @@ export const DATAPATH_EVENT_MEANINGS: Meanings = {
   packetsReplayed: 'held packets that were processed again after more became known about their flow',
   flowsTaken: 'flows imported into the flow table from peers or from the local kernel',
   flowsRefused:
-    'flows that were not imported: the local entry takes precedence, the flow table is full, or the service, node ' +
-    'or address is unknown',
+    'flows that were not imported: the local entry takes precedence, the flow table is full, the service, node ' +
+    'or address is unknown, or the eBPF datapath tracks the handshake itself',
   lateFlowsMissed: 'new local flows that were not reported to the new VIP owner because there were too many',
   icmpSent: 'ICMP "fragmentation needed" or ICMPv6 "packet too big" errors sent to clients',
   tablePressure:

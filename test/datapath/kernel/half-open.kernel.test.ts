@@ -105,6 +105,12 @@ describe.each([
     }
   })
 
+  it('keeps a handshake from before the first start, although its hash selects a peer', () => {
+    const h = new Datapath({ stateless: true, ring: Uint16Array.of(B), hashTable: Uint16Array.of(B) })
+    find(h)
+    expect(h.send(ack)).toBe('local')
+  })
+
   it('does not disturb a handshake in progress', () => {
     const h = new Datapath({ ring: Uint16Array.of(SELF) })
     setRole(h, 'announcer', { do: 'previous', member: B })
