@@ -57,8 +57,8 @@ describe('a flood', () => {
     const seen = counted['packetsBypassed']! + counted['deviceRead']! + counted['deviceDropped']!
     expect(seen).toBeGreaterThan(sent!.sent * 0.99)
     expect(counted['flowEntries'] ?? 0).toBeLessThanOrEqual(ENTRIES)
-    if (kind === 'udp') expect(counted['halfOpenEvicted']).toBeGreaterThan(0)
-    if (kind === 'syn') expect(counted['tablePressure'], 'the stable table took over').toBeGreaterThan(0)
+    if (kind === 'syn' || kind === 'udp')
+      expect(counted['tablePressure'], 'the stable table took over').toBeGreaterThan(0)
     // Soon after the SYN flood, the stable table places unknown packets, so only a fast sender causes an overload.
     const unknown = counted['orphansLocal']! + counted['overload']! + counted['tablePressure']!
     if (kind === 'ack') expect(unknown).toBeGreaterThan(counted['deviceRead']! / 2)
