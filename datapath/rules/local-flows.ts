@@ -10,7 +10,8 @@
  * A socket list can miss connections that were accepted during the dump, so it is already stale when it arrives. An
  * entry is therefore changed only after a grace period, and removed only if two lists lack its socket. An entry that
  * points to another node is never changed. In that case the local socket is left from an earlier connection on the same
- * port, and making the entry local would break the new connection.
+ * port, and making the entry local would break the new connection. A half-open socket may get no entry: see
+ * `FlowTable.ignoresHalfOpenSocket`.
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { SOCKET_STATE_NAMES } from '../flows/flow.ts'
