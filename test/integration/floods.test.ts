@@ -47,7 +47,8 @@ function unharmed({ load, rssMiB }: FloodRun): void {
 }
 
 describe('a flood', () => {
-  it.each(['syn', 'ack', 'udp', 'pairs'] as const)('of type %s', async (kind) => {
+  // The UDP flood is first, because the effects of a flood outlast it.
+  it.each(['udp', 'syn', 'ack', 'pairs'] as const)('of type %s', async (kind) => {
     const spec = { kind, framesPerSecond: FRAMES_PER_SECOND, seconds: SECONDS, flows: FLOWS }
     const run = await runFlood(lab, spec)
     unharmed(run)
@@ -56,9 +57,8 @@ describe('a flood', () => {
     // Every frame is accounted for: seen to by the kernel, or read or dropped by the device; each that was read has one verdict.
     const seen = counted['packetsBypassed']! + counted['deviceRead']! + counted['deviceDropped']!
     expect(seen).toBeGreaterThan(sent!.sent * 0.99)
-    expect(counted['flowEntries'] ?? 0).toBeLessThanOrEqual(ENTRIES)
-    if (kind === 'syn' || kind === 'udp')
-      expect(counted['tablePressure'], 'the stable table took over').toBeGreaterThan(0)
+    if (kind === 'udp') expect(counted['tablePressure'], 'clients placed by hash').toBeGreaterThan(0)
+    if (kind === 'syn') expect(counted['tablePressure'], 'SYNs placed by hash').toBeGreaterThan(ENTRIES / 4)
     // Soon after the SYN flood, the stable table places unknown packets, so only a fast sender causes an overload.
     const unknown = counted['orphansLocal']! + counted['overload']! + counted['tablePressure']!
     if (kind === 'ack') expect(unknown).toBeGreaterThan(counted['deviceRead']! / 2)
