@@ -21,7 +21,9 @@ test('npm builds and installs DPR from a git URL', { tags: 'long', timeout: INST
     .replaceAll(/(?<= )\/(?:opt|usr)\//gu, `${root}$&`)
     .replace('URL', `${pathToFileURL(PROJECT).href}#${git('rev-parse', 'HEAD')}`)
   mkdirSync(join(root, 'usr/local/bin'), { recursive: true })
-  await run('sh', ['-ec', script], { cwd: root, env: { ...process.env, npm_config_prefer_offline: 'true' } })
+  // npm also applies its fetch timeout to `git clone`, which can take longer than the default on a busy machine.
+  const env = { ...process.env, npm_config_prefer_offline: 'true', npm_config_fetch_timeout: String(INSTALL_MS) }
+  await run('sh', ['-ec', script], { cwd: root, env })
 
   // This PATH lacks the checkout's Node.js, so the installation must bring its own.
   const dpr = (...args: string[]) =>
