@@ -51,7 +51,7 @@ install_npm_packages() {
   fi
   command -v npm >/dev/null 2>&1 || fail 'npm not found; install Node.js with npm'
   [ -w . ] || fail "cannot write to $PWD; use a clone of your own"
-  say 'installing the npm packages, including Node.js 24, into node_modules'
+  say 'installing the npm packages, including Node.js 26, into node_modules'
   # npm must run on the system's Node.js, which the link would hide.
   rm -f .setup-stamp node_modules/.bin/node
   # The native packages of the test tools ask for a Node.js with this feature: 20.19, 22.12 or later.

@@ -233,8 +233,7 @@ export class RequestMeter {
     const number = view.getUint16(at + METERED.service, true)
     const service = this.#services.get(number)
     if (service === undefined) return false
-    let read = scan.reading.get(service.name)
-    if (read === undefined) scan.reading.set(service.name, (read = emptyReading()))
+    const read = scan.reading.getOrInsertComputed(service.name, emptyReading)
     if ((flags & FLOW_REDIRECTED) !== 0) {
       if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false
       if (phase === PHASE_OPENING) this.#counted[view.getUint16(at + METERED.terms, true)]!++

@@ -118,11 +118,7 @@ export class ClientFilters {
 
   #loadBans(deny: readonly string[]): void {
     if (this.#banSpans.size > 2 * deny.length) this.#banSpans.clear()
-    const parse = (block: string): Span => {
-      let span = this.#banSpans.get(block)
-      if (span === undefined) this.#banSpans.set(block, (span = spanOf(block)))
-      return span
-    }
+    const parse = (block: string): Span => this.#banSpans.getOrInsertComputed(block, spanOf)
     this.bans = deny.length === 0 ? [] : [new ClientFilter({ deny }, parse)]
   }
 

@@ -14,8 +14,6 @@ const PLAIN_BYTES_MAX = 0xffff - TAG_BYTES
 const YAMUX = { headerBytes: 12, typeAt: 1, flagsAt: 2, streamAt: 4, lengthAt: 8 } as const
 const TYPE_DATA = 0
 const STATE_ESTABLISHED = 3
-/** Window credit that justifies an update. It is a quarter of the minimum window, so a sender never blocks on it. */
-export const HELD_BYTES_MAX = 65_536
 
 type YamuxHeader = Record<'type' | 'flag' | 'streamID' | 'length', number>
 
@@ -36,11 +34,10 @@ interface YamuxInternals {
   send: (data: Data) => boolean
 }
 
-/** The internals of libp2p's Yamux stream that the shortcuts use. */
-const STREAM_NUMBERS = ['state', 'streamId', 'sendWindowCapacity', 'recvWindow', 'recvWindowCapacity'] as const
+/** The internals of libp2p's Yamux stream that the shortcut uses. */
+const STREAM_NUMBERS = ['state', 'streamId', 'sendWindowCapacity'] as const
 interface YamuxStreamInternals extends Record<(typeof STREAM_NUMBERS)[number], number> {
   sendFrame: YamuxInternals['sendFrame']
-  sendWindowUpdate: () => void
 }
 
 function u16(bytes: Uint8Array, at: number): number {
@@ -109,20 +106,11 @@ export function shortcutYamux(muxer: object): boolean {
   return true
 }
 
-/**
- * Batches the window updates of a Yamux stream. The library sends one after every frame that it reads, which adds 96
- * bytes and a TCP ACK to each message of about 60 bytes. Updates are additive (Yamux specification, "Flow Control").
- * @returns the send shortcut; undefined if the library's internals have changed, and the stream is left as it is
- */
+/** @returns the send shortcut of a Yamux stream; undefined if the library's internals have changed */
 export function shortcutYamuxStream(stream: object): DirectWriter | undefined {
-  const { sendFrame, sendWindowUpdate } = stream as Partial<YamuxStreamInternals>
+  const { sendFrame } = stream as Partial<YamuxStreamInternals>
   const yamux = stream as YamuxStreamInternals
-  if (!sendFrame || !sendWindowUpdate || !STREAM_NUMBERS.every((name) => Number.isInteger(yamux[name])))
-    return undefined
-  yamux.sendWindowUpdate = () => {
-    const isHeld = yamux.state === STATE_ESTABLISHED && yamux.recvWindow - yamux.recvWindowCapacity < HELD_BYTES_MAX
-    if (!isHeld) sendWindowUpdate.call(yamux)
-  }
+  if (!sendFrame || !STREAM_NUMBERS.every((name) => Number.isInteger(yamux[name]))) return undefined
   return (data) => {
     const length = data.byteLength
     if (yamux.state !== STATE_ESTABLISHED || length > yamux.sendWindowCapacity) return undefined

@@ -23,7 +23,7 @@ interface Parts {
 }
 
 /**
- * Writes `cli/dpr`, `package.json` and `dist/`, which go on working wherever the directory is moved to. `node_modules`, with
+ * Writes `cli/`, `package.json` and `dist/`, which go on working wherever the directory is moved to. `node_modules`, with
  * Node and koffi, is the caller's.
  * @returns the directories of the npm packages that are part of it now
  */
@@ -54,7 +54,8 @@ export async function bundle(directory: string, { more = [], beside = ['koffi'] 
     logLevel: 'silent',
   })
   if (directory !== PROJECT) {
-    for (const name of ['cli/dpr', 'package.json']) cpSync(join(PROJECT, name), join(directory, name))
+    for (const name of ['cli/dpr', 'package.json', ...globSync('cli/lib/*/*.so.1', { cwd: PROJECT })])
+      cpSync(join(PROJECT, name), join(directory, name))
   }
   for (const name of globSync('lab/bench/**/*.c', { cwd: PROJECT })) cpSync(join(PROJECT, name), join(dist, name))
   const kernel = join(dist, 'datapath/kernel/programs')

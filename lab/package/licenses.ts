@@ -23,10 +23,12 @@ export function licenses(packages: readonly string[]): string {
     return section(`${title} ${version}`, license, texts)
   })
   const libbpf = readFileSync(join(PROJECT, 'datapath/kernel/lib/LICENSE'), 'utf8')
+  const libatomic = readFileSync(join(PROJECT, 'cli/lib/LICENSE'), 'utf8')
   return [
     'DPR is licensed under the Apache License, version 2.0. See the file LICENSE in this directory or, on Debian,',
     '/usr/share/common-licenses/Apache-2.0. DPR includes the following components, each under its own license.',
     section('libbpf', 'BSD-2-Clause', [libbpf]),
+    section('libatomic', 'GPL-3.0-or-later WITH GCC-exception-3.1', [libatomic]),
     ...parts,
   ].join('\n')
 }

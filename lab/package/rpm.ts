@@ -40,7 +40,7 @@ export function packRpm(root: string, target: string, machine: Machine, packing:
 /**
  * rpmbuild reads the required libraries from the binaries, and names them by soname, which all distributions share. ip
  * and tc have no common path or package: they are in iproute and iproute-tc on Fedora and RHEL, and in iproute2 on
- * openSUSE. The package provides no libraries, because its libbpf is private.
+ * openSUSE. The package provides no libraries, because its libbpf and libatomic are private.
  *
  * An upgrade runs the new %post, the old %preun, deletes the old files, and then runs the old %postun and the new
  * %posttrans. The new version is activated in %posttrans, because until then package/ holds files of both versions.
@@ -55,6 +55,7 @@ Summary: ${SUMMARY}
 License: Apache-2.0
 Packager: ${literal(maintainer)}
 AutoProv: no
+%global __requires_exclude ^libatomic
 Requires: ((iproute and iproute-tc) or iproute2), nftables, coreutils, grep, sed
 Recommends: wireguard-tools
 

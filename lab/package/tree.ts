@@ -87,7 +87,9 @@ export async function writeTree(root: string, program: Program, machine: Machine
   const { name, description, license, type } = JSON.parse(readFileSync(path, 'utf8')) as Record<string, string>
   writeInto(path, `${JSON.stringify({ name, version: build.version, description, license, type }, null, 2)}\n`)
   for (const { uname } of MACHINES) {
-    if (uname !== machine.uname) rmSync(join(place, `dist/datapath/kernel/lib/libbpf-${uname}.so.1`))
+    if (uname === machine.uname) continue
+    rmSync(join(place, `dist/datapath/kernel/lib/libbpf-${uname}.so.1`))
+    rmSync(join(place, 'cli/lib', uname), { recursive: true })
   }
   addNative(join(place, 'node_modules'), machine)
   // No directory becomes a link: dpkg would leave the directory of the version before.

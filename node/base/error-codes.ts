@@ -61,7 +61,7 @@ export const ERROR_GROUPS = {
     },
     E_NODE_MISSING: {
       exitCode: 55,
-      meaning: 'This installation includes no Node.js for this platform, and the host has no Node.js 24.12 or later.',
+      meaning: 'This installation includes no Node.js for this platform, and the host has no Node.js 26 or later.',
       remedy: 'install the DPR package for this CPU architecture on a glibc-based distribution',
     },
   },

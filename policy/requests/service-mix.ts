@@ -19,8 +19,7 @@ export class ServiceMix {
     const all = { rate: 0, busyMs: 0 }
     for (const listed of nodes) {
       for (const { key, rate, responseMs } of listed) {
-        let total = this.#totals.get(key)
-        if (total === undefined) this.#totals.set(key, (total = { rate: 0, busyMs: 0 }))
+        const total = this.#totals.getOrInsertComputed(key, () => ({ rate: 0, busyMs: 0 }))
         total.rate += rate
         total.busyMs += rate * responseMs
         all.rate += rate

@@ -124,7 +124,7 @@ test('a deploy is refused only while an earlier command runs', async () => {
   expect(await deploy()).toMatchObject({ exitCode: 20 })
 })
 
-test('a damaged PID file or a reused process id refuses no deploy', () => {
+test('a damaged PID file or a reused process id refuses no deploy', async () => {
   const directory = scratchDirectory('deploy')
   const pidFile = new DeployPidFile(join(directory, 'control.sock'))
   const reused = fc.constantFrom(`${process.pid} 0\n`, `${process.pid} `, '0 0\n', `${'9'.repeat(400)} 1\n`)
@@ -132,5 +132,5 @@ test('a damaged PID file or a reused process id refuses no deploy', () => {
     writeFileSync(join(directory, 'deploy-command.pid'), content)
     expect(() => pidFile.refuseIfRunning()).not.toThrow()
   })
-  fc.assert(property, { seed: 1 })
+  await fc.assert(property, { seed: 1 })
 })

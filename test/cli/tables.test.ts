@@ -113,10 +113,10 @@ test('a color is reset at the end of a line and resumed on the next', () => {
   )
 })
 
-test('no word of a value is lost at any width', () => {
+test('no word of a value is lost at any width', async () => {
   const word = fc.stringMatching(/^[a-z0-9./]{1,20}$/u)
   const text = fc.array(word, { minLength: 1, maxLength: 12 }).map((words) => words.join(' '))
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(fc.tuple(word, text), { minLength: 1, maxLength: 5 }),
       fc.integer({ min: 10, max: 120 }),

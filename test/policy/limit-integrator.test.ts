@@ -20,8 +20,8 @@ describe('one step', () => {
   })
   const limits = fc.double({ min: LIMIT_MIN, max: LIMIT_MAX, noNaN: true })
 
-  it('changes by at most a quarter, within the limits and in the right direction', () => {
-    fc.assert(
+  it('changes by at most a quarter, within the limits and in the right direction', async () => {
+    await fc.assert(
       fc.property(limits, sample, (limit, given) => {
         const next = nextLimit(limit, given)
         expect(next).toBeGreaterThanOrEqual(Math.max(LIMIT_MIN, limit * (1 - STEP_MAX) * (1 - 1e-12)))

@@ -17,15 +17,15 @@ const redirecting: PolicyName[] = ['above-average', 'ring', 'hash', 'router']
 const named = (view: PolicyView, index: number): PolicyMember => view.members.find((m) => m.index === index)!
 const selfOf = (view: PolicyView): PolicyMember => view.members.find((m) => m.self)!
 
-function forEveryView(arbitrary: typeof views, holds: (view: PolicyView, seed: number) => void): void {
-  fc.assert(fc.property(arbitrary, seeds, holds), PROPERTY_RUNS)
+async function forEveryView(arbitrary: typeof views, holds: (view: PolicyView, seed: number) => void): Promise<void> {
+  await fc.assert(fc.property(arbitrary, seeds, holds), PROPERTY_RUNS)
 }
 
 describe.each(redirecting)('%s', (name) => {
   const tableFor = (view: PolicyView, seed: number) => policies[name](view, { ...SETTINGS, name }, seed)
 
-  it('sends nothing to a member that is refused, dead, gone, draining or unreachable', () => {
-    forEveryView(views, (view, seed) => {
+  it('sends nothing to a member that is refused, dead, gone, draining or unreachable', async () => {
+    await forEveryView(views, (view, seed) => {
       const table = tableFor(view, seed)
       const nobody = !view.members.some((member) => mayReceive(member, view, SETTINGS))
       for (const index of new Set(nobody ? table.ring : [...table.ring, ...table.hashTable])) {
@@ -37,8 +37,8 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('sends nothing to a failing member while the healthy ones can carry the load', () => {
-    forEveryView(views, (view, seed) => {
+  it('sends nothing to a failing member while the healthy ones can carry the load', async () => {
+    await forEveryView(views, (view, seed) => {
       if (isPanic(view, SETTINGS)) return
       const { ring, hashTable } = tableFor(view, seed)
       const health = new Set([...ring, ...hashTable].map((index) => named(view, index).health))
@@ -46,8 +46,8 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('sends nothing to a suspect, or treats suspects as alive if there are too many', () => {
-    forEveryView(views, (view, seed) => {
+  it('sends nothing to a suspect, or treats suspects as alive if there are too many', async () => {
+    await forEveryView(views, (view, seed) => {
       const table = tableFor(view, seed)
       if (suspicionCounts(view)) {
         // A flow that goes by its hash is looked for where it went before, until that member is dead.
@@ -60,8 +60,8 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('keeps nothing on a host that must not serve while another may', () => {
-    forEveryView(views, (view, seed) => {
+  it('keeps nothing on a host that must not serve while another may', async () => {
+    await forEveryView(views, (view, seed) => {
       const { localLimit, ring, hashTable } = tableFor(view, seed)
       const self = selfOf(view)
       if (mayReceive(self, view, SETTINGS)) return
@@ -77,8 +77,8 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('does not depend on the order of the view and does not modify it', () => {
-    forEveryView(views, (view, seed) => {
+  it('does not depend on the order of the view and does not modify it', async () => {
+    await forEveryView(views, (view, seed) => {
       const before = structuredClone(view)
       const table = tableFor(view, seed)
       expect(tableFor({ members: view.members.toReversed() }, seed)).toEqual(table)
@@ -86,8 +86,8 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('keeps every share, to a slot, when the seed rotates the ring', () => {
-    forEveryView(views, (view, seed) => {
+  it('keeps every share, to a slot, when the seed rotates the ring', async () => {
+    await forEveryView(views, (view, seed) => {
       const ring = slotsOf(tableFor(view, seed).ring)
       const turned = slotsOf(tableFor(view, seed + 1).ring)
       for (const index of new Set([...ring.keys(), ...turned.keys()])) {
@@ -96,8 +96,8 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('returns a finite limit and valid indices for absurd numbers', () => {
-    forEveryView(absurdViews, (view, seed) => {
+  it('returns a finite limit and valid indices for absurd numbers', async () => {
+    await forEveryView(absurdViews, (view, seed) => {
       const { localLimit, ring, hashTable } = tableFor(view, seed)
       expect(Number.isSafeInteger(localLimit)).toBe(true)
       expect(localLimit).toBeGreaterThanOrEqual(0)
@@ -110,8 +110,8 @@ describe.each(redirecting)('%s', (name) => {
 describe('above-average', () => {
   const tableFor = (view: PolicyView, seed: number) => policies['above-average'](view, SETTINGS, seed)
 
-  it('redirects nothing while this host is at or below the average and may serve', () => {
-    forEveryView(views, (view, seed) => {
+  it('redirects nothing while this host is at or below the average and may serve', async () => {
+    await forEveryView(views, (view, seed) => {
       const self = selfOf(view)
       if (!mayReceive(self, view, SETTINGS)) return
       const atAverage = average(view, SETTINGS) * self.capacityFlows
@@ -119,8 +119,8 @@ describe('above-average', () => {
     })
   })
 
-  it('gives no peer more than twice its capacity share, and less during slow start', () => {
-    forEveryView(views, (view, seed) => {
+  it('gives no peer more than twice its capacity share, and less during slow start', async () => {
+    await forEveryView(views, (view, seed) => {
       if (!mayReceive(selfOf(view), view, SETTINGS)) return
       const { ring } = tableFor(view, seed)
       const receivers = view.members.filter((member) => mayReceive(member, view, SETTINGS))
@@ -134,8 +134,8 @@ describe('above-average', () => {
     })
   })
 
-  it('sends only replacement flows to a peer whose fresh report is at or above the average', () => {
-    forEveryView(views, (view, seed) => {
+  it('sends only replacement flows to a peer whose fresh report is at or above the average', async () => {
+    await forEveryView(views, (view, seed) => {
       if (!mayReceive(selfOf(view), view, SETTINGS)) return
       const A = average(view, SETTINGS)
       for (const index of new Set(tableFor(view, seed).ring)) {

@@ -14,8 +14,8 @@ const SLOTS = 211
 describe.each(Object.keys(policies) as PolicyName[])('%s matches its reference implementation', (name) => {
   const settings = settingsWith({ name, maglevSlots: SLOTS })
 
-  it('in its limit, its shares and its hash table', { tags: 'long' }, () => {
-    fc.assert(
+  it('in its limit, its shares and its hash table', { tags: 'long' }, async () => {
+    await fc.assert(
       fc.property(views, seeds, (view, seed) => {
         const table = policies[name](view, settings, seed)
         const wanted = expected(name, view, settings)

@@ -46,12 +46,12 @@ test.each<[string, Selection, Partial<PolicyMember>[], number[]]>([
   expect(selectedNodes(viewOf(...members).members, selection).map(({ index }) => index)).toEqual(indices)
 })
 
-test('a fail-closed service refuses every unhealthy node, and the order of the members does not matter', () => {
+test('a fail-closed service refuses every unhealthy node, and the order of the members does not matter', async () => {
   const property = fc.property(views, fc.boolean(), (view, isSingle) => {
     const selection = { ...PRIMARY, isSingle }
     for (const [place, { health }] of withSelection(view, selection).members.entries())
       if (view.members[place]!.health !== 'healthy') expect(health).toBe('refused')
     expect(selectedNodes(view.members.toReversed(), selection)).toEqual(selectedNodes(view.members, selection))
   })
-  fc.assert(property, PROPERTY_RUNS)
+  await fc.assert(property, PROPERTY_RUNS)
 })

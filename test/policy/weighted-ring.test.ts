@@ -66,8 +66,8 @@ describe('for any weights and any seed', () => {
     expect(slots).toBeLessThan((SLOTS_MAX / 101) * 1.1)
   })
 
-  it('every member has its share to within a slot', () => {
-    fc.assert(
+  it('every member has its share to within a slot', async () => {
+    await fc.assert(
       fc.property(weights, seeds, fc.integer({ min: 1, max: SLOTS_MAX }), (weights, seed, slotsMax) => {
         const ring = weightedRing(members(weights), slotsMax, seed)
         expect(ring.length).toBeGreaterThan(0)
@@ -80,8 +80,8 @@ describe('for any weights and any seed', () => {
     )
   })
 
-  it('every member has its share of any section of the ring to within two slots', () => {
-    fc.assert(
+  it('every member has its share of any section of the ring to within two slots', async () => {
+    await fc.assert(
       fc.property(weights, seeds, fc.integer({ min: 1, max: 128 }), (weights, seed, slotsMax) => {
         const ring = weightedRing(members(weights), slotsMax, seed)
         for (const [index, count] of slotsOf(ring)) expect(worstWindow(ring, index, count)).toBeLessThan(2)
@@ -144,11 +144,11 @@ describe('the order of slots', () => {
     })
   }
 
-  it('matches the reference implementation for any counts', () => {
+  it('matches the reference implementation for any counts', async () => {
     const counts = fc
       .array(fc.oneof(fc.nat(3), fc.nat(200)), { minLength: 1, maxLength: 60 })
       .filter((values) => sum(values) > 0)
-    fc.assert(
+    await fc.assert(
       fc.property(counts, (values) => {
         expect(smoothOrder(values)).toEqual(slowOrder(values))
       }),

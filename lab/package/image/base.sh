@@ -7,7 +7,7 @@ umask 022
 root=$1 architecture=$2
 
 # For Node.js and libbpf; for the daemon; for reading the host's firewall; for the shell scripts.
-packages='libstdc++6 libelf1 zlib1g  iproute2 nftables wireguard-tools wireguard-go netbase  iptables  dash busybox coreutils base-files'
+packages='libatomic1 libstdc++6 libelf1 zlib1g  iproute2 nftables wireguard-tools wireguard-go netbase  iptables  dash busybox coreutils base-files'
 # The scripts and `dpr doctor` need the first line. The second line is for `kubectl exec`.
 applets='cat dirname grep head mkfifo readlink sleep stat tr uname
   cp id kill less ls mkdir ping ps rm sed tail tar wget'

@@ -6,9 +6,7 @@ import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { ok, warning, type CheckResult } from './check.ts'
 
-/**
- * Maximum age before a warning. Node.js 24 has had a release every four weeks, and several security releases a year.
- */
+/** Maximum age before a warning. Node.js has a release about every four weeks, and several security releases a year. */
 const DAYS_MAX = 90
 const DAY_MS = 86_400_000
 

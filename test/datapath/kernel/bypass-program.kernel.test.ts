@@ -199,10 +199,10 @@ describe('random frames against a reference model', () => {
     return value.shown !== 'never' && (ahead < -65_536 || ahead > 131_072) ? PASSED : ON
   }
 
-  test('agree', () => {
+  test('agree', async () => {
     const seen = new Map<number, number>()
     const shown = { never: 0, 'long ago': 1, lately: unitsIn(LATER_MS) }
-    fc.assert(
+    await fc.assert(
       fc.property(inputs, (input) => {
         const { value, ahead, sequence, flags, options, fragment, protocol, mac } = input
         if (value !== undefined) admit({ ...value, shownUntil: shown[value.shown], sequence }, 1)

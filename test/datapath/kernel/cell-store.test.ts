@@ -46,7 +46,7 @@ class Model {
   }
 }
 
-it('allocates like the model, writes a part once, and overwrites no part before the commit that frees it', () => {
+it('allocates like the model, writes a part once, and overwrites no part before the commit that frees it', async () => {
   const step = fc.tuple(fc.constantFrom('retain', 'release', 'release', 'commit'), fc.nat(PARTS.length - 1))
   const steps = fc.array(step, { minLength: 50, maxLength: 100 })
   const property = fc.property(fc.nat(CAPACITY + 1), steps, (inheritedEnd, actions) => {
@@ -70,7 +70,7 @@ it('allocates like the model, writes a part once, and overwrites no part before 
       expect(PARTS.findIndex(isOverwritten)).toBe(-1)
     }
   })
-  fc.assert(property, { seed: 1, numRuns: 60 })
+  await fc.assert(property, { seed: 1, numRuns: 60 })
 })
 
 it('allocates nothing for a part that is too large to serialize', () => {

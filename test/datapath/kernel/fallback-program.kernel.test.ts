@@ -223,9 +223,9 @@ describe('random frames against a reference model', () => {
     return { verdict: DELIVERED, frame: stripped(f, f.innerTos | 3) }
   }
 
-  test('agree', () => {
+  test('agree', async () => {
     const seen = new Set<number>()
-    fc.assert(
+    await fc.assert(
       fc.property(fields, (f) => {
         const result = run(program, frame(f))
         seen.add(result.verdict)

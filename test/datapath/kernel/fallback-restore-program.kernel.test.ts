@@ -85,7 +85,7 @@ describe('VIP restored and packet delivered', () => {
     expect(run(framed(packet))).toEqual({ verdict: DELIVERED, frame: framed(restored(packet)) })
   })
 
-  test('any packet, with the same result as the datapath', () => {
+  test('any packet, with the same result as the datapath', async () => {
     const fields = fc.record({
       source: fc.constantFrom('10.9.0.9', '192.0.2.1', '223.1.2.3'),
       ttl: fc.integer({ min: 1, max: 255 }),
@@ -93,7 +93,7 @@ describe('VIP restored and packet delivered', () => {
       payload: fc.uint8Array({ maxLength: 90 }),
       sourcePort: fc.integer({ min: 0, max: 0xffff }),
     })
-    fc.assert(
+    await fc.assert(
       fc.property(fields, fc.boolean(), (some, isTcp) => {
         const packet = isTcp ? tcpPacket({ ...to, ...some, flags: 'A' }) : udpPacket({ ...to, ...some })
         expect(run(framed(packet))).toEqual({ verdict: DELIVERED, frame: framed(restored(packet)) })

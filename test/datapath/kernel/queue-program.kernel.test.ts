@@ -180,9 +180,9 @@ describe('with BPF_PROG_TEST_RUN', () => {
     expect(queueOf(packet, type)).toBe(workerOf(ipv6Number(ipv6Of(CLIENT), 0), CHOICE))
   })
 
-  it('matches the TypeScript hash for every address', () => {
+  it('matches the TypeScript hash for every address', async () => {
     const addresses = fc.integer({ min: 0, max: 0xffff_ffff })
-    fc.assert(
+    await fc.assert(
       fc.property(addresses, (address) => {
         const packet = new Uint8Array(20)
         packet[0] = 0x45
@@ -193,7 +193,7 @@ describe('with BPF_PROG_TEST_RUN', () => {
     )
   })
 
-  it('matches a reference model for corrupted packets of every kind', () => {
+  it('matches a reference model for corrupted packets of every kind', async () => {
     const packets = [...OF_THE_CLIENT, ...OF_THE_LEAD.slice(0, 4)].map(([, packet]) => packet)
     for (const [, , packet] of OF_THE_SENDER) packets.push(packet)
     const change = fc.tuple(fc.nat({ max: 79 }), fc.constantFrom(0, 1, 3, 4, 5, 11, 0x20, 0x45, 0x46, 0x4f, 253, 255))
@@ -204,7 +204,7 @@ describe('with BPF_PROG_TEST_RUN', () => {
         for (const [at, value] of changes) if (at < bytes.length) bytes[at] = value
         return bytes
       })
-    fc.assert(
+    await fc.assert(
       fc.property(mutilated, (packet) => {
         expect(queueOf(packet)).toBe(plainly(packet))
       }),

@@ -63,8 +63,8 @@ const spec: fc.Arbitrary<SocketSpec> = fc.record({
 })
 
 describe('per-worker parts', () => {
-  it("of a socket list cover the whole list, each with its worker's clients", () => {
-    fc.assert(
+  it("of a socket list cover the whole list, each with its worker's clients", async () => {
+    await fc.assert(
       fc.property(fc.array(spec), (specs) => {
         const list = socketsOn(P1, specs, 77)
         const parts = partitionSockets(list, CHOICE)

@@ -119,8 +119,8 @@ function asPartial(packet: Uint8Array): Uint8Array {
 }
 
 describe('checksums', () => {
-  it('match a reference sum for every packet, destination and TTL', () => {
-    fc.assert(
+  it('match a reference sum for every packet, destination and TTL', async () => {
+    await fc.assert(
       fc.property(anyPacket, address, fc.boolean(), (packet, to, hop) => {
         expect(isRight(packet)).toBe(true)
         const out = redirected(packet, to, { hop })
@@ -131,8 +131,8 @@ describe('checksums', () => {
     )
   })
 
-  it('partial checksums hold the sum of the new pseudo-header', () => {
-    fc.assert(
+  it('partial checksums hold the sum of the new pseudo-header', async () => {
+    await fc.assert(
       fc.property(anyPacket, address, (packet, to) => {
         const out = redirected(asPartial(packet), to, { partial: true })
         expect(text(out)).toBe(text(asPartial(out)))
@@ -141,8 +141,8 @@ describe('checksums', () => {
     )
   })
 
-  it('a redirected and restored packet is unchanged except for its TTL', () => {
-    fc.assert(
+  it('a redirected and restored packet is unchanged except for its TTL', async () => {
+    await fc.assert(
       fc.property(anyPacket, address, fc.boolean(), (packet, node, partial) => {
         const before = partial ? asPartial(packet) : packet
         const there = redirected(before, node, { hop: true, partial })

@@ -83,8 +83,8 @@ describe('ICMP "fragmentation needed" for a tunnel packet', () => {
     expect(readTooBig(bytes, NODE)).toBeUndefined()
   })
 
-  it('does not throw on random bytes', () => {
-    fc.assert(
+  it('does not throw on random bytes', async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 80 }), fc.nat(79), fc.nat(255), (noise, at, value) => {
         readTooBig(noise, NODE)
         const bytes = message((b) => void (b[at] = value))

@@ -457,13 +457,13 @@ describe('unauthenticated and forged probes', () => {
     expect(answers).toBeGreaterThanOrEqual(16)
   })
 
-  it('random bytes are rejected without throwing', () => {
+  it('random bytes are rejected without throwing', async () => {
     const n = net()
     n.run(1_000)
     const probe = lastFrom(n, (f) => !isAnswer(f))
     const refused = n.hosts[A]!.count('pathProbesRefused')
     let given = 0
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.uint8Array({ minLength: 0, maxLength: 60 }),
         fc.constantFrom(BY_MAC, BY_IPIP, DIRECT),

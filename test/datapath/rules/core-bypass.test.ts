@@ -330,9 +330,9 @@ describe('random histories', () => {
     }
   }
 
-  it('every bypassed packet would have been delivered locally', { tags: 'long' }, () => {
+  it('every bypassed packet would have been delivered locally', { tags: 'long' }, async () => {
     let tried = 0
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
         const { h, bypass, send } = harness({ localLimit: 1, ring: Uint16Array.from([B, SELF]) }, 16)
         for (const now of steps) {

@@ -358,7 +358,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
   describe('the table scan', () => {
     // The kernel knows more than the table about flows that it forwards, so the test is for the core alone.
     const itAlone = Kind.isAlone ? it : (): void => undefined
-    itAlone('resets the same flows as a full reference scan under random changes', { tags: 'long' }, () => {
+    itAlone('resets the same flows as a full reference scan under random changes', { tags: 'long' }, async () => {
       const step = fc.oneof(
         fc.record({
           do: fc.constant('packet' as const),
@@ -374,7 +374,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
         fc.record({ do: fc.constant('restart' as const), index: fc.constantFrom(B, C) }),
         fc.record({ do: fc.constant('wait' as const), ms: fc.constantFrom(1, 700, 2_500) }),
       )
-      fc.assert(
+      await fc.assert(
         fc.property(fc.array(step, { maxLength: 60, size: 'max' }), (steps) => {
           const h = new Kind({ ring: Uint16Array.of(B, C, SELF) }, 64)
           for (const one of steps) {

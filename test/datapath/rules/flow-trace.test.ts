@@ -236,9 +236,9 @@ describe('a trace predicts the verdict', () => {
   test.each([
     ['with room', 1_024],
     ['in a table that is often full', 16],
-  ])('%s', { tags: 'long' }, (_name, capacity) => {
+  ])('%s', { tags: 'long' }, async (_name, capacity) => {
     const met = new Set<TraceReason>()
-    fc.assert(
+    await fc.assert(
       fc.property(steps, (life) => {
         const h = new Harness({ localLimit: 2 }, capacity)
         if (capacity === 16) {

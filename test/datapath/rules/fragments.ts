@@ -252,14 +252,14 @@ export function fragmentRules(Kind: typeof Harness): void {
       return { view: parsed, packet }
     }
 
-    it('never exceed their limits, and return fragments in order', () => {
+    it('never exceed their limits, and return fragments in order', async () => {
       const datagram = fc.record({ id: fc.integer({ min: 1, max: 6 }), length: fc.integer({ min: 1, max: 400 }) })
       const operation = fc.oneof(
         { weight: 6, arbitrary: datagram.map((it) => ({ ...it, kind: 'keep' as const })) },
         { weight: 2, arbitrary: datagram.map((it) => ({ ...it, kind: 'take' as const })) },
         { weight: 1, arbitrary: datagram.map((it) => ({ ...it, kind: 'pass' as const })) },
       )
-      fc.assert(
+      await fc.assert(
         fc.property(fc.array(operation, { maxLength: 200 }), (operations) => {
           const early = new FragmentQueue(2_048, 8, 2_000)
           const out = new Uint8Array(1_000)

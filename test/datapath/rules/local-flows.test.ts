@@ -259,13 +259,17 @@ describe('reconciliation', () => {
     expect(slices).toBeLessThan(45)
   })
 
-  it('matches a reference model, whatever happens between lists', () => {
-    fc.assert(fc.property(HISTORY, follow), { numRuns: 300 })
+  it('matches a reference model, whatever happens between lists', async () => {
+    await fc.assert(fc.property(HISTORY, follow), { numRuns: 300 })
   })
 
-  it('never removes listed, new or redirected flows, even if the table changes between steps', { tags: 'long' }, () => {
-    fc.assert(fc.property(HISTORY, fc.nat(), changeBetweenSlices), { numRuns: 50 })
-  })
+  it(
+    'never removes listed, new or redirected flows, even if the table changes between steps',
+    { tags: 'long' },
+    async () => {
+      await fc.assert(fc.property(HISTORY, fc.nat(), changeBetweenSlices), { numRuns: 50 })
+    },
+  )
 })
 
 // ── the model ────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -199,9 +199,9 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 1, arbitrary: fc.record({ close: fc.constantFrom(1, 2) }) },
 )
 
-test('frames in = verdicts + drops + queued, for any input and any output failure', { tags: 'long' }, () => {
+test('frames in = verdicts + drops + queued, for any input and any output failure', { tags: 'long' }, async () => {
   const seen = new Map<string, number>()
-  fc.assert(
+  await fc.assert(
     fc.property(fc.boolean(), fc.array(step, { minLength: 40, maxLength: 400, size: 'max' }), (closes, steps) => {
       const wire = new Wire()
       for (const each of steps) {

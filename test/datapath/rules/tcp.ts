@@ -299,7 +299,7 @@ export function tcpRules(Kind: typeof Harness): void {
   })
 
   describe('TCP: bytes', () => {
-    it('urgent data, options, reserved bits and payload are forwarded unchanged', () => {
+    it('urgent data, options, reserved bits and payload are forwarded unchanged', async () => {
       const shared = sharedCounters(sharedCountersBuffer())
       const template = new Kind()
       const fields = fc.record({
@@ -322,7 +322,7 @@ export function tcpRules(Kind: typeof Harness): void {
         shared,
       })
       rewriter.publish(template.snapshot, 0)
-      fc.assert(
+      await fc.assert(
         fc.property(fields, ({ optionWords, options, ipOptionWords, urgent, reserved, ...rest }) => {
           const packet = tcpPacket({
             ...rest,

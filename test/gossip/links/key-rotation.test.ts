@@ -231,7 +231,7 @@ test('a replayed key proof is rejected', async () => {
   const heard: Buffer[] = []
   const wire = createServer((socket) => {
     const onward = toOurs()
-    socket.on('data', (data) => heard.push(data)).on('error', () => undefined)
+    socket.on('data', (data: Buffer) => heard.push(data)).on('error', () => undefined)
     socket.pipe(onward).pipe(socket)
   })
   const wirePort = await freePort()
@@ -239,7 +239,7 @@ test('a replayed key proof is rejected', async () => {
   cleanups.add(() => void wire.close())
   expect((await dial(member, `${HOST}:${wirePort}`)).ok).toBe(true)
   const answer: Buffer[] = []
-  const unknownPeer = toOurs().on('data', (data) => answer.push(data))
+  const unknownPeer = toOurs().on('data', (data: Buffer) => answer.push(data))
   unknownPeer.write(Buffer.concat(heard))
   await until('noticed', () => ours.unknownPeers.length > 0)
   expect(ours.unknownPeers).toEqual(['the peer replayed an earlier handshake'])

@@ -1,17 +1,12 @@
 /**
- * Batching of Yamux window updates, the patched Noise reader and the shortcuts for small messages. The tests use
- * real libp2p connections, so they fail if the library's internals change.
+ * The library's batching of window updates, the patched Noise reader and the shortcuts for small messages. The tests
+ * use real libp2p connections, so they fail if the library's internals change.
  */
 import { once } from 'node:events'
 import { describe, expect, it, afterEach, vi } from 'vitest'
 import { readWithoutThrowing } from '../../../gossip/links/muxer.ts'
 import { enableFastPath } from '../../../gossip/links/direct-streams.ts'
-import {
-  HELD_BYTES_MAX,
-  shortcutNoise,
-  shortcutYamux,
-  shortcutYamuxStream,
-} from '../../../gossip/links/small-messages.ts'
+import { shortcutNoise, shortcutYamux, shortcutYamuxStream } from '../../../gossip/links/small-messages.ts'
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import { type MessageStream, type Stream, StreamMessageEvent } from '@libp2p/interface'
 import { noise } from '@libp2p/noise'
@@ -22,6 +17,7 @@ import { silent } from './silent-logger.ts'
 
 const [DATA, WINDOW_UPDATE] = [0, 1]
 const [NONE, FIN] = [0, 4]
+const WINDOW_BYTES = 262_144
 
 function frame(type: number, flags: number, stream: number, length: number): Uint8Array {
   const bytes = new Uint8Array(12)
@@ -59,18 +55,18 @@ describe('a Yamux stream', () => {
     return () => Buffer.concat(parts)
   }
 
-  it('sends one window update for a quarter of a window', async () => {
+  it('sends one window update for half a window', async () => {
     const { plain, wire, atFast } = await streams()
     plain.send(new Uint8Array(100))
     await untilPasses(() => expect(atFast()).toHaveLength(105))
-    plain.send(new Uint8Array(HELD_BYTES_MAX - 105))
-    await untilPasses(() => expect(atFast()).toHaveLength(HELD_BYTES_MAX))
-    expect(wire).toEqual([Buffer.from(frame(WINDOW_UPDATE, NONE, 1, HELD_BYTES_MAX))])
+    plain.send(new Uint8Array(WINDOW_BYTES / 2 - 105))
+    await untilPasses(() => expect(atFast()).toHaveLength(WINDOW_BYTES / 2))
+    expect(wire).toEqual([Buffer.from(frame(WINDOW_UPDATE, NONE, 1, WINDOW_BYTES / 2))])
   })
 
   it('takes the send shortcut only within its window', async () => {
     const { write, wire } = await streams()
-    expect([write(Uint8Array.of(7)), write(new Uint8Array(4 * HELD_BYTES_MAX))]).toEqual([true, undefined])
+    expect([write(Uint8Array.of(7)), write(new Uint8Array(WINDOW_BYTES))]).toEqual([true, undefined])
     expect(wire).toEqual([Buffer.concat([frame(DATA, NONE, 1, 1), Uint8Array.of(7)])])
   })
 

@@ -89,7 +89,7 @@ describe('golden bytes', () => {
   })
 })
 
-test('any values round-trip', () => {
+test('any values round-trip', async () => {
   const report = fc.record({
     key: fc.maxSafeNat().map((n) => n % 58 ** 8),
     incarnation: fc.nat(),
@@ -98,7 +98,7 @@ test('any values round-trip', () => {
     source: fc.string({ maxLength: 40 }),
     ageMs: fc.integer({ min: 0, max: 1_000_000 }).map((n) => n * 4),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(report, { minLength: 1, maxLength: 20 }), (reports) => {
       const reader = new ReportReader()
       reader.open(blockOfAll(tableOf(reports), 10_000))
@@ -117,8 +117,8 @@ test('any values round-trip', () => {
   )
 })
 
-test('malformed data is flagged, and the valid entries before it are read', () => {
-  fc.assert(
+test('malformed data is flagged, and the valid entries before it are read', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (garbage) => {
       const reader = new ReportReader()
       reader.open(Buffer.concat([blockOf(BASE), garbage]))
@@ -180,9 +180,9 @@ describe('report selection', () => {
     expect(table.loadUnits(3)).toBe(7_500)
   })
 
-  test('merges a block of any length, regardless of batch size', () => {
+  test('merges a block of any length, regardless of batch size', async () => {
     const counts = fc.constantFrom(0, 1, BATCH_MAX - 1, BATCH_MAX, BATCH_MAX + 1, 3 * BATCH_MAX)
-    fc.assert(
+    await fc.assert(
       fc.property(counts, (count) => {
         const table = tableOf(cluster(count + 1))
         const updates = tableOf([BASE, ...cluster(count + 1).slice(1)].map((report) => ({ ...report, version: 6 })))
@@ -203,9 +203,9 @@ describe('report selection', () => {
   })
 })
 
-test('the table finds its rows after any sequence of changes', () => {
+test('the table finds its rows after any sequence of changes', async () => {
   const operations = fc.array(fc.tuple(fc.boolean(), fc.nat({ max: 200 })), { maxLength: 400 })
-  fc.assert(
+  await fc.assert(
     fc.property(operations, (list) => {
       const table = new ReportTable()
       const rows: number[] = []

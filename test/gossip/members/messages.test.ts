@@ -216,7 +216,7 @@ test('an unknown field is ignored', () => {
   expect(decodeMessage(bytes)).toEqual({ ok: true, message: { type: 'nack', seq: 1 } })
 })
 
-test('mutated messages never throw, and accepted ones can be re-encoded', () => {
+test('mutated messages never throw, and accepted ones can be re-encoded', async () => {
   const originals = golden.map(({ message }) => encodeMessage(message))
   const mutation = fc.record({
     original: fc.constantFrom(...originals),
@@ -224,7 +224,7 @@ test('mutated messages never throw, and accepted ones can be re-encoded', () => 
     cut: fc.option(fc.nat(), { nil: undefined }),
     tail: fc.uint8Array({ maxLength: 8 }),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(mutation, ({ original, edits, cut, tail }) => {
       const bytes = Buffer.concat([original.slice(0, cut === undefined ? undefined : cut % original.length), tail])
       for (const [at, value] of edits) if (bytes.length > 0) bytes[at % bytes.length] = value
@@ -236,8 +236,8 @@ test('mutated messages never throw, and accepted ones can be re-encoded', () => 
 })
 
 describe('frames', () => {
-  test('the frames are the same however the stream is split', () => {
-    fc.assert(
+  test('the frames are the same however the stream is split', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.uint8Array({ maxLength: 40 })), fc.integer({ min: 1, max: 17 }), (bodies, step) => {
         const stream = Buffer.concat(bodies.map(encodeFrame))
         const decoder = new FrameDecoder(40)

@@ -54,11 +54,11 @@ it('a report takes 16 bytes with one service, and fits the tail with 1,024', () 
   expect([tail.length, read(tail).detail!.services.length, read(tail).detail!.isComplete]).toEqual([101, 7, false])
 })
 
-it('any tail decodes to finite, non-negative numbers', () => {
+it('any tail decodes to finite, non-negative numbers', async () => {
   const isValid = (tail: Uint8Array) => {
     const { detail, ...counts } = read(tail)
     return [counts, ...(detail?.services ?? [])].flatMap(Object.values).every((one) => Number.isFinite(one) && one >= 0)
   }
-  assert(property(uint8Array({ minLength: 7, maxLength: 127, size: 'max' }), isValid), { seed: 1 })
+  await assert(property(uint8Array({ minLength: 7, maxLength: 127, size: 'max' }), isValid), { seed: 1 })
   expect(read(tailOf([serviceOf(1)]).subarray(0, 15)).detail).toBeUndefined()
 })

@@ -1,8 +1,9 @@
 import { PassThrough } from 'node:stream'
+import { text } from 'node:stream/consumers'
 import { expect, test } from 'vitest'
 import { Pace, showProgress } from '../../../lab/bench/progress.ts'
 
-test('a terminal gets its cursor back at the end, and no further output', () => {
+test('a terminal gets its cursor back at the end, and no further output', async () => {
   const stream = Object.assign(new PassThrough(), { isTTY: true, columns: 120 })
   const progress = showProgress(stream)
   progress.begin(7_200)
@@ -10,7 +11,7 @@ test('a terminal gets its cursor back at the end, and no further output', () => 
   progress.end()
   progress.say('too late')
   // The escape sequences hide the cursor, show it again, and clear the line.
-  expect(String(stream.read())).toMatch(/\[\?25l.*step.*\[\?25h.*\[2K$/u)
+  expect(await text(stream.end())).toMatch(/\[\?25l.*step.*\[\?25h.*\[2K$/u)
 })
 
 test.each([

@@ -79,7 +79,7 @@ describe('on a host with a small disk and no systemd', () => {
   beforeAll(async () => {
     host = await DebianHost.start(['bookworm'], packages, { init: ['/bin/sleep', 'infinity'] })
     host.run('rm /usr/bin/systemctl /usr/bin/deb-systemd-invoke')
-    // The disk has no room for a second version: each takes 120 MB.
+    // The disk has no room for a second version: each takes about 135 MB.
     host.run('mkdir /usr/lib/dpr; mount -t tmpfs -o mode=755,size=200m tmpfs /usr/lib/dpr')
   })
 
@@ -102,7 +102,8 @@ describe('on a host with a small disk and no systemd', () => {
   })
 
   it('with enough space, both versions stay installed until the old daemon exits', () => {
-    host.run('mount -o remount,size=400m /usr/lib/dpr')
+    // The reinstallation below unpacks a third copy.
+    host.run('mount -o remount,size=450m /usr/lib/dpr')
     expect(installed(host, next)).toContain(`a daemon still runs from /usr/lib/dpr/${old}: restart it`)
     expect(host.run('dpr --version')).toContain(next)
     expect(running()).toBe(old)
@@ -125,4 +126,15 @@ it('with SELinux, the launcher and Node are labeled as executables after the tar
   expect(host.run('dpr --version')).toContain('dpr 1.0.0')
   const started = host.run('readlink -f /usr/bin/dpr /usr/lib/dpr/current/node_modules/node-linux-*/bin/node')
   expect(host.run('cat /programs').split('\n')).toEqual(expect.arrayContaining(started.trim().split('\n')))
+})
+
+it('the bundled libatomic is used only on a host that has none', async () => {
+  const host = await DebianHost.start(['bookworm'], packages, { init: ['/bin/sleep', 'infinity'] })
+  onTestFinished(() => host.stop())
+  host.run('dpkg --install /mnt/1.0.0.deb')
+  const loaded = () =>
+    host.run("LD_DEBUG=libs dpr --version 2>&1 | sed -n 's/.*calling init: \\(.*libatomic.*\\)/\\1/p'")
+  expect(loaded()).toMatch(/^\/usr\/lib\/dpr\/1\.0\.0\/cli\/lib\/\w+\/libatomic\.so\.1\n$/u)
+  host.run('cp /usr/lib/dpr/current/cli/lib/*/libatomic.so.1 /usr/lib/')
+  expect(loaded()).toMatch(/^(?:\/usr)?\/lib\/libatomic\.so\.1\n$/u)
 })

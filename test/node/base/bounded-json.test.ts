@@ -54,9 +54,9 @@ it('keys and brackets inside strings are not counted', () => {
   expect(parseJson(Buffer.from(JSON.stringify(value)), { bytes: 1_000, values: 10 })).toEqual(value)
 })
 
-it('parses JSON.stringify output like JSON.parse', () => {
-  const written = fc.jsonValue({ maxDepth: 8, noUnicodeString: false }).map((value) => JSON.stringify(value, null, 1))
-  fc.assert(
+it('parses JSON.stringify output like JSON.parse', async () => {
+  const written = fc.jsonValue({ maxDepth: 8, stringUnit: 'binary' }).map((value) => JSON.stringify(value, null, 1))
+  await fc.assert(
     fc.property(written, (text) => {
       expect(parseJson(Buffer.from(text), BOUNDS)).toEqual(JSON.parse(text))
     }),

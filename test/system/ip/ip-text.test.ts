@@ -29,8 +29,8 @@ describe('IPv6 as text', () => {
     },
   )
 
-  test('round-trips any address', () => {
-    fc.assert(
+  test('round-trips any address', async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ minLength: 16, maxLength: 16 }), (address) => {
         expect(parseIpv6(formatIpv6(address))).toEqual(address)
       }),

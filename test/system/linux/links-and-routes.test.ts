@@ -210,7 +210,7 @@ describe('rtnetlink', () => {
     expect(read(...messages).dump).toMatchObject(expected)
   })
 
-  it('does not throw on random bytes', () => {
+  it('does not throw on random bytes', async () => {
     const whole = [
       message(NEWLINK, link(3, 'eth0')),
       message(NEWADDR, address(3, 24, attribute(2, [10, 1, 0, 1]))),
@@ -219,7 +219,7 @@ describe('rtnetlink', () => {
     const mutated = fc
       .array(fc.tuple(fc.nat(whole.length - 1), fc.nat(255)), { maxLength: 8 })
       .map((changes) => changes.reduce((bytes, [at, value]) => bytes.with(at, value), whole))
-    fc.assert(
+    await fc.assert(
       fc.property(fc.oneof(mutated, fc.array(fc.nat(255), { maxLength: 200 })), (bytes) => {
         expect(readRoutesOf([...bytes]).routes.length).toBeLessThan(20)
         for (const { ifindex, addresses } of read(bytes).links)

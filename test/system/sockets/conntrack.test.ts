@@ -158,13 +158,13 @@ it('ignores messages of another type and truncated messages', () => {
   expect(read([[2, 0, 0]])).toEqual([[], false])
 })
 
-it('reads at most one connection from a truncated or damaged entry', () => {
+it('reads at most one connection from a truncated or damaged entry', async () => {
   const whole = entry()
   for (let length = 4; length < whole.length; length++) {
     expect(read([whole.slice(0, length)])[0].length).toBeLessThanOrEqual(1)
   }
   const harmed = fc.tuple(fc.nat(whole.length - 1), fc.nat(255))
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(harmed, { minLength: 1, maxLength: 6 }), (places) => {
       const bytes = [...whole]
       for (const [at, byte] of places) bytes[at] = byte

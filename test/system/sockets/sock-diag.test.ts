@@ -211,9 +211,9 @@ describe('a dump', () => {
     }
   })
 
-  it('does not throw on an oversized length or random bytes', () => {
+  it('does not throw on an oversized length or random bytes', async () => {
     expect(read(listed(INET()), 1_000_000).sockets.client).toHaveLength(1)
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.array(
           fc.oneof(

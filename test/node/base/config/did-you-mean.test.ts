@@ -42,9 +42,9 @@ describe('the edit distance', () => {
     return Math.min(...edits)
   }
 
-  test('matches the naive reference implementation', () => {
+  test('matches the naive reference implementation', async () => {
     const word = fc.string({ unit: fc.constantFrom('a', 'b', 'c'), maxLength: 5 })
-    fc.assert(
+    await fc.assert(
       fc.property(word, word, (a, b) => {
         expect(editDistance(a, b)).toBe(slowDistance(a, b))
       }),

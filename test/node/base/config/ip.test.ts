@@ -17,8 +17,8 @@ const ipv4 = fc.integer({ min: 0, max: 0xffff_ffff })
 const ipv6 = fc.bigInt({ min: 0n, max: 2n ** 128n - 1n })
 
 describe('addresses', () => {
-  test('formatting and parsing round-trip', () => {
-    fc.assert(
+  test('formatting and parsing round-trip', async () => {
+    await fc.assert(
       fc.property(fc.oneof(ipv4, ipv6), (address) => {
         expect(parseIp(formatIp(address))).toBe(address)
       }),

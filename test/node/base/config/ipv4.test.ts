@@ -58,8 +58,8 @@ describe('blocks', () => {
     if (block !== undefined) expect(formatIpBlock(block)).toBe(text)
   })
 
-  test('a block contains its address, but not the address after its end', () => {
-    fc.assert(
+  test('a block contains its address, but not the address after its end', async () => {
+    await fc.assert(
       fc.property(address, fc.integer({ min: 1, max: 32 }), (number, prefixLength) => {
         const block = blockOf(number, prefixLength)
         const next = block.base + 2 ** (32 - prefixLength)
@@ -70,8 +70,8 @@ describe('blocks', () => {
     )
   })
 
-  test('the covering block contains all addresses, and neither of its halves does', () => {
-    fc.assert(
+  test('the covering block contains all addresses, and neither of its halves does', async () => {
+    await fc.assert(
       fc.property(fc.array(address, { minLength: 1, maxLength: 5 }), (numbers) => {
         const { base, prefixLength } = coveringBlocks(numbers)[0] as Block
         const inside = (length: number, at: number) => numbers.every((number) => isIn(blockOf(at, length), number))

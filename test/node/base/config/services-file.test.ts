@@ -81,7 +81,7 @@ test('the canonical form ignores key order, spelling and defaults', () => {
   )
 })
 
-test('rendered services read back unchanged, and have no control characters', () => {
+test('rendered services read back unchanged, and have no control characters', async () => {
   const unit = fc.oneof(
     fc.string({ unit: 'binary-ascii', minLength: 1, maxLength: 1 }),
     fc.nat(0xffff).map((code) => String.fromCharCode(code)),
@@ -95,7 +95,7 @@ test('rendered services read back unchanged, and have no control characters', ()
     expect(rendered).not.toMatch(/(?!\n)[\p{Cc}\p{Cf}\p{Cs}]/u)
     expect(parse(rendered)).toEqual(services)
   })
-  fc.assert(property, { seed: 1, numRuns: 150 })
+  await fc.assert(property, { seed: 1, numRuns: 150 })
 })
 
 test('1,024 services with checks and full lists fit, also when pasted into a configuration', { tags: 'long' }, () => {

@@ -139,7 +139,7 @@ describe('hostile input', () => {
     expect(problems.map(({ message, remedy }) => message + remedy).join()).toMatch(/^\P{Cc}{1,600}$/u)
   })
 
-  test('any mix of keys yields valid services, and is accepted only if a file would be', { tags: 'long' }, () => {
+  test('any mix of keys yields valid services, and is accepted only if a file would be', { tags: 'long' }, async () => {
     const plausible = fc.constantFrom<unknown[]>(
       ['port', 9_600],
       ['ports', [80, '20-30']],
@@ -176,6 +176,6 @@ describe('hostile input', () => {
       if (problems.length === 0)
         expect(JSON.stringify(services)).toBe(JSON.stringify(fileOf({ ...NODE_IP, services: written }).services))
     })
-    fc.assert(property, { seed: 1, numRuns: 2_000 })
+    await fc.assert(property, { seed: 1, numRuns: 2_000 })
   })
 })

@@ -51,7 +51,7 @@ function settle(lists: readonly BanList[]): void {
 }
 
 describe('merging', () => {
-  it('gives the same entries in any order, in any batches and with repetitions', () => {
+  it('gives the same entries in any order, in any batches and with repetitions', async () => {
     const orders = anyBans.chain((bans) =>
       fc.tuple(fc.constant(bans), fc.shuffledSubarray([...bans, ...bans], { minLength: 2 * bans.length })),
     )
@@ -61,27 +61,27 @@ describe('merging', () => {
       expect(sorted(batched.entries(0))).toEqual(sorted(listOf(bans).entries(0)))
       expect(batched.merge(bans, 0)).toEqual([])
     })
-    fc.assert(property, RUNS)
+    await fc.assert(property, RUNS)
   })
 
-  it('makes three nodes converge on the bans of a node that received everything', () => {
-    const property = fc.property(anyBans, anyBans, anyBans, (...parts) => {
+  it('makes three nodes converge on the bans of a node that received everything', async () => {
+    const property = fc.property(fc.tuple(anyBans, anyBans, anyBans), (parts) => {
       const lists = parts.map((bans) => listOf(bans))
       settle(lists)
       // Tombstones are exchanged only where the bans differ, which is enough to end every ban that one supersedes.
       for (const list of lists) expect(versions(list)).toEqual(versions(listOf(parts.flat())))
     })
-    fc.assert(property, RUNS)
+    await fc.assert(property, RUNS)
   })
 
-  it('makes three nodes converge on one list within the limit when their bans overflow it', () => {
-    const property = fc.property(anyBans, anyBans, anyBans, (...parts) => {
+  it('makes three nodes converge on one list within the limit when their bans overflow it', async () => {
+    const property = fc.property(fc.tuple(anyBans, anyBans, anyBans), (parts) => {
       const lists = parts.map((bans) => listOf(bans, 3))
       settle(lists)
       expect(lists[0]!.active(0).length).toBeLessThanOrEqual(3)
       for (const list of lists) expect(versions(list)).toEqual(versions(lists[0]!))
     })
-    fc.assert(property, RUNS)
+    await fc.assert(property, RUNS)
   })
 
   it('keeps the newest bans when the list overflows', () => {
@@ -99,7 +99,7 @@ describe('merging', () => {
 })
 
 describe('tombstones', () => {
-  it('keep a stale peer from restoring a ban at any time, even after a shorter ban', () => {
+  it('keep a stale peer from restoring a ban at any time, even after a shorter ban', async () => {
     const long = ban({ untilMs: 10 * GRACE_MS })
     const property = fc.property(fc.integer({ min: 100, max: 12 * GRACE_MS }), fc.boolean(), (nowMs, isBannedAgain) => {
       const [list, stale] = [listOf([long, { ...long, untilMs: 0 }]), listOf([long])]
@@ -109,7 +109,7 @@ describe('tombstones', () => {
       pull(stale, list, nowMs)
       expect([list.active(nowMs), stale.active(nowMs)]).toEqual([[], []])
     })
-    fc.assert(property, RUNS)
+    await fc.assert(property, RUNS)
   })
 
   it('do not block a new ban from a writer whose clock went back', () => {

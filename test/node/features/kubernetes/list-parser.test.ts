@@ -10,7 +10,7 @@ function parse(bytes: Buffer, chunkBytes: number) {
   return { items, metadata: parser.end() }
 }
 
-it('finds the same items and metadata, wherever the chunks end', () => {
+it('finds the same items and metadata, wherever the chunks end', async () => {
   const text = fc.string({ unit: fc.constantFrom('"', '\\', '{', '}', '[', ']', 'ü', 'a') })
   const item = fc.record({ text, rest: fc.jsonValue({ maxDepth: 3 }) })
   const list = fc.record({ items: fc.array(item), metadata: fc.record({ continue: text, nested: item }) })
@@ -18,7 +18,7 @@ it('finds the same items and metadata, wherever the chunks end', () => {
     const json = JSON.stringify(value)
     expect(parse(Buffer.from(json), chunkBytes)).toEqual(JSON.parse(json))
   })
-  fc.assert(property, { seed: 1 })
+  await fc.assert(property, { seed: 1 })
 })
 
 it('rejects a truncated response', () => {

@@ -192,7 +192,7 @@ describe('identity', () => {
   })
 })
 
-it('changing one slice at a time equals replacing all objects', () => {
+it('changing one slice at a time equals replacing all objects', async () => {
   const ports = ['tcp/80 http', 'tcp/443 https', 'udp/53 dns']
   const services = servicesOf(
     { at: [VIP], isLocal: true, ports },
@@ -221,5 +221,5 @@ it('changing one slice at a time equals replacing all objects', () => {
       expect(contentOf(store)).toEqual(tableOf(services, [...slices.values()]))
     }
   })
-  fc.assert(property, { seed: 1, numRuns: 40 })
+  await fc.assert(property, { seed: 1, numRuns: 40 })
 })

@@ -69,16 +69,16 @@ describe('pages', () => {
     expect(full.length).toBeLessThanOrEqual(MESSAGE_BYTES_MAX)
   })
 
-  it('survive a round trip', () => {
-    fc.assert(
+  it('survive a round trip', async () => {
+    await fc.assert(
       fc.property(page, (written) => {
         expect(decodePage(encodePage(written))).toEqual(written)
       }),
     )
   })
 
-  it('that are damaged or truncated are rejected or decode to a different page', () => {
-    fc.assert(
+  it('that are damaged or truncated are rejected or decode to a different page', async () => {
+    await fc.assert(
       fc.property(page, fc.nat(), fc.nat(255), fc.nat(10), (written, at, value, cut) => {
         const bytes = encodePage(written)
         const damaged = bytes.slice(0, bytes.length - cut)
@@ -90,8 +90,8 @@ describe('pages', () => {
     )
   })
 
-  it('of random bytes are rejected', () => {
-    fc.assert(fc.property(fc.uint8Array({ maxLength: 100 }), (bytes) => void decodePage(bytes)))
+  it('of random bytes are rejected', async () => {
+    await fc.assert(fc.property(fc.uint8Array({ maxLength: 100 }), (bytes) => void decodePage(bytes)))
   })
 
   it('that are full fit in one message, at eight bytes per flow', () => {
@@ -109,9 +109,9 @@ describe('pages', () => {
     expect(Math.max(...sizes)).toBeLessThanOrEqual(MESSAGE_BYTES_MAX)
   })
 
-  it.each(['ends', 'rewritten'] as const)('%s: any flows can be split into pages that fit', (word) => {
+  it.each(['ends', 'rewritten'] as const)('%s: any flows can be split into pages that fit', async (word) => {
     const any = fc.record({ ports: fc.nat(600), ids: fc.nat(1_024), idBytes: fc.nat(250), count: fc.nat(8_000) })
-    fc.assert(
+    await fc.assert(
       fc.property(any, ({ ports, ids, idBytes, count }) => {
         let left = Array.from({ length: count }, (_, i): HandedFlow => {
           const one = { client: i, clientPort: 1, servicePort: i % (ports + 1), state: 1 }

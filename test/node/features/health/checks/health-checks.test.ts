@@ -402,8 +402,8 @@ describe('a server', () => {
     expect(after('pup').why).toBeUndefined()
   })
 
-  it('changes state after exactly `fall` failures and `rise` successes, for any thresholds', () => {
-    fc.assert(
+  it('changes state after exactly `fall` failures and `rise` successes, for any thresholds', async () => {
+    await fc.assert(
       fc.property(fc.integer({ min: 1, max: 9 }), fc.integer({ min: 1, max: 9 }), (rise, fall) => {
         const health = (letters: string) => after(letters, { rise, fall }).health
         expect(health(`p${'r'.repeat(fall - 1)}`)).toBe('healthy')
@@ -415,8 +415,8 @@ describe('a server', () => {
     )
   })
 
-  it('after the first result, only a full streak changes the state', () => {
-    fc.assert(
+  it('after the first result, only a full streak changes the state', async () => {
+    await fc.assert(
       fc.property(fc.array(fc.constantFrom('p', 'f', 'r', 'u'), { maxLength: 40 }), (letters) => {
         const told = letters.filter((letter) => letter !== 'u').join('')
         // The expected health, computed slowly: the last place where the row before it allows a change.
