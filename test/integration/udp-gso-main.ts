@@ -6,6 +6,7 @@
  */
 import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
+import { readdirSync } from 'node:fs'
 import { networkInterfaces } from 'node:os'
 import koffi from 'koffi'
 
@@ -21,13 +22,17 @@ const setsockopt = koffi.load(null).func('int setsockopt(int, int, int, void *, 
 ) => number
 const [role, port = '', argument = ''] = process.argv.slice(2)
 
+function setOption(fd: string, [level, name, value]: readonly [number, number, number]): boolean {
+  return setsockopt(Number(fd), level, name, Int32Array.of(value), 4) === 0
+}
+
 async function open(address: string, localPort: number): Promise<Socket> {
   const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4').bind(localPort, address)
   await once(socket, 'listening')
-  const { fd } = Reflect.get(socket, '_handle') as { fd: number }
-  for (const [level, name, value] of [UDP_SEGMENT, IP_PMTUDISC_DO]) {
-    if (setsockopt(fd, level, name, Int32Array.of(value), 4) !== 0) throw new Error(`setsockopt ${level} ${name}`)
-  }
+  // Node.js does not expose the descriptor. Only the UDP sockets of this process accept the first option.
+  const descriptors = readdirSync('/proc/self/fd').filter((fd) => setOption(fd, UDP_SEGMENT))
+  if (descriptors.length === 0 || !descriptors.every((fd) => setOption(fd, IP_PMTUDISC_DO)))
+    throw new Error('setsockopt failed')
   return socket
 }
 
