@@ -111,6 +111,7 @@ const SAFE_MSS = 1_220
 const SYN = 'tcp flags & (syn | ack) == syn'
 const EXPIRED = 'meta nfproto != @lease'
 const UNANSWERED_UNMASQUERADED = 'ct status & (confirmed | snat | seen-reply) == confirmed'
+const HAS_SOCKET = 'socket wildcard <= 1'
 const LEASE_SET = '{ type nf_proto; flags timeout; }'
 const { stays, leaves, isTrial, isProbe, isMasqueraded } = CLIENT_LABELS
 
@@ -389,8 +390,8 @@ function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: bool
   return {
     [`detour_${name}`]: [`${swap('daddr', pairs)} accept`],
     [`request_${name}`]: [
-      // The peer has not answered an unmasqueraded SYN, so it has no route to the client.
-      `${SYN} ct label ${isTrial} ${UNANSWERED_UNMASQUERADED} ct label set ${stays}`,
+      // The peer may have no route to an unmasqueraded client, or the SYN was lost. Only a local socket can do better.
+      `${SYN} ct label ${isTrial} ${UNANSWERED_UNMASQUERADED} ${hasSocketMatch ? HAS_SOCKET : ''} ct label set ${stays}`,
       ...plan.rules
         .filter(hasUdpFallback)
         .map(

@@ -12,6 +12,7 @@ const V4 = { name: 'ip', vip: '10.77.0.101', node: HOST_ADDRESS, box: '172.17.0.
 const V6 = { name: 'ip6', vip: 'fd77::101', node: 'fd77::1', box: 'fd17::2', database: '[fd18::2]', bits: 128 }
 const VIPS = [V4.vip, V6.vip]
 const PROTOCOLS = ['tcp', 'udp'] as const
+const PEER_ONLY_PORT = 81
 /** Longer than a SYN retransmission. */
 const UNANSWERED = { waitMs: 1_500 }
 const HOST_RULES = `add table inet site; delete table inet site; table inet site {
@@ -73,7 +74,7 @@ beforeAll(async () => {
   local = echoPeer(host.start(ECHO_PEER))
   await local({ name: 'local', ports: [80], udpAt: VIPS })
   await echoPeer(host.start(ECHO_PEER))({ name: 'target', ports: [5432], udpAt: [V4.node, V6.node] })
-  await echoPeer(host.start(ECHO_PEER, 'client'))({ name: 'peer', ports: [80], udpAt: VIPS })
+  await echoPeer(host.start(ECHO_PEER, 'client'))({ name: 'peer', ports: [80, PEER_ONLY_PORT], udpAt: VIPS })
 })
 afterEach(async () => {
   await program.must({ do: 'undo' })
@@ -189,6 +190,16 @@ describe.each([V4, V6])('a container that connects to $vip', { tags: 'long' }, (
     expect(await ask()).toBe(STAYED)
     await route({ action: 'leave', failsClosed: true })
     expect(await ask(UNANSWERED)).toMatch(/^(?:timeout|ECONNREFUSED)$/u)
+  })
+
+  it('reaches the peer after a lost SYN if it is not masqueraded and has no local server', async () => {
+    nft('flush chain inet site out')
+    host.runInClient(`ip route add default via ${node}
+      nft 'table ${name} loss { chain input { type filter hook input priority 0
+        tcp dport ${PEER_ONLY_PORT} limit rate 1/day burst 1 packets counter drop; }; }'`)
+    await route({ action: 'try-peer', ports: [{ first: PEER_ONLY_PORT, last: PEER_ONLY_PORT }] })
+    expect(await ask({ port: PEER_ONLY_PORT })).toBe(`peer ${family.box}`)
+    expect(host.runInClient(`nft list table ${name} loss`)).toContain('counter packets 1 ')
   })
 
   it.each([
