@@ -125,6 +125,8 @@ export interface HandoffFlows {
   word: 'destination' | 'rewriter' | 'all'
   /** Start time of the flow sync, in CLOCK_BOOTTIME ms. Entries created later take precedence. */
   sinceMs: number
+  /** True for this host's sockets whose packets have not passed the datapath, because steering has only just begun. */
+  predateSteering?: boolean
   /** IP protocol numbers. Each array has one element per flow. */
   protocol: Uint8Array<ArrayBuffer>
   client: Uint32Array<ArrayBuffer>
@@ -220,10 +222,11 @@ export function handoffFlowsAt(flows: HandoffFlows, places: readonly number[]): 
 type Column = Uint8Array<ArrayBuffer> | Uint16Array<ArrayBuffer> | Uint32Array<ArrayBuffer>
 
 function pickHanded(flows: HandoffFlows, pick: (column: Column) => Column): HandoffFlows {
-  const { word, sinceMs } = flows
+  const { word, sinceMs, predateSteering } = flows
   return {
     word,
     sinceMs,
+    ...(predateSteering && { predateSteering }),
     protocol: pick(flows.protocol) as Uint8Array<ArrayBuffer>,
     client: pick(flows.client) as Uint32Array<ArrayBuffer>,
     vip: pick(flows.vip) as Uint32Array<ArrayBuffer>,

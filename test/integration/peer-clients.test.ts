@@ -14,6 +14,7 @@ import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { dprJson, sh, SUPERVISED, untilConverged, writeConfig } from './hosts.ts'
 import { KEEPALIVED, startKeepalived, stop } from './keepalived.ts'
+import type { Target } from './line-client-main.ts'
 import { LineClients } from './line-clients.ts'
 import { untilOwner } from './vip-owner.ts'
 
@@ -27,6 +28,7 @@ const PRIMARY = {
 }
 const SECTIONS = { ...INIT_SECTIONS, exits: { restartLeaseMs: 120_000 } }
 const WRITE_GAP_MS = 100
+const HALF_OPEN_PORT = 1_000
 const directory = temporaryDirectory('peer-clients')
 let lab: Lab
 let clients: LineClients
@@ -71,6 +73,39 @@ function keepWriting(writes: Record<string, () => Promise<string>>) {
   }
 }
 
+/** Starts a handshake of the outside client, whose SYN-ACKs are lost until `complete` is called. */
+async function halfOpen(owner: string, target: Target) {
+  // The socket and the client must outlast a slow start of the daemons.
+  await sh(lab, owner, 'sysctl -qw net.ipv4.tcp_synack_retries=20')
+  await sh(
+    lab,
+    'client',
+    `sysctl -qew net.ipv4.tcp_syn_retries=20 net.ipv4.tcp_syn_linear_timeouts=100
+    nft 'table ip loss {
+      chain input { type filter hook input priority 0; tcp dport ${HALF_OPEN_PORT} drop; }
+      chain output { type filter hook output priority 0; tcp sport ${HALF_OPEN_PORT} counter; }; }'`,
+  )
+  const opening = clients.open('client', { ...target, localPort: HALF_OPEN_PORT })
+  const socket = () => sh(lab, owner, `ss -Htn state connected dport ${HALF_OPEN_PORT}`)
+  await untilPasses(async () => expect(await socket()).toContain('SYN-RECV'))
+  return {
+    /** Waits for another retransmission of the SYN first. */
+    async complete(): Promise<void> {
+      const counter = () => sh(lab, 'client', 'nft list chain ip loss output')
+      const before = await counter()
+      await eventually('the count of SYNs', counter, (now) => now !== before)
+      await sh(lab, 'client', 'nft delete table ip loss')
+      const connection = await opening
+      expect([connection.state, await connection.ask(), await socket()]).toEqual([
+        'open',
+        'h2',
+        expect.stringContaining('ESTAB'),
+      ])
+      await connection.close()
+    },
+  }
+}
+
 describe('floating-VIP mode', { tags: 'long' }, () => {
   const name = uniqueName()
   const HOSTS = ['h1', 'h2', 'h3']
@@ -105,10 +140,12 @@ describe('floating-VIP mode', { tags: 'long' }, () => {
     const pooled = keepWriting(Object.fromEntries(pools.map(({ ask }, i) => [`pool of ${machines[i]}`, ask])))
     const fresh = keepWriting(Object.fromEntries(machines.map((one) => [one, () => clients.ask(one, target)])))
     const expectMore = (step: string) => Promise.all([pooled.expectMore(step), fresh.expectMore(step)])
+    const handshake = await halfOpen('h1', target)
 
     for (const host of ['h2', 'h3', 'h1']) await lab.startDaemon(host, SUPERVISED)
     await untilConverged(lab, HOSTS)
     await untilOwner(lab, VIP, 'h1', HOSTS)
+    await handshake.complete()
     await expectMore('beside keepalived')
 
     for (const keepalived of [...backups, master]) await stop(keepalived)

@@ -10,12 +10,11 @@ export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
   const { host, config, cluster, membership, undo, eventLog, log } = wiring
   const { datapath, control, prober } = core
   const { programs } = wiring.choice
+  const isContinued = programs?.isContinued === true
   if (programs !== undefined) {
-    const { isContinued, isRecreated } = programs
     const what = isContinued ? 'resumed with the flows of the previous daemon' : 'started with an empty flow table'
-    log.info({ event: 'programs', continued: isContinued, anew: isRecreated }, `eBPF datapath ${what}`)
+    log.info({ event: 'programs', continued: isContinued, anew: programs.isRecreated }, `eBPF datapath ${what}`)
   }
-  const resumed = programs?.isContinued === true ? configuredVips(config) : []
   const sockets = core.openSocketReader()
   const handoff = new FlowHandoff({
     membership: {
@@ -29,7 +28,8 @@ export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
     prober,
     known: cluster.knownBefore,
     hasSeeds: config.gossip.seeds.length > 0,
-    resumed,
+    resumed: isContinued ? configuredVips(config) : [],
+    isContinued,
     sessionFile: programs ? undefined : { files: host.files, directory: config.runtimeDirectory, bootId: host.bootId },
     scope: () => control.record.scope,
     isService: (number, port) => hasPort(control.clusterState.services.table.ports(number === 6 ? 'tcp' : 'udp'), port),

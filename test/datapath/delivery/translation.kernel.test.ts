@@ -5,7 +5,7 @@
 import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { createServer } from 'node:net'
+import { connect, createServer } from 'node:net'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { removeDeliveryFilters } from '../../../datapath/delivery/filters.ts'
@@ -18,6 +18,7 @@ import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { icmpError, ipPacket, ipv6Of, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
 import type { TcpFields } from '../../../lab/harness/packets.ts'
+import { untilPasses } from '../../patience.ts'
 
 const [CLIENT, OWN, ALIAS, OTHER_ALIAS] = ['10.9.0.9', '10.1.0.2', '250.1.0.1', '250.1.0.3']
 const [VIP, ANCHOR] = ['203.0.113.10', '10.19.0.5']
@@ -196,6 +197,24 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       await listen(bound)
       override(action)
       expect(direct(request(VIP))).toEqual(request(local))
+    })
+
+    it("keeps a retransmitted SYN from the target port if a proxy's socket at the VIP is half-open", async () => {
+      const sh = (script: string) => execFileSync('sh', ['-ec', script], { encoding: 'utf8' })
+      await listen(VIP)
+      sh(`ip address add ${CLIENT} dev lo; ip link set lo up
+        nft 'table ip loss { chain input { type filter hook input priority 0; tcp sport 80 drop; }; }'`)
+      // The socket outlasts this test, so it needs a port of its own.
+      const held = { sourcePort: 39_999 }
+      const client = connect({ host: VIP, port: 80, localAddress: CLIENT, localPort: held.sourcePort })
+      onTestFinished(() => {
+        client.destroy()
+        sh(`ip link set lo down; ip address delete ${CLIENT}/32 dev lo; nft delete table ip loss`)
+      })
+      await untilPasses(() => expect(sh('ss -Htn state syn-recv')).toContain(CLIENT))
+      setTargets(8_080, 53)
+      expect(direct(request(VIP, held))).toEqual(request(VIP, held))
+      expect(direct(request(VIP))).toEqual(request(OWN, { destinationPort: 8_080 }))
     })
 
     it('adopts an older connection to a container that is published on the anchor', () => {

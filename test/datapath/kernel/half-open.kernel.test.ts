@@ -62,7 +62,7 @@ function scan(h: Harness): void {
   while (h.core.reconciling) h.core.reconcileStep(h.nowMs)
 }
 
-function sync(h: Harness): void {
+function sync(h: Harness, predateSteering = false): void {
   const flows = createHandoffFlows(1, 'destination', h.nowMs)
   flows.protocol[0] = PROTOCOL_TCP
   flows.client[0] = parseIpv4(CLIENT)
@@ -70,7 +70,7 @@ function sync(h: Harness): void {
   flows.ports[0] = (7 << 16) | 80
   flows.state[0] = FLOW_STATES.indexOf('half-open')
   flows.destination[0] = SELF
-  mergeHandoffFlows(h.core.flows, h.core.routing, flows, h.nowMs)
+  mergeHandoffFlows(h.core.flows, h.core.routing, { ...flows, predateSteering }, h.nowMs)
 }
 
 describe.each([
@@ -118,4 +118,13 @@ describe.each([
     find(h)
     expect(h.send(ack)).toBe('local')
   })
+})
+
+it.each([
+  ['user space', Harness],
+  ['eBPF', KernelHarness],
+])('a retransmitted SYN stays with a half-open socket from before the first start, in %s', (_datapath, Datapath) => {
+  const h = new Datapath({ ring: Uint16Array.of(B) })
+  sync(h, true)
+  expect([7, 8].map((sourcePort) => h.send(tcpPacket({ source: CLIENT, sourcePort })))).toEqual(['local', 'mac b'])
 })

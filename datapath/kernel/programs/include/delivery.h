@@ -266,6 +266,18 @@ inline_always int is_from_node_ip(const struct delivery *d, const struct packet 
 	return ((own[0] ^ client[0]) | (own[1] ^ client[1]) | (own[2] ^ client[2]) | (own[3] ^ client[3])) == 0;
 }
 
+/* True if the packet's own destination has a half-open socket for it, such as that of a proxy which DPR replaces. */
+verified_once int has_half_open_socket(struct __sk_buff *skb)
+{
+	struct packet *packet = this_packet();
+
+	if (!packet)
+		return 0;
+	if (!packet->is_ipv6)
+		widened(packet, packet->server);
+	return find_socket(skb, packet, &packet->addresses[SERVER], packet->key.client_port) == SOCKET_HALF_OPEN;
+}
+
 /*
  * The delivery stage: translates a packet of a service and selects its interface.
  * @param link set to the argument for `hand_over`
@@ -278,6 +290,9 @@ inline_always int deliver(struct __sk_buff *skb, enum access access, struct deli
 	const struct route *route;
 	int is_fixed;
 
+	/* That socket retransmits its SYN-ACK, so a RST or a second handshake would break the client's connection. */
+	if (gate && is_syn(packet) && (gate->target || is_shut(d, gate, packet)) && has_half_open_socket(skb))
+		gate = NULL;
 	if (is_shut(d, gate, packet))
 		return REFUSED;
 	if (packet->content == WHOLE_HEADER) {

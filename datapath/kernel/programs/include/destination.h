@@ -93,7 +93,7 @@ inline_always int is_served_at_anchor(struct __sk_buff *skb, struct packet *pack
 	 * The connection is older than DPR. Without a socket, it may be a container's. Without a daemon it may also be a
 	 * peer's, and `dpr_guard` suppresses no RST from the anchor.
 	 */
-	return at_anchor == SOCKET_CONNECTED ||
+	return at_anchor >= SOCKET_CONNECTED ||
 	       ((at_anchor == SOCKET_LISTENING || override == OVERRIDE_ANCHOR) && at_vip == SOCKET_NONE && !(came & CAME_WITHOUT_DAEMON));
 }
 

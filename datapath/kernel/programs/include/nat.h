@@ -138,7 +138,7 @@ verified_once enum occupancy occupancy_of(struct __sk_buff *skb, __u32 port)
 	if (!entry && port == packet->key.client_port && is_own(d, packet) && !has_target(packet))
 		return TUPLE_FREE;
 	socket = find_socket(skb, packet, packet->anchor ? widened(packet, packet->anchor) : &family_of(d, packet)->own, port);
-	return socket == SOCKET_CONNECTED ? TUPLE_TAKEN : socket == SOCKET_TIME_WAIT ? TUPLE_TIME_WAIT : TUPLE_FREE;
+	return socket >= SOCKET_CONNECTED ? TUPLE_TAKEN : socket == SOCKET_TIME_WAIT ? TUPLE_TIME_WAIT : TUPLE_FREE;
 }
 
 /*
@@ -155,7 +155,7 @@ inline_always int is_served_at_alias(struct __sk_buff *skb, const struct deliver
 	at_alias = find_socket(skb, packet, &packet->addresses[SERVER], packet->key.client_port);
 	at_own = find_socket(skb, packet, &family_of(d, packet)->own, packet->key.client_port);
 	*is_vacant = at_own <= SOCKET_LISTENING;
-	return at_alias == SOCKET_CONNECTED || (at_alias == SOCKET_LISTENING && at_own == SOCKET_NONE);
+	return at_alias >= SOCKET_CONNECTED || (at_alias == SOCKET_LISTENING && at_own == SOCKET_NONE);
 }
 
 /*

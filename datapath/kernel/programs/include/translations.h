@@ -217,6 +217,7 @@ enum socket_state {
 	SOCKET_LISTENING,
 	SOCKET_TIME_WAIT,
 	SOCKET_CONNECTED,
+	SOCKET_HALF_OPEN,
 };
 
 /* Returns the state of the local socket that would receive the packet with this destination and client port. */
@@ -249,9 +250,10 @@ inline_always enum socket_state find_socket(struct __sk_buff *skb, struct packet
 		socket = bpf_skc_lookup_tcp(skb, tuple, bytes, BPF_F_CURRENT_NETNS, 0);
 		if (!socket)
 			return SOCKET_NONE;
-		found = socket->state == BPF_TCP_LISTEN	   ? SOCKET_LISTENING :
-			socket->state == BPF_TCP_TIME_WAIT ? SOCKET_TIME_WAIT :
-							     SOCKET_CONNECTED;
+		found = socket->state == BPF_TCP_LISTEN	      ? SOCKET_LISTENING :
+			socket->state == BPF_TCP_TIME_WAIT    ? SOCKET_TIME_WAIT :
+			socket->state == BPF_TCP_NEW_SYN_RECV ? SOCKET_HALF_OPEN :
+								SOCKET_CONNECTED;
 	}
 	bpf_sk_release(socket);
 	return found;

@@ -31,6 +31,8 @@ export interface FlowHandoffOptions extends SyncInputs, FlowMissInputs {
   sockets: SocketSource
   /** This node's addresses whose flow entries the eBPF datapath kept across the daemon restart. */
   resumed?: Iterable<string>
+  /** See `OwnFlowsOptions.isContinued`. */
+  isContinued?: boolean
   /** Undefined if the flow table outlives a crash. */
   sessionFile?: SessionFilePlace | undefined
   /** Socket filter for the local services; undefined while the node is not serving. */

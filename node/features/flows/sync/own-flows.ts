@@ -22,6 +22,8 @@ export interface OwnFlowsOptions {
   datapath: Pick<FlowAccess, 'reconcileLocal' | 'transfer'>
   sockets: SocketSource
   lists: SocketLists
+  /** Whether the eBPF programs of the previous daemon have seen the packets that came before this daemon's start. */
+  isContinued?: boolean
   /** Socket filter for the local services; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
   view: () => HandoffView
@@ -54,7 +56,7 @@ export class OwnFlows {
    */
   async recover(scope: SocketScope, isSteered: boolean): Promise<number> {
     const listed = await this.#options.sockets.list(scope)
-    const taken = await this.take(listed)
+    const taken = await this.#take(listed, this.#options.isContinued !== true)
     // Reconcile the flow table with the sockets now instead of at the next scan. This corrects the flow count at once.
     // It also records that the services have sockets, even if the sockets close before the next scan.
     this.#options.datapath.reconcileLocal(listed)
@@ -77,7 +79,7 @@ export class OwnFlows {
     try {
       const listed = await this.#options.lists.list(untold)
       if (listed === undefined) return
-      await this.take(listed)
+      await this.#take(listed, true)
       this.#loadedAddresses = new Set(scope.addresses)
     } catch (error) {
       this.#options.reportError(error)
@@ -105,9 +107,9 @@ export class OwnFlows {
   }
 
   /** Imports the flows of the listed sockets into the datapath. */
-  async take(listed: LocalSockets): Promise<number> {
+  async #take(listed: LocalSockets, predateSteering: boolean): Promise<number> {
     const flows = flowsOfSockets(listed, this.#options.view().self.index, this.#options.now())
-    const { taken } = await this.#options.datapath.transfer.take(flows)
+    const { taken } = await this.#options.datapath.transfer.take({ ...flows, predateSteering })
     return taken
   }
 }

@@ -11,11 +11,11 @@ import { CHECK_SOURCES, socketsWithCheck } from '../../../../system/sockets/sock
 
 const [P, Q] = [0x0a01_0065, 0x0a01_0066]
 
-function setUp() {
+function setUp(isContinued = false) {
   let nowMs = 0
   let vips = [P]
   const listed: number[][] = []
-  const taken: number[] = []
+  const taken: HandoffFlows[] = []
   const counted: LocalSockets[] = []
   const sockets = {
     list: async (scope: SocketScope) => {
@@ -26,12 +26,13 @@ function setUp() {
   const scope = (): SocketScope => new SocketScope(vips, [80])
   const own = new OwnFlows({
     datapath: {
-      transfer: { take: async (flows: HandoffFlows) => ({ taken: taken.push(flows.client.length), refused: 0 }) },
+      transfer: { take: async (flows: HandoffFlows) => ({ taken: taken.push(flows), refused: 0 }) },
       reconcileLocal: (list: LocalSockets) => void counted.push(list),
     } as never,
     sockets: sockets as never,
     lists: new SocketLists(sockets as never, scope, () => nowMs),
     scope,
+    isContinued,
     view: () => ({ self: { index: 0, generation: 1 } }) as never,
     now: () => nowMs,
     reportError: (error) => {
@@ -42,7 +43,7 @@ function setUp() {
     nowMs += 1_000
     vips = addresses
   }
-  return { own, scope, publish, listed, counted }
+  return { own, scope, publish, listed, counted, taken }
 }
 
 it('no lookups are answered before steering is on, or for a new address before its sockets are loaded', async () => {
@@ -57,6 +58,17 @@ it('no lookups are answered before steering is on, or for a new address before i
   expect([own.hasLoaded(Q), listed.length]).toEqual([true, 3])
   await own.loadNewAddresses()
   expect(listed.length).toBe(3)
+})
+
+it.each([
+  ['a first start', false, [true, true]],
+  ['a restart that keeps the eBPF maps', true, [false, true]],
+])('after %s, marks the sockets whose packets no datapath has seen', async (_start, isContinued, marks) => {
+  const { own, scope, publish, taken } = setUp(isContinued)
+  await own.recover(scope(), true)
+  publish(P, Q)
+  await own.loadNewAddresses()
+  expect(taken.map(({ predateSteering }) => predateSteering)).toEqual(marks)
 })
 
 it('the sockets of a removed address are loaded again when it is re-added', async () => {
