@@ -111,7 +111,8 @@ const SAFE_MSS = 1_220
 const SYN = 'tcp flags & (syn | ack) == syn'
 const EXPIRED = 'meta nfproto != @lease'
 const UNANSWERED_UNMASQUERADED = 'ct status & (confirmed | snat | seen-reply) == confirmed'
-const HAS_SOCKET = 'socket wildcard <= 1'
+/** Matches any socket. `wildcard` would miss one in TIME_WAIT, which hides the listener. */
+const HAS_SOCKET = 'socket transparent <= 1'
 const LEASE_SET = '{ type nf_proto; flags timeout; }'
 const { stays, leaves, isTrial, isProbe, isMasqueraded } = CLIENT_LABELS
 

@@ -5,6 +5,7 @@ import { connect, createServer, isIPv6, Socket } from 'node:net'
 import { createInterface } from 'node:readline'
 import type { EchoRequest, EchoServers } from './echo-peer.ts'
 
+const CLOSE = 'close'
 const sessions = new Map<string | undefined, Socket | UdpSocket>()
 const udpSocket = (address: string) => createSocket(isIPv6(address) ? 'udp6' : 'udp4')
 const linesOf = (socket: Socket) => createInterface({ input: socket }).on('error', () => undefined)
@@ -16,7 +17,9 @@ async function serve({ name, ports, udpAt }: EchoServers): Promise<string> {
   const reply = (client: string, request: unknown) => `${name} ${client.replace('::ffff:', '')},${String(request)}\n`
   for (const port of ports) {
     const tcp = createServer((socket) =>
-      linesOf(socket).on('line', (line) => socket.write(reply(socket.remoteAddress!, line))),
+      linesOf(socket).on('line', (line) =>
+        line === CLOSE ? socket.end() : socket.write(reply(socket.remoteAddress!, line)),
+      ),
     )
     await once(tcp.listen(port, '::'), 'listening')
     servers.push(tcp)
@@ -30,9 +33,9 @@ async function serve({ name, ports, udpAt }: EchoServers): Promise<string> {
   return 'listening'
 }
 
-async function open({ protocol, address, port }: EchoRequest): Promise<Socket | UdpSocket> {
+async function open({ protocol, address, port, localPort }: EchoRequest): Promise<Socket | UdpSocket> {
   if (protocol === 'tcp') {
-    const socket = connect({ host: address, port })
+    const socket = connect({ host: address, port, localPort })
     linesOf(socket).on('line', (line) => socket.emit('message', line))
     return socket
   }
@@ -51,6 +54,10 @@ async function ask(request: EchoRequest): Promise<string> {
     else if (socket.errored) throw socket.errored
     else socket.write(`${payload}\n`)
     const [reply] = await once(socket, 'message', { signal: AbortSignal.timeout(waitMs) })
+    if (socket instanceof Socket && request.localPort !== undefined) {
+      socket.write(`${CLOSE}\n`)
+      await once(socket, 'close')
+    }
     const [server, echo] = String(reply).trim().split(',')
     return echo === payload ? server! : 'corrupt'
   } catch (error) {

@@ -20,6 +20,8 @@ export interface EchoRequest {
   session?: string
   bytes?: number
   waitMs?: number
+  /** TCP: connect from this port, and have the server close first, which leaves its socket in TIME_WAIT. */
+  localPort?: number
 }
 
 /** A request resolves to the server's name and the client address that it saw, an error code, or `timeout`. */

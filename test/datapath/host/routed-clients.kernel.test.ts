@@ -192,6 +192,15 @@ describe.each([V4, V6])('a container that connects to $vip', { tags: 'long' }, (
     expect(await ask(UNANSWERED)).toMatch(/^(?:timeout|ECONNREFUSED)$/u)
   })
 
+  it('keeps its local server without a return route if it reuses the port of a closed connection', async () => {
+    nft('flush chain inet site out')
+    await route({ action: 'stay' })
+    expect(await ask({ localPort: 2_000 })).toBe(STAYED)
+    await untilPasses(() => expect(host.run('ss -Htn state time-wait dport 2000')).toContain(vip))
+    await route({ action: 'try-peer' })
+    expect(await ask({ localPort: 2_000 })).toBe(STAYED)
+  })
+
   it('reaches the peer after a lost SYN if it is not masqueraded and has no local server', async () => {
     nft('flush chain inet site out')
     host.runInClient(`ip route add default via ${node}
