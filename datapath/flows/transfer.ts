@@ -125,8 +125,8 @@ export interface HandoffFlows {
   word: 'destination' | 'rewriter' | 'all'
   /** Start time of the flow sync, in CLOCK_BOOTTIME ms. Entries created later take precedence. */
   sinceMs: number
-  /** True for this host's sockets whose packets have not passed the datapath, because steering has only just begun. */
-  predateSteering?: boolean
+  /** For this host's sockets: the addresses whose earlier packets have not passed this datapath. */
+  newAddresses?: Uint32Array
   /** IP protocol numbers. Each array has one element per flow. */
   protocol: Uint8Array<ArrayBuffer>
   client: Uint32Array<ArrayBuffer>
@@ -222,11 +222,11 @@ export function handoffFlowsAt(flows: HandoffFlows, places: readonly number[]): 
 type Column = Uint8Array<ArrayBuffer> | Uint16Array<ArrayBuffer> | Uint32Array<ArrayBuffer>
 
 function pickHanded(flows: HandoffFlows, pick: (column: Column) => Column): HandoffFlows {
-  const { word, sinceMs, predateSteering } = flows
+  const { word, sinceMs, newAddresses } = flows
   return {
     word,
     sinceMs,
-    ...(predateSteering && { predateSteering }),
+    ...(newAddresses && { newAddresses: newAddresses.slice() }),
     protocol: pick(flows.protocol) as Uint8Array<ArrayBuffer>,
     client: pick(flows.client) as Uint32Array<ArrayBuffer>,
     vip: pick(flows.vip) as Uint32Array<ArrayBuffer>,

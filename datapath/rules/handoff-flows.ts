@@ -83,7 +83,7 @@ function takeOne(
     // Stateless services route by hash, and an entry would override the hash.
     if (routing.isStateless(routing.tables[tableIndex]!, vip)) return false
   }
-  const isSeenHandshake = destination === flow.LOCAL && state === flow.HALF_OPEN && !flows.predateSteering
+  const isSeenHandshake = destination === flow.LOCAL && state === flow.HALF_OPEN && !flows.newAddresses?.includes(vip)
   if (isSeenHandshake && table.ignoresHalfOpenSocket(vip, ports & 0xffff)) return false
   // A saved closed entry has no sequence numbers, and would capture a newer connection that ECMP moves to this node.
   const isClosedHere = destination === flow.LOCAL && state >= flow.FIN && state <= flow.RST

@@ -26,6 +26,7 @@ const TC_ACT_SHOT = 2
 /** The kernel runs test frames on the loopback device. */
 const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: OWN }
 const MSS = 1_300
+const sh = (script: string) => execFileSync('sh', ['-ec', script], { encoding: 'utf8' })
 const mssOption = (mss: number, ...before: number[]) =>
   Uint8Array.from([...before, 2, 4, mss >> 8, mss & 0xff, 0, 0, 0, 0].slice(0, (before.length + 7) & ~3))
 
@@ -199,22 +200,34 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(direct(request(VIP))).toEqual(request(local))
     })
 
-    it("keeps a retransmitted SYN from the target port if a proxy's socket at the VIP is half-open", async () => {
-      const sh = (script: string) => execFileSync('sh', ['-ec', script], { encoding: 'utf8' })
-      await listen(VIP)
+    /** The socket outlasts the test, so it needs a port of its own. */
+    async function leaveHalfOpen(address: string, { sourcePort }: TcpFields): Promise<void> {
+      await listen(address)
       sh(`ip address add ${CLIENT} dev lo; ip link set lo up
         nft 'table ip loss { chain input { type filter hook input priority 0; tcp sport 80 drop; }; }'`)
-      // The socket outlasts this test, so it needs a port of its own.
-      const held = { sourcePort: 39_999 }
-      const client = connect({ host: VIP, port: 80, localAddress: CLIENT, localPort: held.sourcePort })
+      const client = connect({ host: address, port: 80, localAddress: CLIENT, localPort: sourcePort })
       onTestFinished(() => {
         client.destroy()
         sh(`ip link set lo down; ip address delete ${CLIENT}/32 dev lo; nft delete table ip loss`)
       })
-      await untilPasses(() => expect(sh('ss -Htn state syn-recv')).toContain(CLIENT))
+      await untilPasses(() => expect(sh('ss -Htn state syn-recv')).toContain(`${CLIENT}:${sourcePort}`))
+    }
+
+    it("keeps a retransmitted SYN from the target port if a proxy's socket at the VIP is half-open", async () => {
+      const held = { sourcePort: 39_999 }
+      await leaveHalfOpen(VIP, held)
       setTargets(8_080, 53)
       expect(direct(request(VIP, held))).toEqual(request(VIP, held))
       expect(direct(request(VIP))).toEqual(request(OWN, { destinationPort: 8_080 }))
+    })
+
+    it("drops a direct SYN at a closed gate, although a redirected flow's half-open socket has its tuple", async () => {
+      const held = { sourcePort: 39_998 }
+      removeDeliveryFilters(LOOPBACK)
+      expect(redirected(request(ALIAS, held))).toEqual(request(OWN, held))
+      await leaveHalfOpen(OWN, held)
+      delivery.slots.assign([{ protocol: 'tcp', port: 80, gate: { failsClosed: true, targetPort: undefined } }])
+      expect(direct(request(OWN, held))).toBeUndefined()
     })
 
     it('adopts an older connection to a container that is published on the anchor', () => {

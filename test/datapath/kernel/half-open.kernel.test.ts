@@ -7,7 +7,7 @@ import { FlowHash } from '../../../datapath/kernel/state/half-open.ts'
 import { mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import type { SnapshotAddress } from '../../../datapath/snapshot.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { B, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
+import { B, Harness, P1, P2, SELF } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
 import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
@@ -62,7 +62,7 @@ function scan(h: Harness): void {
   while (h.core.reconciling) h.core.reconcileStep(h.nowMs)
 }
 
-function sync(h: Harness, predateSteering = false): void {
+function sync(h: Harness, newAddress = P2): void {
   const flows = createHandoffFlows(1, 'destination', h.nowMs)
   flows.protocol[0] = PROTOCOL_TCP
   flows.client[0] = parseIpv4(CLIENT)
@@ -70,7 +70,12 @@ function sync(h: Harness, predateSteering = false): void {
   flows.ports[0] = (7 << 16) | 80
   flows.state[0] = FLOW_STATES.indexOf('half-open')
   flows.destination[0] = SELF
-  mergeHandoffFlows(h.core.flows, h.core.routing, { ...flows, predateSteering }, h.nowMs)
+  mergeHandoffFlows(
+    h.core.flows,
+    h.core.routing,
+    { ...flows, newAddresses: Uint32Array.of(parseIpv4(newAddress)) },
+    h.nowMs,
+  )
 }
 
 describe.each([
@@ -125,6 +130,6 @@ it.each([
   ['eBPF', KernelHarness],
 ])('a retransmitted SYN stays with a half-open socket from before the first start, in %s', (_datapath, Datapath) => {
   const h = new Datapath({ ring: Uint16Array.of(B) })
-  sync(h, true)
+  sync(h, P1)
   expect([7, 8].map((sourcePort) => h.send(tcpPacket({ source: CLIENT, sourcePort })))).toEqual(['local', 'mac b'])
 })

@@ -269,9 +269,15 @@ inline_always int is_from_node_ip(const struct delivery *d, const struct packet 
 /* True if the packet's own destination has a half-open socket for it, such as that of a proxy which DPR replaces. */
 verified_once int has_half_open_socket(struct __sk_buff *skb)
 {
+	const struct delivery *d = delivery_state();
 	struct packet *packet = this_packet();
+	const struct translation *entry;
 
-	if (!packet)
+	if (!d || !packet)
+		return 0;
+	/* At the node IP, the socket may belong to another flow that was translated to this tuple. */
+	entry = is_own(d, packet) ? find_main(d, stack_key(packet, packet->key.client_port), protocol_bit(packet)) : NULL;
+	if (entry && (entry->destination != packet->server || entry->other_port != packet->key.client_port))
 		return 0;
 	if (!packet->is_ipv6)
 		widened(packet, packet->server);

@@ -56,7 +56,7 @@ export class OwnFlows {
    */
   async recover(scope: SocketScope, isSteered: boolean): Promise<number> {
     const listed = await this.#options.sockets.list(scope)
-    const taken = await this.#take(listed, this.#options.isContinued !== true)
+    const taken = await this.#take(listed, this.#options.isContinued ? new Uint32Array() : scope.addresses)
     // Reconcile the flow table with the sockets now instead of at the next scan. This corrects the flow count at once.
     // It also records that the services have sockets, even if the sockets close before the next scan.
     this.#options.datapath.reconcileLocal(listed)
@@ -72,14 +72,15 @@ export class OwnFlows {
     if (!this.areKnown || scope === undefined || scope === this.#loadedScope || this.#isLoading) return
     // Forget removed addresses, so that their sockets are loaded again if they are re-added.
     this.#loadedAddresses = new Set(scope.addresses.filter((address) => this.#loadedAddresses.has(address)))
-    const untold = scope.addresses.find((address) => !this.#loadedAddresses.has(address))
+    const added = scope.addresses.filter((address) => !this.#loadedAddresses.has(address))
+    const [untold] = added
     this.#loadedScope = untold === undefined ? scope : undefined
     if (untold === undefined) return
     this.#isLoading = true
     try {
       const listed = await this.#options.lists.list(untold)
       if (listed === undefined) return
-      await this.#take(listed, true)
+      await this.#take(listed, added)
       this.#loadedAddresses = new Set(scope.addresses)
     } catch (error) {
       this.#options.reportError(error)
@@ -107,9 +108,9 @@ export class OwnFlows {
   }
 
   /** Imports the flows of the listed sockets into the datapath. */
-  async #take(listed: LocalSockets, predateSteering: boolean): Promise<number> {
+  async #take(listed: LocalSockets, newAddresses: Uint32Array): Promise<number> {
     const flows = flowsOfSockets(listed, this.#options.view().self.index, this.#options.now())
-    const { taken } = await this.#options.datapath.transfer.take({ ...flows, predateSteering })
+    const { taken } = await this.#options.datapath.transfer.take({ ...flows, newAddresses })
     return taken
   }
 }

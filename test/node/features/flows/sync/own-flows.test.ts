@@ -61,14 +61,14 @@ it('no lookups are answered before steering is on, or for a new address before i
 })
 
 it.each([
-  ['a first start', false, [true, true]],
-  ['a restart that keeps the eBPF maps', true, [false, true]],
-])('after %s, marks the sockets whose packets no datapath has seen', async (_start, isContinued, marks) => {
+  ['a first start', false, [[P], [Q]]],
+  ['a restart that keeps the eBPF maps', true, [[], [Q]]],
+])('after %s, names the addresses whose packets no datapath has seen', async (_start, isContinued, marks) => {
   const { own, scope, publish, taken } = setUp(isContinued)
   await own.recover(scope(), true)
   publish(P, Q)
   await own.loadNewAddresses()
-  expect(taken.map(({ predateSteering }) => predateSteering)).toEqual(marks)
+  expect(taken.map(({ newAddresses }) => [...newAddresses!])).toEqual(marks)
 })
 
 it('the sockets of a removed address are loaded again when it is re-added', async () => {
