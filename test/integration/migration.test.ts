@@ -53,9 +53,9 @@ function untilNotified(host: string, lines: readonly string[]): Promise<string> 
 }
 
 it('starting DPR and then stopping keepalived loses no request', async () => {
-  const master = startKeepalived(lab, 'h1', VIP, 150)
+  const master = startKeepalived(lab, 'h1', VIP, 'master')
   await untilAnswerFrom(lab, VIP, 'h1')
-  const backup = startKeepalived(lab, 'h2', VIP, 100)
+  const backup = startKeepalived(lab, 'h2', VIP, 'backup')
   const load = recordLoad(lab, [
     'open',
     '--url',

@@ -127,9 +127,9 @@ describe('floating-VIP mode', { tags: 'long' }, () => {
   })
 
   test('the cut-over from keepalived and HAProxy fails no write, outside or on any node', async () => {
-    const master = startKeepalived(lab, 'h1', VIP, 150)
+    const master = startKeepalived(lab, 'h1', VIP, 'master')
     await untilPasses(async () => expect(await sh(lab, 'h1', 'ip address show dev eth0')).toContain(VIP))
-    const backups = ['h2', 'h3'].map((host) => startKeepalived(lab, host, VIP, 100))
+    const backups = ['h2', 'h3'].map((host) => startKeepalived(lab, host, VIP, 'backup'))
     const file = join(directory, 'haproxy.cfg')
     const timeouts = ['connect', 'client', 'server'].map((side) => `timeout ${side} 30m\n`).join('')
     writeFileSync(file, `global\nmaxconn 100\nlisten db\n${timeouts}bind ${VIP}:5000\nserver h2 10.1.0.2:5432\n`)
