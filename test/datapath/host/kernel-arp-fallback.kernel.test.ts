@@ -65,6 +65,8 @@ it('stops answering when another host announces the VIP, until this node announc
   // Announcements of this host itself may come back to it, by another of its interfaces.
   await announceFromClient(host, P2, host.eth0.mac)
   await announceFromClient(host, P1)
+  // A real owner would renew the entry, which otherwise expires on a slow machine. The deletion fails without one.
+  host.run(`nft 'delete element arp dpr_yield taken { ${P1} }; add element arp dpr_yield taken { ${P1} timeout 1h }'`)
   expect([P1, P2].map(isFound)).toEqual([false, true])
   // The host is compared with its plan now and then: announcements that were heard still count.
   await program.must({
