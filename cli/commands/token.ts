@@ -12,7 +12,7 @@ import { NodeError } from '../../node/base/errors.ts'
 import { withStoredDocument } from '../../node/features/configuration/document-file.ts'
 import { readClusterKeys } from '../../node/features/members/cluster-keys.ts'
 import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
-import { sharedSettings } from '../join/shared-settings.ts'
+import { sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import { encodeToken } from '../join/token.ts'
 import { configFlags } from '../socket-flags.ts'
 

@@ -17,7 +17,7 @@ import {
 import { guessLocalAddress, guessPrivateAddress, guessRoutedAddress, readHostNetwork } from '../host-guesses.ts'
 import { hostKeys } from '../node-config.ts'
 import { flowTableEntriesFor } from '../table-size.ts'
-import { additionText, sharedSettings } from './shared-settings.ts'
+import { additionText, sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import type { TokenContent } from './token.ts'
 
 const COMMENT = /^ *#.*$/gmu

@@ -1,6 +1,6 @@
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { sharedSettings } from '../../../../cli/join/shared-settings.ts'
+import { sharedSettings } from '../../../../node/features/members/join/shared-settings.ts'
 import { parseConfig } from '../../../../node/base/config/config.ts'
 import { knownKeys } from '../../../../node/base/config/keys.ts'
 import type { Sections } from '../../../../node/base/config/rule.ts'

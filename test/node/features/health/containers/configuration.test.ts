@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { sharedSettings } from '../../../../../cli/join/shared-settings.ts'
+import { sharedSettings } from '../../../../../node/features/members/join/shared-settings.ts'
 import { parseConfig } from '../../../../../node/base/config/config.ts'
 import { checkContainers } from '../../../../../node/interfaces/doctor/containers.ts'
 import { hashesOf } from '../../../../../node/state/services/advertised.ts'

@@ -2,9 +2,9 @@
  * Selects the settings that a joining node takes from the cluster. Programs, credentials and everything that describes
  * one host stay behind. Both `dpr token` and `dpr join` apply this selection, so no token can install a program. Pure.
  */
-import { valueAt } from '../../node/base/config/config.ts'
-import { KEYS, type ConfigFile } from '../../node/base/config/keys.ts'
-import { isPrivateCheck } from '../../node/base/config/named-checks.ts'
+import { valueAt } from '../../../base/config/config.ts'
+import { KEYS, type ConfigFile } from '../../../base/config/keys.ts'
+import { isPrivateCheck } from '../../../base/config/named-checks.ts'
 
 type Tree = Record<string, unknown>
 type ServiceEntry = ConfigFile['services'][number]
