@@ -58,9 +58,12 @@ export default class Status extends Command {
 
   override async catch(error: Error): Promise<never> {
     if (errnoOf(error) === 'E_SOCKET_UNREACHABLE') {
-      const { areListsHeld, LISTS_HOLD } = await import('../../node/host/linux/access-table.ts')
-      const { flags } = await this.parse(Status)
-      if (await areListsHeld(dirname(flags.socket))) this.logToStderr(`dpr: ${LISTS_HOLD}`)
+      const { hasAccessScript } = await import('../../node/host/linux/access-table.ts')
+      const { LISTS_TEXTS, observeLists } = await import('../access-lists.ts')
+      const directory = dirname((await this.parse(Status)).flags.socket)
+      // Only root can see nftables.
+      const lists = hasAccessScript(directory) && process.geteuid?.() === 0 && (await observeLists(directory))
+      if (lists) this.logToStderr(`dpr: ${LISTS_TEXTS[lists]}`)
     }
     throw error
   }

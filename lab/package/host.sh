@@ -139,6 +139,11 @@ start() {
   esac
 }
 
+# After a failed upgrade, the current version may be one that lifts the access lists without a flag.
+lift_flag() {
+  ! "$library/current/cli/dpr" node stop --help | grep -qe --lift-access-lists || echo --lift-access-lists
+}
+
 # Removes versions that no process uses.
 sweep() {
   programs=$(ls -l /proc/[0-9]*/exe 2>/dev/null || true)
@@ -175,10 +180,11 @@ case ${1:-} in
     # Disable the units first, or the stop would report that the node rejoins at the next boot.
     # shellcheck disable=SC2086
     ! command -v systemctl >/dev/null || systemctl --quiet disable $services || true
-    "$library/current/cli/dpr" node stop || true
+    lift=$(lift_flag)
+    "$library/current/cli/dpr" node stop ${lift:+"$lift"} || true
     # shellcheck disable=SC2086
     ! has_systemd || systemctl stop $services $boot || true
-    "$library/current/cli/dpr" node boot --undo >/dev/null || true
+    "$library/current/cli/dpr" node boot --undo ${lift:+"$lift"} >/dev/null || true
     [ "$(readlink "$link" || true)" != /usr/bin/dpr ] || rm "$link"
     [ "$1" = remove ] || exit 0
     rm -rf "$library" /usr/bin/dpr /usr/lib/systemd/system/dpr.service /usr/lib/systemd/system/dpr-shutdown.service \

@@ -119,6 +119,11 @@ export const ERROR_GROUPS = {
       meaning: 'The daemon stopped, but dropped connections that did not finish in time.',
       remedy: 'next time use a longer --timeout, or drain the node first',
     },
+    E_LISTS_NOT_HELD: {
+      exitCode: 122,
+      meaning: 'The node was not stopped, because its access lists are missing from nftables and cannot be installed.',
+      remedy: 'fix the cause, or stop the servers on this host and run dpr node stop --lift-access-lists',
+    },
     E_STOPPING: {
       exitCode: 53,
       meaning: 'The daemon is stopping and no longer accepts this request.',

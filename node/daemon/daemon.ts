@@ -264,7 +264,7 @@ class Daemon {
     const failures = await this.#undoAll(exit)
     if (failures.length > 0) return failures
     const lists = await host.forwarding.accessTable?.(reloader.config.runtimeDirectory).state()
-    const except = lists === 'installed' ? ', except the access lists, which dpr node stop lifts' : ''
+    const except = lists === 'installed' ? ', except the access lists, which stay in force' : ''
     const message =
       exit === 'restart'
         ? 'exited for restart; the next daemon takes over'

@@ -14,6 +14,7 @@ import { removeLeftoverCgroups } from '../../system/linux/cgroup.ts'
 import { SocketReader } from '../../system/sockets/socket-reader.ts'
 import { readStored } from '../../system/files/stored-file.ts'
 import { readBootId } from '../host/links/host-table.ts'
+import { restoreAccessTable } from '../host/linux/access-table.ts'
 import { linuxFiles } from '../host/linux/files.ts'
 import { isHostShuttingDown } from '../host/linux/process.ts'
 import { linuxSockets } from '../host/linux/sockets.ts'
@@ -25,7 +26,7 @@ import { removeLists } from '../features/flows/resets/list-file.ts'
 import { removeState } from '../features/ownership/floating-ips/saved-state.ts'
 import { writeVerdicts } from '../features/ownership/roles/verdict-file.ts'
 import { openConnections, DrainedFile } from '../features/maintenance/drain/drain.ts'
-import { NodeError, errnoOf } from '../base/errors.ts'
+import { NodeError, errnoOf, sentenceOf } from '../base/errors.ts'
 import { acquireSingleInstance, isInstanceAlive } from '../host/process/single-instance.ts'
 import { ClientResets } from './graceful-stop.ts'
 import { MemberIndexFile } from '../state/member-index.ts'
@@ -153,6 +154,21 @@ export async function openStoppedHost(runtimeDirectory: string, log: HostLog): P
   return whenFree(runtimeDirectory, log, 0, (host) => host.repair())
 }
 
+/**
+ * Makes sure that nftables has the access lists, before a stop removes the datapath that enforces them. Does nothing
+ * outside the daemon's network namespace.
+ * @throws NodeError E_LISTS_NOT_HELD
+ */
+export async function secureAccessLists(runtimeDirectory: string): Promise<void> {
+  if (isOwnJournal(join(runtimeDirectory, JOURNAL)) !== true) return
+  const refusal = (why: string) =>
+    new NodeError('E_LISTS_NOT_HELD', `the access lists would not hold without the datapath: ${why}`)
+  const isHeld = await restoreAccessTable(runtimeDirectory).catch((error: unknown) => {
+    throw refusal(sentenceOf(error))
+  })
+  if (!isHeld) throw refusal(`they could not be saved in ${runtimeDirectory}`)
+}
+
 function clientResets(runtimeDirectory: string, log: HostLog, localClients: LocalClientTable): ClientResets {
   const host = { files: linuxFiles, bootId: readBootId(), end: linuxSockets.end, isHostEnding: isHostShuttingDown }
   return new ClientResets({ ...host, localClients, runtimeDirectory, log })
@@ -183,14 +199,19 @@ async function whenFree(
  * journal as invalid, and the record of that namespace's changes would be lost.
  */
 function refuseForeign(journal: string): void {
-  let namespace: unknown
-  try {
-    ;({ namespace } = JSON.parse(readStored(journal, JOURNAL_BYTES_MAX).toString()) as { namespace?: unknown })
-  } catch {
-    return // missing or unreadable journal: the next reader reports it
-  }
-  if (namespace === readlinkSync('/proc/self/ns/net')) return
+  // The next reader reports a missing or unreadable journal.
+  if (isOwnJournal(journal) !== false) return
   throw new NodeError('E_JOURNAL', `${journal} belongs to another network namespace`, {
     remedy: 'run the command in the network namespace of the daemon (ip netns exec)',
   })
+}
+
+/** Whether the journal belongs to this network namespace. Undefined if it is missing or unreadable. */
+function isOwnJournal(journal: string): boolean | undefined {
+  try {
+    const { namespace } = JSON.parse(readStored(journal, JOURNAL_BYTES_MAX).toString()) as { namespace?: unknown }
+    return namespace === readlinkSync('/proc/self/ns/net')
+  } catch {
+    return undefined
+  }
 }

@@ -1,5 +1,6 @@
 /** The nftables copy of the access lists beside a real daemon, and after that daemon has died. */
 import { once } from 'node:events'
+import { dirname, join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, SERVICE_PORT, urlOf } from '../../lab/spec.ts'
@@ -48,11 +49,11 @@ it('the daemon replaces an outdated table that a saved ruleset restores', { tags
   await untilListed('10.9.0.8/31')
 })
 
-it("dpr node open lifts a dead daemon's lists, and a failed start restores them", { tags: 'long' }, async () => {
+it("only a flag lifts a dead daemon's lists, and a failed start restores them", { tags: 'long' }, async () => {
   await lab.killDaemon('h1')
-  await sh(lab, 'h1', 'dpr node open --keep-access-lists')
+  expect(await sh(lab, 'h1', 'dpr node open')).toContain('lists stay in force')
   expect([await isServed(CLIENT_ADDRESS), await isServed(EXCLUDED)]).toEqual([true, false])
-  const output = await sh(lab, 'h1', 'dpr node open')
+  const output = await sh(lab, 'h1', 'dpr node open --lift-access-lists')
   expect(await isServed(EXCLUDED)).toBe(true)
   expect(output).toContain('all clients can reach')
   const { config } = lab.paths('h1')
@@ -60,4 +61,16 @@ it("dpr node open lifts a dead daemon's lists, and a failed start restores them"
     'lists stay in force',
   )
   expect([await isServed(CLIENT_ADDRESS), await isServed(EXCLUDED)]).toEqual([true, false])
+})
+
+it('a stop removes the datapath only if nftables has the lists', { tags: 'long' }, async () => {
+  const script = join(dirname(lab.paths('h1').socket), 'access.nft')
+  await sh(lab, 'h1', `cp ${script} ${script}.good; echo invalid >${script}; nft delete table inet dpr_access`)
+  expect(await sh(lab, 'h1', '! dpr node stop --no-drain 2>&1')).toContain('E_LISTS_NOT_HELD')
+  expect([await isServed(CLIENT_ADDRESS), await isServed(EXCLUDED)]).toEqual([true, false])
+  expect(await sh(lab, 'h1', `mv ${script}.good ${script}; dpr node stop --no-drain`)).toContain('lists stay in force')
+  expect(await sh(lab, 'h1', 'nft list tables')).toBe('table inet dpr_access\n')
+  expect([await isServed(CLIENT_ADDRESS), await isServed(EXCLUDED)]).toEqual([true, false])
+  expect(await sh(lab, 'h1', 'dpr node stop --lift-access-lists')).toContain('all clients can reach')
+  expect(await isServed(EXCLUDED)).toBe(true)
 })

@@ -4,7 +4,7 @@ import { Command, Flags } from '@oclif/core'
 import { configFileOf, loadConfig, loadValidSections } from '../../../node/base/config/config.ts'
 import { installAccessLists } from '../../../node/daemon/start/early-access.ts'
 import { setNonlocalBind, vipFamilies } from '../../../node/host/boot/nonlocal-bind.ts'
-import { accessTable } from '../../../node/host/linux/access-table.ts'
+import { liftLists, liftListsFlag, LISTS_TEXTS, observeLists } from '../../access-lists.ts'
 import { configFlags } from '../../socket-flags.ts'
 
 export default class NodeBoot extends Command {
@@ -16,7 +16,8 @@ export default class NodeBoot extends Command {
   static override examples = ['<%= config.bin %> node boot', '<%= config.bin %> node boot --undo']
   static override flags = {
     config: configFlags.config,
-    undo: Flags.boolean({ summary: 'revert the changes of this command' }),
+    undo: Flags.boolean({ summary: 'revert the sysctls; the access lists stay in force' }),
+    'lift-access-lists': { ...liftListsFlag['lift-access-lists'], dependsOn: ['undo'] },
   }
 
   override async run(): Promise<void> {
@@ -25,8 +26,9 @@ export default class NodeBoot extends Command {
     // An error in an unrelated key stops the daemon, and must not stop the servers too.
     const sections = loadValidSections(file, process.env)
     if (flags.undo) {
-      const wasHeld = await accessTable(sections.runtimeDirectory).remove()
-      if (wasHeld) this.log('the access lists are lifted whenever no daemon enforces them')
+      const lists = await (flags['lift-access-lists'] ? liftLists : observeLists)(sections.runtimeDirectory)
+      if (lists === 'lifted') this.log('the access lists are lifted whenever no datapath enforces them')
+      else if (lists) this.log(LISTS_TEXTS[lists])
     } else {
       const config = wholeConfig(file) ?? { broken: sections }
       if (await installAccessLists(config, (text) => this.warn(text))) this.log('the access lists are in force')

@@ -12,6 +12,7 @@ import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import type { PeerJson, StatusJson } from '../../../node/base/schema/control-api.ts'
 import { setNonlocalBind } from '../../../node/host/boot/nonlocal-bind.ts'
 import { hasAccessScript } from '../../../node/host/linux/access-table.ts'
+import { liftLists } from '../../access-lists.ts'
 import { deleteClusterFiles } from '../../cluster-files.ts'
 import { operatorKeyFileBeside } from '../../operator-key.ts'
 import { configFlags } from '../../socket-flags.ts'
@@ -24,7 +25,7 @@ export default class NodeRemove extends Command {
   static override description =
     `Stops the node like dpr node stop, then appends ${SUFFIX} to the names of the configuration and the ` +
     'keys, so that the node does not rejoin at the next boot. Deletes the saved members, policy, bans, fixed shares and deploys of the ' +
-    'cluster, and keeps the node id.'
+    'cluster, lifts the access lists, and keeps the node id.'
   static override examples = ['<%= config.bin %> node remove', '<%= config.bin %> node remove --wait-for-dns']
   static override flags = { ...stopFlags, ...configFlags }
 
@@ -37,16 +38,15 @@ export default class NodeRemove extends Command {
     const status = await refuseOtherDaemon(socket, config, file, isRemoved)
     const peers = status && (await controlGet<PeerJson[]>(socket, '/v1/peers'))
     const stopped = await stopNode(this, { ...flags, socket, json: false })
-    this.log(resultText(stopped))
     // The configuration comes first: once it is gone, the node cannot return, and a second run finishes the rest.
     const operatorKey = operatorKeyFileBeside(file)
     const renamed = [file, config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles, operatorKey].filter((path) =>
       existsSync(path),
     )
-    for (const path of renamed) {
-      rename(path)
-      this.log(`${path} renamed to ${path}${SUFFIX}`)
-    }
+    for (const path of renamed) rename(path)
+    // A node that could not be removed keeps its lists.
+    this.log(resultText(stopped, await liftLists(config.runtimeDirectory)))
+    for (const path of renamed) this.log(`${path} renamed to ${path}${SUFFIX}`)
     deleteClusterFiles(config.stateDirectory)
     await setNonlocalBind([], config.runtimeDirectory)
     this.log(

@@ -1,4 +1,4 @@
-/** `dpr node stop`: drains the node, hands over its VIPs and reverts all changes to the host. */
+/** `dpr node stop`: drains the node, hands over its VIPs and reverts its host changes, except the access lists. */
 import { dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
@@ -6,14 +6,7 @@ import type { StatusJson, StopJson } from '../../../node/base/schema/control-api
 import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
 import { CONTROL_SOCKET_DEFAULT, controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
-import {
-  accessTable,
-  areListsHeld,
-  hasAccessScript,
-  LISTS_HOLD,
-  LISTS_LIFTED,
-} from '../../../node/host/linux/access-table.ts'
-import { isUnitStopping, keepListsFlag } from '../../access-lists.ts'
+import { liftLists, LISTS_TEXTS, listsFlags, observeLists, type ListsState } from '../../access-lists.ts'
 import { dnsWaitOn, waitForDns } from '../../dns-wait.ts'
 import { isInOwnContainer } from '../../own-container.ts'
 import { milliseconds } from '../../quantities.ts'
@@ -45,24 +38,27 @@ export default class NodeStop extends Command {
   static override summary = 'Drain this node and stop the daemon until its next start or boot.'
   static override description =
     'Drains the node, waits for its connections (at most exits.drainTimeoutMs or --timeout), hands over its VIPs, ' +
-    'and reverts all changes to the host. If no daemon is running, waits for the connections that the kernel still ' +
+    'and reverts its changes to the host. If no daemon is running, waits for the connections that the kernel still ' +
     'handles and cleans up after the last daemon. Exits with 0 if no connections were dropped. To keep the node ' +
-    'from rejoining at the next boot, use dpr node remove. The stop lifts the access lists, except at shutdown.'
+    'from rejoining at the next boot, use dpr node remove. The access lists stay in force.'
   static override examples = [
     '<%= config.bin %> node stop',
     '<%= config.bin %> node stop --timeout 5min',
     '<%= config.bin %> node stop --wait-for-dns',
     '<%= config.bin %> node stop --no-drain',
   ]
-  static override flags = { ...stopFlags, ...keepListsFlag, ...socketFlags }
+  static override flags = { ...stopFlags, ...listsFlags, ...socketFlags }
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeStop)
+    const directory = dirname(flags.socket)
+    const isLifting = flags['lift-access-lists']
+    if (!isLifting) await refuseToExposeServers(directory)
     const stopped = await stopNode(this, flags)
-    if (flags.json)
-      this.log(jsonText({ daemon: stopped.daemonRan, left: stopped.left ?? null, accessLists: stopped.lists }))
+    const lists = await (isLifting ? liftLists(directory) : observeLists(directory))
+    if (flags.json) this.log(jsonText({ daemon: stopped.daemonRan, left: stopped.left ?? null, accessLists: lists }))
     else {
-      this.log(resultText(stopped))
+      this.log(resultText(stopped, lists))
       const isAtBoot =
         flags.socket === CONTROL_SOCKET_DEFAULT &&
         (await import('../../../node/host/boot/systemd-unit.ts')).startsAtBoot()
@@ -80,7 +76,6 @@ interface StopOptions {
   json: boolean
   timeout?: string | undefined
   'no-drain': boolean
-  'keep-access-lists'?: boolean
   'wait-for-dns': boolean
   'dns-ttl'?: string | undefined
 }
@@ -89,8 +84,6 @@ interface Stopped {
   daemonRan: boolean
   /** Whether a killed or failed daemon had left host changes behind. */
   wasLeft: boolean
-  /** Undefined on a host without access lists. */
-  lists: 'kept' | 'lifted' | undefined
   /** The last drain status. */
   left: DrainJson | undefined
 }
@@ -121,16 +114,16 @@ export async function stopNode(command: Pick<Command, 'log' | 'warn'>, flags: St
   if (asked === undefined && (await isInstanceAlive())) asked = await ask()
   if (asked !== undefined) left = await follow(socket, asked, flags.json)
   const wasLeft = await undoStoppedHost(dirname(socket), log, UNDO_MS)
-  const lists = await endLists(dirname(socket), flags['keep-access-lists'] === true || isUnitStopping())
-  return { daemonRan: asked !== undefined, wasLeft, left, lists }
+  return { daemonRan: asked !== undefined, wasLeft, left }
 }
 
-/** Lifts the access lists, except at shutdown, when the servers outlive the daemon. */
-async function endLists(directory: string, keep: boolean): Promise<Stopped['lists']> {
-  const { isHostShuttingDown } = await import('../../../node/host/linux/process.ts')
-  if (keep || (hasAccessScript(directory) && (await isHostShuttingDown())))
-    return (await areListsHeld(directory)) ? 'kept' : undefined
-  return (await accessTable(directory).remove()) ? 'lifted' : undefined
+/** A host that shuts down stops anyway, and must still drain. @throws NodeError E_LISTS_NOT_HELD */
+async function refuseToExposeServers(directory: string): Promise<void> {
+  const { secureAccessLists } = await import('../../../node/daemon/stopped-host.ts')
+  await secureAccessLists(directory).catch(async (error: unknown) => {
+    const { isHostShuttingDown } = await import('../../../node/host/linux/process.ts')
+    if (!(await isHostShuttingDown())) throw error
+  })
 }
 
 async function warnBeforeStop(command: Pick<Command, 'warn'>, socket: string): Promise<void> {
@@ -201,9 +194,9 @@ function drainParameters(noDrain: boolean, timeout: string | undefined): { drain
   return timeout === undefined ? {} : { drainMs: Math.round(milliseconds('timeout', timeout)) }
 }
 
-export function resultText({ daemonRan, wasLeft, lists }: Stopped): string {
+export function resultText({ daemonRan, wasLeft }: Stopped, lists?: ListsState): string {
   const reverted = `changes to the host were reverted${lists === 'kept' ? ', except the access lists' : ''}`
   const idle = wasLeft ? `no daemon was running; its leftover ${reverted}` : 'no daemon is running'
   const text = daemonRan ? `daemon stopped; all ${reverted}` : idle
-  return lists === undefined ? text : `${text}\n${lists === 'kept' ? LISTS_HOLD : LISTS_LIFTED}`
+  return lists === undefined ? text : `${text}\n${LISTS_TEXTS[lists]}`
 }

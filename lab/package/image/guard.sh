@@ -9,5 +9,5 @@ while :; do
   line=$(cat "$DPR_GUARD_FIFO")
   [ -z "$line" ] || continue
   echo "dpr: the daemon's container was killed; running dpr node open" >&2
-  dpr node open --keep-access-lists
+  dpr node open
 done

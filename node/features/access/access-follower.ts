@@ -77,7 +77,7 @@ export class AccessFollower {
     const plan = this.#plan
     try {
       const state = await table.state(plan ?? undefined)
-      // `dpr node boot --undo` precedes a downgrade, and the older version could not remove the table.
+      // The lists were lifted before a downgrade to a version that could not remove the table.
       if (state === 'removed' && this.#installed) return
       if (!plan) await table.remove()
       else if (plan !== this.#installed || state === 'lost') await table.install(plan, false)

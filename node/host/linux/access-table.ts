@@ -2,15 +2,15 @@
  * Installs and removes the table of access-rules.ts. The table outlives the daemon's cleanup, so it is not in the
  * journal. Its script stays in the runtime directory, from which docs/dpr-nftables.conf restores it after a flush.
  */
-import { existsSync, rmSync, truncateSync } from 'node:fs'
+import { existsSync, readFileSync, rmSync, truncateSync } from 'node:fs'
 import { join } from 'node:path'
 import type { AccessPlan, AccessTable } from '../boot/access-plan.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
 import { ACCESS_TABLE, accessScript, DELETE_ACCESS_TABLE, planChain } from './access-rules.ts'
 
-export const LISTS_HOLD = 'the access lists stay in force without a daemon; dpr node stop lifts them'
-export const LISTS_LIFTED = 'the access lists are lifted: all clients can reach the servers on this host'
+export const LISTS_HOLD =
+  'the access lists stay in force without a daemon; dpr node stop --lift-access-lists lifts them'
 
 const scriptIn = (runtimeDirectory: string): string => join(runtimeDirectory, 'access.nft')
 
@@ -37,6 +37,16 @@ export function hasAccessScript(runtimeDirectory: string): boolean {
 
 export async function areListsHeld(runtimeDirectory: string, plan?: AccessPlan): Promise<boolean> {
   return hasAccessScript(runtimeDirectory) && (await hasTable(plan))
+}
+
+/**
+ * Installs the table again if another program has deleted it.
+ * @returns false if the table is still missing, because its script could not be saved @throws HostError
+ */
+export async function restoreAccessTable(runtimeDirectory: string): Promise<boolean> {
+  if (!hasAccessScript(runtimeDirectory) || (await hasTable())) return true
+  await run(readFileSync(scriptIn(runtimeDirectory), 'utf8'))
+  return hasTable()
 }
 
 export function accessTable(runtimeDirectory: string): AccessTable {

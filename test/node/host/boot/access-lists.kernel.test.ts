@@ -175,7 +175,7 @@ describe('without a daemon', { tags: 'long' }, () => {
   ])('a start with %s installs the lists', async (_, services) => {
     configure(WEB)
     await dpr('node boot')
-    expect(await dpr('node stop')).toContain('lists are lifted')
+    expect(await dpr('node stop --lift-access-lists')).toContain('lists are lifted')
     configure(services)
     expect(await dpr('node start')).toMatch(/lists stay in force.*\ndpr: E_/u)
     expect([await passes(OFFICE, NODE), await passes(UNLISTED, NODE)]).toEqual([true, false])
@@ -215,13 +215,37 @@ describe('without a daemon', { tags: 'long' }, () => {
     expect(hasTable()).toBe(false)
   })
 
-  it.each(['node stop', 'node open'])('dpr %s lifts the lists only for the operator', async (command) => {
+  it('a removal that fails keeps the lists', async () => {
     configure(WEB)
     await dpr('node boot')
-    expect(await dpr(command, { SERVICE_RESULT: 'success' })).toContain('lists stay in force')
-    expect(await dpr(`${command} --keep-access-lists`)).toContain('lists stay in force')
-    expect(await dpr(command)).toContain('lists are lifted')
-    expect(await passes(UNLISTED, NODE)).toBe(true)
-    expect(await dpr(command)).not.toContain('lists')
+    sh(`mkdir -p ${directory}/config.yaml.removed/occupied`)
+    expect(await dpr('node remove')).toContain('E_FILE_UNWRITABLE')
+    expect(await passes(UNLISTED, NODE)).toBe(false)
   })
+
+  it.each(['node stop', 'node open', 'status'])('dpr %s reports lists that a flush has removed', async (command) => {
+    configure(WEB)
+    await dpr('node boot')
+    sh('nft flush ruleset')
+    expect(await dpr(command)).toContain('lists are missing from nftables; dpr node boot')
+  })
+})
+
+it.each([
+  ['node stop', 'node stop --keep-access-lists'],
+  ['node open', 'node open --keep-access-lists'],
+  ['node boot --undo', 'node boot --undo'],
+])('dpr %s lifts the lists only with a flag', async (command, keeping) => {
+  configure(WEB)
+  await dpr('node boot')
+  for (const line of new Set([command, keeping]))
+    expect(await dpr(line)).toMatch(/lists stay in force.*--lift-access-lists/u)
+  expect([await passes(OFFICE, NODE), await passes(UNLISTED, NODE), await passes(CLIENT6, NODE6)]).toEqual([
+    true,
+    false,
+    false,
+  ])
+  expect(await dpr(`${command} --lift-access-lists`)).toContain('lists are lifted')
+  expect(await passes(UNLISTED, NODE)).toBe(true)
+  expect(await dpr(command)).not.toContain('lists')
 })
