@@ -13,10 +13,12 @@ import { someOf } from '../../node/base/format.ts'
 import type { ConfigJson, ValidateJson } from '../../node/base/schema/config-api.ts'
 import { parseSignedDocument, signDocument, type SharedDocument } from '../../node/features/configuration/document.ts'
 import { publicKeyOf, verifyText } from '../../node/features/configuration/operator-key.ts'
+import { originText, requireCurrent, type Origin } from './origin.ts'
 import {
   awayWarnings,
   differingFiles,
   refuse,
+  requireNewest,
   requireSupport,
   requireTrust,
   resetObstacles,
@@ -34,7 +36,10 @@ import {
   type Patience,
 } from './progress.ts'
 
-export type Change = { kind: 'apply'; services: unknown[] } | { kind: 'rollback' } | { kind: 'reset'; force: boolean }
+export type Change =
+  | { kind: 'apply'; services: unknown[]; origin?: Origin | undefined }
+  | { kind: 'rollback' }
+  | { kind: 'reset'; force: boolean }
 
 export interface ChangeOptions extends Patience {
   /** Reads the operator key. Only for a dry run may there be none. */
@@ -43,6 +48,8 @@ export interface ChangeOptions extends Patience {
   skip?: readonly string[]
   /** Called before the validation. */
   onDiff?: (lines: string[]) => void
+  /** Called with the origin of the services once they are published. @returns a warning */
+  onApplied?: ((origin: string) => Promise<string | undefined>) | undefined
 }
 
 /** The output of `--json` (docs/reference/cli-config.md). */
@@ -79,6 +86,10 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
       reports.nodes.some((node) => node.state === 'responded' && node.response.needsApply))
   const changed = differs || needsSignature
   options.onDiff?.(lines)
+  if (change.kind === 'apply' && change.origin !== undefined && lines.length > 0) {
+    requireCurrent(change.origin, { services: before ?? config.fileServices, current })
+    requireNewest(reports, current)
+  }
   if (signer !== undefined && changed) requireTrust(reports.nodes, signer)
 
   // Do not wait for the same node at every step.
@@ -136,8 +147,8 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
     options,
   )
   if (end.unhealthy.length > 0) warnings.push(`no healthy server yet for ${someOf(end.unhealthy)}; see dpr services`)
-  if (end.successor !== undefined)
-    warnings.push(`version ${end.successor.version} from ${end.successor.by} has followed this version`)
+  const warning = services && (await options.onApplied?.(originText({ services, current: end.document })))
+  if (warning) warnings.push(warning)
   return { ...result(end.document, end.nodes), changed: changed && end.document === document }
 }
 

@@ -13,7 +13,7 @@ import { operatorKeyFileBeside, operatorKeyFlag, readOperatorKey } from '../oper
 import { jsonText } from '../output.ts'
 import { milliseconds } from '../quantities.ts'
 import { configFlags } from '../socket-flags.ts'
-import { changeServices, type Change, type ChangeResult } from './change.ts'
+import { changeServices, type Change, type ChangeOptions, type ChangeResult } from './change.ts'
 import { grouped } from './preconditions.ts'
 import type { Daemon } from './progress.ts'
 
@@ -50,6 +50,7 @@ export async function runChange(
   command: Command,
   change: Change,
   flags: Interfaces.InferredFlags<typeof changeFlags>,
+  onApplied?: ChangeOptions['onApplied'],
 ): Promise<void> {
   const dryRun = flags['dry-run']
   const print = (lines: readonly string[]): void => {
@@ -62,6 +63,7 @@ export async function runChange(
     nowMs: () => performance.now(),
     sleep,
     onDiff: print,
+    onApplied,
     key() {
       const key = readOperatorKey(flags.key ?? operatorKeyFileBeside(flags.config))
       return dryRun && flags.key === undefined ? key.catch(() => undefined) : key

@@ -87,11 +87,25 @@ export function differingFiles(nodes: ValidateJson['nodes']): NodeProblem[] {
   })
 }
 
-export function awayWarnings(
-  { nodes, advertised }: ConfigNodesJson,
-  current: { version: number } | undefined,
-): string[] {
-  const ahead = nodes.filter(({ id, state }) => state === 'away' && (advertised[id] ?? 0) > (current?.version ?? 0))
-  if (ahead.length === 0) return []
-  return [`${someOf(ahead.map(({ name }) => name))}: away with a newer version, which may replace this one later`]
+type Versioned = { version: number } | undefined
+
+function awayAndAhead({ nodes, advertised }: ConfigNodesJson, current: Versioned): string[] {
+  return nodes.flatMap(({ id, name, state }) =>
+    state === 'away' && (advertised[id] ?? 0) > (current?.version ?? 0) ? name : [],
+  )
+}
+
+export function awayWarnings(reports: ConfigNodesJson, current: Versioned): string[] {
+  const ahead = awayAndAhead(reports, current)
+  return ahead.length === 0 ? [] : [`${someOf(ahead)}: away with a newer version, which may replace this one later`]
+}
+
+/** A file that was made from this node's version is stale too if this node has missed a change. */
+export function requireNewest(reports: ConfigNodesJson, current: Versioned): void {
+  const message = 'away with a newer version than the one from which the file was made'
+  const remedy = 'wait until that node is back, and start again from dpr config show'
+  refuse(
+    awayAndAhead(reports, current).map((name) => ({ name, message, remedy })),
+    'E_APPLY_STALE',
+  )
 }

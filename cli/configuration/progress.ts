@@ -103,8 +103,6 @@ interface Publication {
 interface Confirmation {
   /** The published document, or a concurrent one with the same services. */
   document: SharedDocument
-  /** A later change that builds on the document. */
-  successor: DocumentHeader | undefined
   nodes: NodeOutcome[]
   unhealthy: string[]
 }
@@ -112,6 +110,7 @@ interface Confirmation {
 /**
  * Waits until a document is in force on every reachable node, or until the timeout. Of two concurrent changes only one
  * is confirmed, because the node that has published the winner never reports the loser.
+ * @throws NodeError E_APPLY_CONFLICT if a concurrent or a later change with other services is seen meanwhile
  */
 export async function confirm(
   daemon: Daemon,
@@ -128,7 +127,7 @@ export async function confirm(
         const { current } = await readConfig(daemon)
         const isFetched = current !== undefined && !isNewer(rival, current)
         if (isFetched && JSON.stringify(current.services) === JSON.stringify(document.services)) document = current
-        else if (isFetched || isLast) throw conflict(rival)
+        else if (isFetched || isLast) throw conflict(rival, document)
       } else if (isLast) {
         if (isPublished) return seen
         throw unknownOutcome(document)
@@ -148,22 +147,21 @@ export async function confirm(
 async function observe(daemon: Daemon, { document, replaced, trusted, skip, unreachable, watched }: Publication) {
   const reports = await daemon.post<ConfigNodesJson>('/v1/config/nodes', { skip: [...skip, ...unreachable] })
   const headers = reports.nodes.map((node) => headerOf(node, trusted))
-  const includes = (header?: DocumentHeader): boolean =>
-    header !== undefined && (header.hash === document.hash || header.ancestors.includes(document.hash))
+  const isOwn = (header?: DocumentHeader): boolean => header?.hash === document.hash
   const nodes = reports.nodes.map((node, place): NodeOutcome => {
     const { name } = node
     if (unreachable.includes(node.id)) return { name, state: 'away', why: 'unreachable' }
     if (node.state !== 'responded') return outcomeOf(node, 'in-force')
     const isTrusted = node.response.operatorKeys.includes(document.signer)
     const missing = isTrusted ? 'has not fetched it' : 'does not trust its operator key'
-    const why = includes(headers[place]) ? node.response.pending : missing
+    const why = isOwn(headers[place]) ? node.response.pending : missing
     return why === null ? { name, state: 'in-force' } : { name, state: 'pending', why }
   })
   // The local daemon refuses the document once it has any other change, even one that ranks lower.
   const rival = headers.find(
     (header, place) =>
       header !== undefined &&
-      !includes(header) &&
+      !isOwn(header) &&
       (isNewer(header, document) || (reports.nodes[place]!.self && header.hash !== replaced?.hash)),
   )
   const passing = new Set(
@@ -173,14 +171,14 @@ async function observe(daemon: Daemon, { document, replaced, trusted, skip, unre
     document,
     nodes,
     rival,
-    isPublished: headers.some(includes),
-    successor: headers.find((header) => header?.ancestors.includes(document.hash)),
+    isPublished: headers.some(isOwn),
     unhealthy: watched.filter((name) => !passing.has(serviceTag(name))),
   }
 }
 
-function conflict(winner: DocumentHeader): NodeError {
-  return new NodeError('E_APPLY_CONFLICT', `this change has lost to a concurrent change: ${describeDocument(winner)}`)
+function conflict(winner: DocumentHeader, { hash }: DocumentHeader): NodeError {
+  const how = winner.ancestors.includes(hash) ? 'been replaced by a later' : 'lost to a concurrent'
+  return new NodeError('E_APPLY_CONFLICT', `this change has ${how} change: ${describeDocument(winner)}`)
 }
 
 function unknownOutcome({ version }: DocumentHeader): NodeError {

@@ -490,13 +490,19 @@ export const ERROR_GROUPS = {
     },
     E_APPLY_CONFLICT: {
       exitCode: 96,
-      meaning: 'A concurrent change of the services has won, and replaces this change on all nodes.',
+      meaning: 'A concurrent or later change of the services replaces this change on all nodes.',
       remedy: 'merge your change into the output of dpr config show, and apply it again',
     },
     E_APPLY_UNCONFIRMED: {
       exitCode: 97,
       meaning: 'A change of the services was submitted, but a node has not confirmed that it is in force.',
       remedy: 'the nodes continue by themselves; check dpr status --cluster and dpr config show',
+    },
+    E_APPLY_STALE: {
+      exitCode: 98,
+      meaning: 'The services were not changed, because the file was made from other services than those in force.',
+      remedy:
+        'nothing was changed: repeat your edit in the output of dpr config show, or delete the version line (basedOn in JSON) to overwrite the services',
     },
     E_BAN_REFUSED: {
       exitCode: 110,

@@ -3,6 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { stringify } from 'yaml'
+import { findOrigin } from '../../cli/configuration/origin.ts'
 import { parseServicesFile } from '../../node/base/config/services-file.ts'
 import { saveDocument } from '../../node/features/configuration/document-file.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
@@ -27,8 +28,10 @@ test('show prints the file or the stored document as apply reads it', { tags: 'l
   expect(parseServicesFile((await show()).stdout, 'output')).toEqual(web(80))
   await saveDocument(linuxFiles, dir, { document: documentOf(web(81)), highest: {} })
   expect((await show()).stdout).toMatch(/^# version 1 /u)
-  for (const { stdout } of [await show(), await show('--json')])
+  for (const { stdout } of [await show(), await show('--json')]) {
     expect(parseServicesFile(stdout, 'output')).toEqual(web(81))
+    expect(findOrigin(stdout)).toMatchObject({ version: 1, checksum: expect.any(String) })
+  }
   writeFileSync(env.DPR_CONFIG, '\nservices: [', { flag: 'a' })
   expect(parseServicesFile((await show()).stdout, 'output')).toEqual(web(81))
   writeFileSync(join(dir, 'document.json'), '{')

@@ -1,7 +1,8 @@
 /** The procedure of `dpr config apply`, `rollback` and `reset` against whole daemons in virtual time. */
 import { describe, expect, test } from 'vitest'
 import { changeServices, type Change, type ChangeOptions, type ChangeResult } from '../../cli/configuration/change.ts'
-import type { Daemon } from '../../cli/configuration/progress.ts'
+import { findOrigin, originText } from '../../cli/configuration/origin.ts'
+import { readConfig, type Daemon } from '../../cli/configuration/progress.ts'
 import { parseServicesFile } from '../../node/base/config/services-file.ts'
 import { errorLines } from '../../node/base/errors.ts'
 import { someOf } from '../../node/base/format.ts'
@@ -38,6 +39,7 @@ function run(
   ).catch((error: unknown) => errorLines(error).join('\n'))
 }
 
+const canonical = (mark: number) => parseServicesFile(JSON.stringify(marked(mark)), 'test')
 const marks = (c: Cluster) => Promise.all(c.running.map((name) => markOn(c, name)))
 const versions = (c: Cluster) => c.names.map((name) => storedOn(c, name)?.version)
 
@@ -58,6 +60,38 @@ test('a change is in force when the command returns, is idempotent, and can be r
       expect(await marks(c)).toEqual([mark, mark])
     }
   }))
+
+/** Saves the output of `dpr config show` on h1. @returns a function that makes a change from the edited copy */
+async function copyOn(c: Cluster): Promise<(mark: number) => Change> {
+  const { config, current } = await readConfig(c.node('h1').daemon!)
+  const origin = findOrigin(originText({ services: current?.services ?? config.fileServices, current }))
+  return (mark) => ({ kind: 'apply', services: canonical(mark), origin })
+}
+
+describe('a copy of dpr config show', { tags: 'long' }, () => {
+  test('is refused after another change, unless it changes nothing', () =>
+    inCluster(TWO, async (c) => {
+      const ofFile = await copyOn(c)
+      expect(await run(c, ofFile(1))).toMatchObject({ version: 1 })
+      expect(await run(c, ofFile(2))).toMatch(/E_APPLY_STALE: .*of a configuration file, but version 1 /u)
+      const ofFirst = await copyOn(c)
+      // The command runs before h1 has this version.
+      await applyOn(c, 'h2', canonical(3))
+      for (const dryRun of [false, true])
+        expect(await run(c, ofFirst(2), { dryRun })).toMatch(/E_APPLY_STALE: .*version 2 \(applied on h2/u)
+      expect(await run(c, ofFirst(3))).toMatchObject({ changed: false, version: 2 })
+      expect(await marks(c)).toEqual([3, 3])
+      expect(await run(c, 2)).toMatchObject({ version: 3 })
+    }))
+
+  test('stays valid when the first apply publishes the same services', () =>
+    inCluster(TWO, async (c) => {
+      await c.reload('h1', { services: [{ check: { fall: 3, type: 'tcp' }, ...(marked(1)[0] as object) }] })
+      const copy = await copyOn(c)
+      await run(c, (await readConfig(c.node('h1').daemon!)).config.fileServices)
+      expect(await run(c, copy(2))).toMatchObject({ version: 2 })
+    }))
+})
 
 describe('dpr config apply', { tags: 'long' }, () => {
   test.each<[string, (c: Cluster) => unknown, RegExp]>([
@@ -122,6 +156,15 @@ describe('dpr config apply', { tags: 'long' }, () => {
       expect(await Promise.all([run(c, 3), run(c, 3, { on })])).toMatchObject([{ version: 2 }, { version: 2 }])
     }),
   )
+
+  test('fails if a later change replaces it before the nodes have confirmed it', () =>
+    inCluster(TWO, async (c) => {
+      const followedBy = (mark: number): Options => ({
+        publish: (send) => send().then(() => applyOn(c, 'h1', canonical(mark))),
+      })
+      expect(await run(c, 1, followedBy(2))).toMatch(/E_APPLY_CONFLICT: .*replaced by a later change: version 2/u)
+      expect(await run(c, 3, followedBy(3))).toMatchObject({ version: 4 })
+    }))
 
   test('builds on the newest version of a peer', () =>
     inCluster(TWO, async (c) => {

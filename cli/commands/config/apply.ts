@@ -1,21 +1,18 @@
 /** `dpr config apply`: replaces the services of all nodes. */
-import { createReadStream, statSync } from 'node:fs'
 import { Args, Command } from '@oclif/core'
-import {
-  loadServicesFile,
-  parseServicesFile,
-  SERVICES_FILE_BYTES_MAX,
-} from '../../../node/base/config/services-file.ts'
+import { parseServicesFile } from '../../../node/base/config/services-file.ts'
 import { NodeError } from '../../../node/base/errors.ts'
-import { decodeText } from '../../../node/base/text.ts'
 import { changeFlags, runChange } from '../../configuration/command.ts'
+import { findOrigin } from '../../configuration/origin.ts'
+import { readServicesInput, replaceOrigin } from '../../configuration/services-input.ts'
 
 export default class ConfigApply extends Command {
   static override summary = 'Change the services on all nodes.'
   static override description =
     'Shows the difference, validates it on every node, signs it with the operator key, and waits until it is in ' +
     'force. Nodes that are away catch up when they return. After the first apply, the services in each ' +
-    "node's own file are not in force. The command is safe to interrupt and to repeat."
+    "node's own file are not in force. A file whose version line names outdated services is refused, and the " +
+    'line is updated in a file that was applied. The command is safe to interrupt and to repeat.'
   static override examples = [
     '<%= config.bin %> config apply services.yaml --dry-run',
     '<%= config.bin %> config apply services.yaml',
@@ -36,29 +33,15 @@ export default class ConfigApply extends Command {
         remedy: 'put the services in a file',
       })
     }
-    await runChange(this, { kind: 'apply', services: await readServices(args.file) }, flags)
-  }
-}
-
-async function readServices(path: string): Promise<unknown[]> {
-  if (path === '-' || path === '/dev/stdin') return readStream(process.stdin, 'standard input')
-  // The shell's process substitution.
-  if (/^\/dev\/fd\/\d+$/u.test(path) && statSync(path, { throwIfNoEntry: false })?.isFIFO())
-    return readStream(createReadStream(path), path)
-  return loadServicesFile(path)
-}
-
-async function readStream(stream: AsyncIterable<Buffer>, name: string): Promise<unknown[]> {
-  const chunks: Buffer[] = []
-  let bytes = 0
-  for await (const chunk of stream) {
-    chunks.push(chunk)
-    bytes += chunk.length
-    if (bytes > SERVICES_FILE_BYTES_MAX) {
-      throw new NodeError('E_CONFIG_INVALID', `${name} is too large (limit ${SERVICES_FILE_BYTES_MAX} bytes)`, {
-        remedy: 'use fewer services or shorter lists',
-      })
+    const input = await readServicesInput(args.file)
+    const services = parseServicesFile(input.text, input.name)
+    const origin = findOrigin(input.text)
+    // The operator can then edit the same file and apply it again.
+    const onApplied = async (next: string): Promise<string | undefined> => {
+      if (origin === undefined || origin.text === next || !input.isRegularFile) return undefined
+      if (await replaceOrigin(input, origin.text, next)) return undefined
+      return `cannot update the version line of ${input.name}; start the next change from dpr config show`
     }
+    await runChange(this, { kind: 'apply', services, origin }, flags, onApplied)
   }
-  return parseServicesFile(decodeText(Buffer.concat(chunks)), name)
 }

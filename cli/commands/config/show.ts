@@ -5,9 +5,9 @@ import { renderServices } from '../../../node/base/config/services-yaml.ts'
 import { shareableServices } from '../../../node/base/config/shared-services.ts'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import { loadDocument } from '../../../node/features/configuration/document-file.ts'
-import { describeDocument, type SharedDocument } from '../../../node/features/configuration/document.ts'
 import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { daemonOf } from '../../configuration/command.ts'
+import { originText } from '../../configuration/origin.ts'
 import { readConfig } from '../../configuration/progress.ts'
 import { jsonText } from '../../output.ts'
 import { configFlags } from '../../socket-flags.ts'
@@ -43,11 +43,7 @@ export default class ConfigShow extends Command {
       current?.services ??
       config?.fileServices ??
       shareableServices(loadConfig({ file: flags.config, env: process.env, flags: {} }))
-    this.log(flags.json ? jsonText({ services }) : `# ${provenance(current)}\n${renderServices(services).trimEnd()}`)
+    const basedOn = originText({ services, current })
+    this.log(flags.json ? jsonText({ basedOn, services }) : `# ${basedOn}\n${renderServices(services).trimEnd()}`)
   }
-}
-
-function provenance(document: SharedDocument | undefined): string {
-  if (!document?.services) return "from this node's configuration file; no shared document is in force"
-  return `${describeDocument(document)}, signed by ${document.signer}`
 }

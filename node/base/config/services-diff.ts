@@ -79,6 +79,15 @@ function diffValues(path: readonly string[], before: unknown, after: unknown): K
   return [{ ...change, added, removed, ...(isReordered && { isReordered }) }]
 }
 
+/** Names services and keys but no values, because a check may contain a secret. */
+export function diffSummary({ added, removed, changed }: ServicesDiff, ifRemoved: string, ifAdded: string): string[] {
+  return [
+    ...changed.map(({ name, keys }) => `${name} (${keys.map(({ key }) => key).join(', ')})`),
+    ...removed.map(({ name }) => `${name} (${ifRemoved})`),
+    ...added.map(({ name }) => `${name} (${ifAdded})`),
+  ]
+}
+
 /** Returns no lines if nothing differs. */
 export function diffLines({ added, removed, changed, isReordered }: ServicesDiff): string[] {
   const some = <Item>(items: readonly Item[], sign: string, lines: (item: Item) => string[]): string[] => [

@@ -1,6 +1,6 @@
 /** The services file, which `dpr config apply` reads and `dpr config show` writes: `services` in YAML or JSON. */
 import { someOf } from '../format.ts'
-import { invalid, locator, parseYaml, readText, type At } from './config.ts'
+import { invalid, locator, parseYaml, type At } from './config.ts'
 import { nearest } from './did-you-mean.ts'
 import { describeFindings, keyText, type Place } from './findings.ts'
 import { knownKeys } from './keys.ts'
@@ -14,11 +14,6 @@ import { isMapping } from './spellings.ts'
 export const SERVICES_FILE_BYTES_MAX = 2 * SERVICES_BYTES_MAX
 const FORM_REMEDY = 'write services: [{ protocol: tcp, port: 80 }], or start from the output of dpr config show'
 const SIZE_REMEDY = 'merge the addresses in allow and deny into blocks, or list fewer services'
-
-/** @throws NodeError E_CONFIG_MISSING if the file is missing or unreadable, E_CONFIG_INVALID with all errors */
-export function loadServicesFile(path: string): unknown[] {
-  return parseServicesFile(readText(path, 'services', SERVICES_FILE_BYTES_MAX), path)
-}
 
 /**
  * Validates everything that does not depend on a host, and returns the services in canonical form.
@@ -45,7 +40,8 @@ function examine({ text, origin }: RepairedText, name: string, at: At): Verdict 
   const refusal = (message: string, remedy: string): Verdict => ({ problems: [{ message, remedy }], isYaml: true })
   const { services: written, ...others } = isMapping(file.value) ? file.value : { services: file.value }
   const place = isMapping(file.value) ? file.place : asBareList(file.place)
-  const keys = Object.keys(others)
+  // JSON has no comments, so `dpr config show --json` names the version in a key.
+  const keys = Object.keys(others).filter((key) => key !== 'basedOn')
   if (keys.length > 0) {
     const names = someOf(keys.map((key) => keyText([key])))
     return refusal(

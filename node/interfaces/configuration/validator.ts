@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { CpuAccount } from '../../../gossip/topic.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { readEntriesInSteps } from '../../base/config/service-entries.ts'
-import { diffServices } from '../../base/config/services-diff.ts'
+import { diffServices, diffSummary } from '../../base/config/services-diff.ts'
 import { problemsOf, type Problem } from '../../base/errors.ts'
 import type { Validation } from '../../base/schema/config-api.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
@@ -92,7 +92,8 @@ export class Validator {
     const fileHash = createHash('sha256').update(JSON.stringify(own)).digest('hex')
     // A request is never compared with resolved checks, or a member could test guesses of their secrets.
     const [file, shared] = page.toFiles ? resolved() : [own, services]
-    const fileDifferences = problems.length > 0 ? [] : differences(file, shared)
+    const fileDifferences =
+      problems.length > 0 ? [] : diffSummary(diffServices(file, shared), 'only in the file', 'not in the file')
     if (problems.length === 0) {
       // The stored body is a JSON string that also has the previous services.
       const bytes = HEADER_BYTES + Buffer.byteLength(JSON.stringify(JSON.stringify([services, servicesInForce()])))
@@ -132,14 +133,4 @@ export class Validator {
       return [{ message, remedy: `free up space in ${stateDirectory}, or make it writable` }]
     }
   }
-}
-
-/** Names services and keys but no values, because a check in the file may contain a secret. */
-function differences(file: readonly unknown[], services: readonly unknown[]): string[] {
-  const { added, removed, changed } = diffServices(file, services)
-  return [
-    ...changed.map(({ name, keys }) => `${name} (${keys.map(({ key }) => key).join(', ')})`),
-    ...removed.map(({ name }) => `${name} (only in the file)`),
-    ...added.map(({ name }) => `${name} (not in the file)`),
-  ]
 }

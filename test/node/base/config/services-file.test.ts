@@ -1,16 +1,8 @@
-import { execFileSync } from 'node:child_process'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import * as fc from 'fast-check'
-import { describe, expect, onTestFinished, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { parseConfig } from '../../../../node/base/config/config.ts'
 import { diffLines, diffServices } from '../../../../node/base/config/services-diff.ts'
-import {
-  loadServicesFile,
-  parseServicesFile,
-  SERVICES_FILE_BYTES_MAX,
-} from '../../../../node/base/config/services-file.ts'
+import { parseServicesFile, SERVICES_FILE_BYTES_MAX } from '../../../../node/base/config/services-file.ts'
 import { renderServices } from '../../../../node/base/config/services-yaml.ts'
 import { resolveServices } from '../../../../node/base/config/shared-services.ts'
 import { errorLines } from '../../../../node/base/errors.ts'
@@ -61,17 +53,6 @@ test.each([
   const lines = refusal(() => parse(text))
   expect(lines).toContain('E_CONFIG_INVALID')
   expect(lines).toContain(expected)
-})
-
-test('reads UTF-16 with CRLF, and refuses a missing file and a named pipe', () => {
-  const directory = mkdtempSync(join(tmpdir(), 'dpr-services-'))
-  onTestFinished(() => rmSync(directory, { recursive: true }))
-  const [file, pipe] = [join(directory, 'file'), join(directory, 'pipe')]
-  expect(refusal(() => loadServicesFile(file))).toMatch(/no services file at .*; give the path of the services file/u)
-  writeFileSync(file, `\ufeffservices:\r\n  - ${WEB}\r\n`, 'utf16le')
-  expect(loadServicesFile(file)).toEqual([tcp(80)])
-  execFileSync('mkfifo', [pipe])
-  expect(refusal(() => loadServicesFile(pipe))).toContain('not a regular file')
 })
 
 test('the canonical form ignores key order, spelling and defaults', () => {
