@@ -94,7 +94,7 @@ const NOT_IN_CI = [
 /** Packet-level tests that run a second time with the TUN datapath. CI runs only the first pattern. */
 const TUN = [
   'test/integration/{odd-packets,wire}.test.ts',
-  'test/integration/{encryption,flows,long-lived-connections,ipv6,offloads,node-ip}.test.ts',
+  'test/integration/{encryption,encryption-default,flows,long-lived-connections,ipv6,offloads,node-ip}.test.ts',
   'test/fault/dead-backend.test.ts',
 ]
 

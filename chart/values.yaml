@@ -20,8 +20,8 @@ nodeAddressType: InternalIP
 reservedPorts: []
 # TCP port on 127.0.0.1 of each node for the kubelet's probes.
 probePort: 7601
-# Which forwarded traffic WireGuard encrypts: none, cross-segment or all.
-encryption: none
+# Which forwarded traffic WireGuard encrypts: none, cross-segment or all. Default: all without a pool, otherwise none.
+encryption: ''
 # Nodes probe each other's addresses on the clients' path, and report those that stop answering.
 probeAddresses: false
 

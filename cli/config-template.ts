@@ -5,6 +5,7 @@ import { isPlaceholder, withoutPlaceholder } from '../node/base/config/placehold
 import type { OwnService } from '../node/state/services/service.ts'
 import { serviceTableOf } from '../node/state/services/table.ts'
 import { usesKeyFile } from '../node/interfaces/doctor/floating-ip-advice.ts'
+import { encryptionOf } from '../node/base/config/encryption.ts'
 
 /**
  * Placeholders for `publishedRanges`: the documentation ranges of RFC 5737, which no real network uses. The cluster has
@@ -94,7 +95,7 @@ ${config.attachments.length === 0 ? '# attachments: [{ interface: eth0, segment:
 
 # none | cross-segment | all: which traffic between nodes is encrypted with WireGuard. Requires wg (wireguard-tools),
 # the WireGuard kernel module or wireguard-go, and UDP port ${config.wireguard.port} open between the nodes.
-encryption: ${config.encryption}
+${config.encryption === undefined ? '# ' : ''}encryption: ${encryptionOf(config)}
 
 # ip | udp: encapsulation of unencrypted traffic between nodes. Use udp (port ${gossip.port}) if IPIP is blocked.
 ${config.tunnels === 'udp' ? '' : '# '}tunnels: udp

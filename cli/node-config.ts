@@ -1,5 +1,6 @@
 /** What `dpr init` and `dpr join` share: the keys that describe this host, and the comparison with an existing file. */
 import { loadConfig, valueAt, type Environment, type FlagValues } from '../node/base/config/config.ts'
+import { encryptionOf } from '../node/base/config/encryption.ts'
 import { KEYS, type ConfigFile } from '../node/base/config/keys.ts'
 import { withoutPlaceholder } from '../node/base/config/placeholder.ts'
 import { NodeError, errnoOf } from '../node/base/errors.ts'
@@ -64,7 +65,7 @@ export function sameAnswers(
   const differences = KEYS.flatMap(({ path, flag }) => {
     if (flag === undefined || answers[flag.name] === undefined) return []
     const [there, said] = [present, given].map((config) =>
-      inAnyOrder(valueAt(withoutPlaceholder(withoutChecks(config)), path)),
+      inAnyOrder(valueAt(withoutPlaceholder(withoutChecks({ ...config, encryption: encryptionOf(config) })), path)),
     )
     return there === said ? [] : [`${path.join('.')} is ${there} instead of ${said}`]
   })

@@ -80,6 +80,8 @@ export interface SnapshotProbe {
   ipip: boolean
   /** Whether to probe the peer's node IP, which is the destination of redirected packets in NAT mode. */
   nat?: boolean
+  /** Whether the peer's tunnel probes get no reply, so that it sends no new flows through the tunnel. */
+  refusesTunnel?: boolean
   /**
    * Destination of the probes: a VIP that both nodes steer, so that probes take the same path as redirected packets.
    */

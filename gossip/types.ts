@@ -110,6 +110,13 @@ export interface WitnessedAddress {
   ok: boolean
 }
 
+/**
+ * Whether a member encrypts its redirected packets. `new` and `on` refuse cleartext. `pending` and `ready` use it until
+ * WireGuard works between all members; it works from a `ready` member. `off` has no WireGuard.
+ */
+export const ENCRYPTION_STAGES = ['off', 'new', 'pending', 'ready', 'on'] as const
+export type EncryptionStage = (typeof ENCRYPTION_STAGES)[number]
+
 /** A member's WireGuard settings for redirected packets. */
 export interface Encryption {
   /** Which packets are encrypted: only those between L2 segments, or all. */
@@ -246,6 +253,10 @@ export interface MemberRecord {
   restores?: boolean
   /** Encryption of redirected packets. Absent if they are unencrypted, and in older versions. */
   encryption?: Encryption
+  /** Absent in older versions, and if the member's file has no `encryption` key and its default is `none`. */
+  encryptionStage?: EncryptionStage
+  /** Replaces `encryption` in the stages `pending` and `ready`, because older versions would encrypt at once. */
+  wireguardOffer?: Encryption
   /**
    * UDP port on the node IP for unencrypted UDP-encapsulated tunnels. A member that sets this field also uses UDP
    * encapsulation toward other members that set it. Absent if the member supports only IPIP, as older versions do.

@@ -211,11 +211,8 @@ export function hostConfig(spec: LabSpec, host: LabHostPlan): string {
         : { source: spec.loadSource, countConnections: true, push: true },
     datapath: { engine: spec.datapath },
     addressing: spec.addressing,
-    // Daemons of older versions know neither of these keys.
-    ...(spec.encryption !== 'none' && {
-      encryption: spec.encryption,
-      wireguard: { device: wireguardDevice(spec, host) },
-    }),
+    encryption: spec.encryption,
+    ...(spec.encryption !== 'none' && { wireguard: { device: wireguardDevice(spec, host) } }),
     stateDirectory: paths.state,
     runtimeDirectory: paths.runtime,
     log: { level: 'info', format: 'json' },

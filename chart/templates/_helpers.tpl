@@ -24,7 +24,6 @@ namespace: {{ quote .Release.Namespace }}
   "publishedRanges" $pool
   "gossip" (dict "mdns" false)
   "tunnels" "udp"
-  "encryption" .Values.encryption
   "load" (dict "source" "cpu")
   "exits" (dict "restartLeaseMs" 120000 "drainTimeoutMs" 5000)
   "kubernetes" (set $kubernetes "resourceName" .Release.Name)
@@ -34,6 +33,9 @@ namespace: {{ quote .Release.Namespace }}
   {{- $_ := set $kubernetes "pools" .Values.pools -}}
 {{- else if not $pool -}}
   {{- $_ := set $config "publishNodeAddress" true -}}
+{{- end -}}
+{{- with .Values.encryption -}}
+  {{- $_ := set $config "encryption" . -}}
 {{- end -}}
 {{- if .Values.probeAddresses -}}
   {{- $_ := set $config "probeAddresses" true -}}

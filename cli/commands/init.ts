@@ -42,6 +42,7 @@ import { vip as isVip, splitEndpoint } from '../../node/base/config/values.ts'
 import { readDocument } from '../../node/features/configuration/document-file.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
+import { encryptionOf } from '../../node/base/config/encryption.ts'
 
 export default class Init extends Command {
   static override summary = 'Create a commented configuration file and a cluster key.'
@@ -81,7 +82,7 @@ export default class Init extends Command {
     const remote = remoteSeeds(given.gossip.seeds)
     const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress, network) : undefined
     const isAsked = flags['encryption'] !== undefined
-    const encryption = isAsked || vpn ? given.encryption : encryptionFor(given, remote)
+    const encryption = isAsked || vpn ? encryptionOf(given) : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests', countConnections: true, push: true } as const
     const privateAddress = guessPrivateAddress()
     const newKeys = {
@@ -253,7 +254,7 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, whole: HostNetwo
     publishedRanges: guessedRanges,
     services: [{ protocol: 'tcp', port: 80 }],
     ...(isOwn && { publishNodeAddress: true }),
-    ...((needsUdp || isIpv6Alone) && (encryption === 'all' ? { encryption } : { tunnels: 'udp' })),
+    ...((needsUdp || isIpv6Alone) && (encryption === 'all' ? { encryption } : { encryption: 'none', tunnels: 'udp' })),
   }
   return parseConfig(JSON.stringify(guesses), 'guess', {}, own?.flags ?? flags)
 }
@@ -272,12 +273,9 @@ function rangesOf(published: string | undefined, nodeAddress: string, seeds: rea
   return [PLACEHOLDER_RANGES.find((range) => own === undefined || !isIn(parseIpBlock(range)!, own))!]
 }
 
-/**
- * Chooses the default for `encryption`. Node-IP mode and floating IPs encrypt all traffic between nodes, because their
- * tunnels carry the replies as well as the requests and often cross untrusted networks.
- */
+/** Chooses the value of `encryption`, which is always written, so that a new cluster never starts without WireGuard. */
 function encryptionFor(config: ConfigFile, remote: readonly string[]): ConfigFile['encryption'] {
-  if (config.publishNodeAddress === true || config.floatingIps !== undefined) return 'all'
-  if (config.reachedAt !== undefined || isPlaceholder(config.nodeAddress)) return 'all'
-  return remote.length > 0 ? 'cross-segment' : config.encryption
+  if (encryptionOf(config) === 'all' || config.reachedAt !== undefined || isPlaceholder(config.nodeAddress))
+    return 'all'
+  return remote.length > 0 ? 'cross-segment' : 'none'
 }

@@ -45,6 +45,8 @@ export interface WireguardPeer {
   address: string
   /** The peer's endpoint as `ADDRESS:PORT`, with an IPv6 address in brackets. */
   endpoint: string
+  /** Keepalive interval, which causes handshakes without traffic; 0 turns it off. Default: unchanged. */
+  keepaliveSeconds?: number
 }
 
 export interface PeerState {
@@ -210,13 +212,14 @@ export async function setPeers(
 ): Promise<void> {
   const args = [
     ...gone.flatMap((publicKey) => ['peer', publicKey, 'remove']),
-    ...wanted.flatMap(({ publicKey, address, endpoint }) => [
+    ...wanted.flatMap(({ publicKey, address, endpoint, keepaliveSeconds }) => [
       'peer',
       publicKey,
       'endpoint',
       endpoint,
       'allowed-ips',
       `${address}/32`,
+      ...(keepaliveSeconds === undefined ? [] : ['persistent-keepalive', `${keepaliveSeconds}`]),
     ]),
   ]
   if (args.length > 0) await commands.run('wg', ['set', name, ...args])

@@ -126,6 +126,7 @@ interface Peer {
   vip: number
   /** The peer's UDP tunnel port, if its tunnels use UDP. */
   tunnelPort: number | undefined
+  refusesTunnel: boolean
   status: SnapshotProbe['status']
   /** Time of the last change of `status` or the last probe reply, whichever is later. */
   activeMs: number
@@ -261,6 +262,7 @@ export class PathProber {
       const asked = pathTypeOf(read.flags)
       const wireBytes = view.totalBytes + (came === BY_IPIP ? OUTER_HEADER_BYTES : 0)
       if (came !== asked || read.wireBytes !== wireBytes) return this.#refuse()
+      if (came === BY_IPIP && peer.refusesTunnel) return this.#refuse()
       if ((read.flags & PROBE_TEST) !== 0) return this.#recordArrival(peer)
       return this.#answer(peer, view.destination, nowMs)
     }
@@ -378,6 +380,7 @@ export class PathProber {
       mac: new Uint8Array(6),
       vip: 0,
       tunnelPort: undefined,
+      refusesTunnel: false,
       status: undefined,
       activeMs: nowMs,
       paths: [undefined, undefined, undefined],
@@ -404,6 +407,7 @@ export class PathProber {
     peer.mac = member.mac
     peer.vip = vip
     peer.tunnelPort = member.tunnelPort
+    peer.refusesTunnel = member.probe!.refusesTunnel === true
     peer.paths[BY_MAC] = byMac ? ((sameMac ? peer.paths[BY_MAC] : undefined) ?? new PathHealth(nowMs)) : undefined
     peer.paths[BY_IPIP] = byIpip ? ((moved ? undefined : peer.paths[BY_IPIP]) ?? new PathHealth(nowMs)) : undefined
     peer.paths[BY_NAT] =

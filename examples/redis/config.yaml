@@ -3,6 +3,8 @@ name: h1
 nodeAddress: 10.1.0.1
 publishNodeAddress: true
 publishedRanges: []
+# WireGuard between the nodes. It needs wg (wireguard-tools) and UDP port 51820.
+encryption: all
 gossip: { seeds: ['10.1.0.1:7600', '10.1.0.2:7600', '10.1.0.3:7600'] }
 # Programs and containers on this node reach the primary too, with the node IP as their source.
 localClients: true

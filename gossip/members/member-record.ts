@@ -32,7 +32,7 @@ import type { Signer, Verifier } from './identity.ts'
 import { isCanonicalIpv6, joinIpv6, splitIpv6 } from './ipv6-fields.ts'
 import { packUnserved, readUnserved, UNSERVED_MAX } from './unserved-fields.ts'
 import { isOffers, OFFER_ID_MAX } from '../offers.ts'
-import { SOURCE_ADDRESSES_MAX, SUBNETS_MAX, UNFIT_ADDRESSES_MAX } from '../types.ts'
+import { ENCRYPTION_STAGES, SOURCE_ADDRESSES_MAX, SUBNETS_MAX, UNFIT_ADDRESSES_MAX } from '../types.ts'
 import type {
   AddressSet,
   Anycast,
@@ -212,6 +212,8 @@ export function wrongField(
     routesIpv6: (v) => v === undefined || typeof v === 'boolean',
     restores: (v) => v === undefined || typeof v === 'boolean',
     encryption: (v) => v === undefined || isEncryption(v),
+    encryptionStage: (v) => v === undefined || ENCRYPTION_STAGES.some((stage) => stage === v),
+    wireguardOffer: (v) => v === undefined || isEncryption(v),
     tunnelPort: (v) => v === undefined || isInteger(v, 1, 65_535),
     ...DNS_FIELD_CHECKS,
     floatingIps: (v) => v === undefined || isFloatingIps(v),
@@ -354,6 +356,8 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     ...(map.routesIpv6 === true && { routesIpv6: true }),
     ...(map.restores === true && { restores: true }),
     ...(map.encryption !== undefined && { encryption: freezeEncryption(map.encryption) }),
+    ...(map.encryptionStage !== undefined && { encryptionStage: map.encryptionStage }),
+    ...(map.wireguardOffer !== undefined && { wireguardOffer: freezeEncryption(map.wireguardOffer) }),
     ...(map.tunnelPort !== undefined && { tunnelPort: map.tunnelPort }),
     ...freezeDnsFields(map),
     ...(map.floatingIps !== undefined && { floatingIps: freezeFloatingIps(map.floatingIps) }),

@@ -111,6 +111,8 @@ export function configOf(site: SiteSpec, node: NodeSpec): Record<string, unknown
     ...(site.load === 'flows' && { load: { source: 'flows', fullAt: 20 } }),
     ...(site.load === 'cpu' && { load: { source: 'cpu' } }),
     datapath: { engine: site.datapath, flowTableEntries: 1_024 },
+    // The simulated hosts have no WireGuard.
+    encryption: 'none',
     // The default depends on the real machine.
     wireguard: { device: 'dprwg0' },
     ...addressKeys(site, node),

@@ -14,6 +14,7 @@ export const STORED_FILES = {
     'deploy-grant.json',
     'deploy.json',
     'document.json',
+    'encryption.json',
     'hash-key.json',
     'joined.json',
     'key-rotation.json',

@@ -118,7 +118,8 @@ export interface ControlPlaneOptions {
    */
   indexFile?: MemberIndexFile | undefined
   /** WireGuard mesh of this node; undefined if encryption is off. */
-  mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot'> | undefined
+  mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot' | 'provenPeers'> | undefined
+  encryptionStage?: RecordPublisherOptions['encryptionStage']
   /** Probes whether the hosts of peers are up. */
   prober: Pick<Prober, 'host'>
   /**
@@ -334,6 +335,7 @@ export class ControlPlane {
       this.#wanted === last.wanted &&
       this.#services.current === last.stored &&
       this.#mesh?.snapshot === last.wireguard &&
+      this.#mesh?.provenPeers === last.wireguardPeers &&
       this.#handoff?.isWaiting !== true &&
       (this.#handoff?.version ?? 0) === this.published.flowMissVersion
     )
@@ -421,6 +423,7 @@ export class ControlPlane {
       guessesUntilMs: mayLookDead ? Infinity : this.#guessesUntilMs,
       wgIngress: this.#mesh?.wgIngress,
       wireguard: this.#mesh?.snapshot,
+      wireguardPeers: this.#mesh?.provenPeers,
     }
   }
 

@@ -55,7 +55,7 @@ export interface HostFollowerOptions {
   /** Absent without floating IPs. */
   floating?: Pick<FloatingFilter, 'attach' | 'isMissing'> | undefined
   /** Whether this node encrypts. If so, it accepts unencrypted tunnel packets only from peers that do not encrypt. */
-  encrypts: boolean
+  encrypts: () => boolean
   /** Host plan that is already applied. */
   plan: HostPlan
   attachments: readonly HostAttachment[]
@@ -72,7 +72,7 @@ export class HostFollower {
   readonly #udp: HostFollowerOptions['udp']
   readonly #floating: HostFollowerOptions['floating']
   readonly #routed: HostFollowerOptions['routed']
-  readonly #encrypts: boolean
+  readonly #encrypts: () => boolean
   readonly #log: Logger
   readonly #warnings: Warnings
   #plan: HostPlan | undefined
@@ -214,7 +214,7 @@ export class HostFollower {
     const peers = this.#peers()
     const address = knownAs(this.#membership)
     if (address !== this.#knownAs) this.#isUnattached = true
-    const clear = this.#encrypts ? peers.filter(({ encryption }) => encryption === undefined) : peers
+    const clear = this.#encrypts() ? peers.filter(({ encryption }) => encryption === undefined) : peers
     try {
       this.#decap.setMembers(addressesOf(peers), addressesOf(clear))
       this.#decap.setVips([...vips])

@@ -91,6 +91,7 @@ export function makeParts(wiring: Wiring) {
     delivery: choice.delivery,
     deliveryWatch,
     mesh,
+    encryption: wiring.encryption,
     privateNetwork: new PrivateNetwork(membership.identify.bind(membership), note),
   }
 }

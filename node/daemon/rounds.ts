@@ -30,6 +30,7 @@ import type { DnsUpdates } from '../features/ownership/dns/dns-updates.ts'
 import { RELEASE_EVERY_MS, ReleaseSchedule } from '../host/process/memory.ts'
 import type { ResourceWatch } from './watches/resources.ts'
 import type { Warnings } from '../base/warnings.ts'
+import type { EncryptionSwitch } from '../features/tunnels/wireguard/encryption-switch.ts'
 import type { WireguardMesh } from '../features/tunnels/wireguard/mesh.ts'
 import type { PrivateNetwork } from '../features/tunnels/wireguard/private-network.ts'
 import { ConflictWatch } from '../features/ownership/vips/conflicts.ts'
@@ -67,7 +68,8 @@ export interface RoundsParts {
   keptVips: { tick(): void }
   configWatch: { tick(): void } | undefined
   cluster: Pick<Cluster, 'membership' | 'setAttachments'>
-  mesh: Pick<WireguardMesh, 'tick'> | undefined
+  mesh: Pick<WireguardMesh, 'tick' | 'handshakes' | 'publicKey' | 'snapshot'> | undefined
+  encryption: Pick<EncryptionSwitch, 'follow'>
   privateNetwork: PrivateNetwork
   metrics: Pick<Metrics, 'observeLate'>
   health: Pick<HealthWatch, 'tick' | 'hasTestedChanges' | 'unsettled' | 'listenedPorts'>
@@ -278,6 +280,7 @@ function stateFollower(parts: RoundsParts): () => void {
   const { control, cluster, mesh, privateNetwork, handoff, names, resets, follower, interfaces, eventLog } = parts
   const members = (): Member[] => cluster.membership.members()
   let followed: ClusterState | undefined
+  let hasWireguardKey = false
   let { isStale: wasStale } = control.clusterState
   return () => {
     const { clusterState } = control
@@ -299,6 +302,11 @@ function stateFollower(parts: RoundsParts): () => void {
     parts.access?.follow(clusterState)
     resets.follow(clusterState)
     follower.follow(interfaces.changeCount, nowMs)
+    if (mesh === undefined) return
+    // The device may have been created only after the start.
+    if (!hasWireguardKey && mesh.snapshot !== undefined) control.record.setWireguardKey(mesh.publicKey)
+    hasWireguardKey = mesh.snapshot !== undefined
+    control.record.setEncryptionStage(parts.encryption.follow({ ...clusterState, handshakes: mesh.handshakes }))
   }
 }
 

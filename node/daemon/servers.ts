@@ -1,6 +1,7 @@
 /** Starts the daemon's servers: the control socket and, if configured, the TCP metrics endpoint and the console. */
 import { randomInt } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { isBeforeSwitch } from '../state/encryption-stage.ts'
 import type { DatapathChoice } from '../host/forwarding.ts'
 import type { Host } from '../host/host.ts'
 import type { Routes } from '../host/servers.ts'
@@ -131,7 +132,8 @@ function recordChange(eventLog: EventLog, change: 'raised' | 'cleared', conditio
 function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJson[] {
   const { tracker, warnings, cluster, choice, parts, host } = sources
   const all = [
-    ...stateConditions(clusterState, parts.mesh?.status().scope, cluster.policy.isSet),
+    ...stateConditions(clusterState, cluster.policy.isSet),
+    ...parts.encryption.conditions({ ...clusterState, handshakes: parts.mesh?.handshakes }),
     ...parts.control.peerServices.conditions(clusterState, sources.reloader.isShared),
     ...parts.roles.conditions,
     ...parts.gates.conditions,
@@ -169,7 +171,7 @@ function seedConditions({ cluster, startedMs }: Sources, state: ClusterState): C
 function statusOf(sources: Sources): StatusJson {
   const { host, reloader, cluster, choice, steering, parts, startedMs } = sources
   const { programs, reason } = choice
-  const { datapath, control, health, mesh } = parts
+  const { datapath, control, health } = parts
   const clusterState = control.now()
   const status = statusJson(
     clusterState,
@@ -182,7 +184,7 @@ function statusOf(sources: Sources): StatusJson {
       hook: programs?.hook ?? null,
       bypass: choice.status(),
       workers: datapath.workers(),
-      encryption: mesh?.status() ?? null,
+      encryption: encryptionStatus(parts),
       ...cluster.status(),
       checks: health.status(),
       isPolicySet: cluster.policy.isSet,
@@ -201,6 +203,10 @@ function statusOf(sources: Sources): StatusJson {
     configuration: parts.documents.status(),
     overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs),
   }
+}
+
+function encryptionStatus({ mesh, encryption }: Sources['parts']): StatusJson['encryption'] {
+  return mesh === undefined || isBeforeSwitch(encryption.stage) ? null : mesh.status()
 }
 
 function memoryOf({ host, parts: { mesh } }: Sources): StatusJson['memory'] {
@@ -334,7 +340,7 @@ function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Ro
 
 function makeMetrics(sources: Sources): Metrics {
   const { host, parts, cluster, reloader, steering, startedMs } = sources
-  const { prober, control, sockets, health, handoff, failover, names, mesh } = parts
+  const { prober, control, sockets, health, handoff, failover, names } = parts
   return new Metrics(() => ({
     version: VERSION,
     name: reloader.config.name,
@@ -356,7 +362,7 @@ function makeMetrics(sources: Sources): Metrics {
     process: host.resources.figures(),
     memory: memoryOf(sources),
     health: health.figures(),
-    encryption: mesh?.status() ?? null,
+    encryption: encryptionStatus(parts),
     claims: failover.counts,
     providerCalls: parts.floatingIps?.failover.counts,
     names: names.figures,

@@ -211,6 +211,10 @@ function snapshotMember(
   const { link } = allowedPaths
   const isRouter = member.metAt !== undefined && routers.addresses.has(member.metAt)
   const isOwn = ({ mac }: Attachment): boolean => isRouter || !routers.macs.has(mac)
+  // Without a WireGuard device, nothing is sent to an encrypted peer.
+  const isEncrypted = member.self
+    ? wireguard !== undefined && record.encryption !== undefined
+    : allowedPaths.encryption !== 'none'
   return {
     id: record.id,
     generation: known.generation,
@@ -226,9 +230,7 @@ function snapshotMember(
     ...(record.localClients === true && { hasLoopbackHook: true as const }),
     ...(hasAddressMismatch(member) && { isElsewhere: true as const }),
     mtu: link === undefined ? links.mtu : Math.min(link.ours.mtu, link.theirs.mtu),
-    ...(wireguard !== undefined && record.encryption !== undefined
-      ? { encrypted: true as const }
-      : tunnelPortOf(config, record)),
+    ...(isEncrypted ? { encrypted: true as const } : tunnelPortOf(config, record)),
     ...(probe === undefined || !isProbed
       ? {}
       : { probe: snapshotProbe(allowedPaths, parseIpv4(probe), member.status) }),

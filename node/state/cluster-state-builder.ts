@@ -92,7 +92,17 @@ export class ClusterStateBuilder {
 
   #membershipStateOf(facts: RoundFacts): MembershipState {
     const { version, config, claims, links, routers, absent, nowMs, members, stored, slowStartMs } = facts
-    const madeOf = [version, config, claims, links, routers, absent, stored.table.listsVips, slowStartMs]
+    const madeOf = [
+      version,
+      config,
+      claims,
+      links,
+      routers,
+      absent,
+      stored.table.listsVips,
+      slowStartMs,
+      facts.wireguardPeers,
+    ]
     const pathsVersion = facts.engine.paths?.version ?? 0
     const known = this.#membershipState
     const isSame = known !== undefined && isMadeOf(known.madeOf, madeOf)

@@ -20,7 +20,7 @@ import {
   type SnapshotMember,
   type SnapshotWireguard,
 } from '../../datapath/snapshot.ts'
-import type { Member, MemberRecord } from '../../gossip/types.ts'
+import type { EncryptionStage, Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember } from '../../policy/types.ts'
 import type { StoredServices } from './services/store.ts'
 import { type ServiceContext, type ServingNode, shownHealth } from './service-state.ts'
@@ -44,6 +44,7 @@ import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import {
   carriesIpv6,
   choosePath,
+  isBarred,
   lastPathReplyMs,
   workedUntilMs,
   probeOf,
@@ -105,6 +106,8 @@ export interface RoundFacts {
   /** The WireGuard ingress device and, in `wireguard`, the WireGuard device. Undefined if encryption is off. */
   readonly wgIngress: WgIngress | undefined
   readonly wireguard: SnapshotWireguard | undefined
+  /** Ids of the peers with which this daemon has ever seen a WireGuard handshake. */
+  readonly wireguardPeers?: ReadonlySet<string> | undefined
 }
 
 /** Data that carries over from one control loop round to the next. */
@@ -250,6 +253,7 @@ export function makeMembershipState(
   const arriving = [...announced, ...ours.map(({ address }) => address)]
   const all = [...arriving, ...addresses.map(({ address }) => address)]
   const reached = { arriving, all, probeTargets: probeTargetsOf(all, facts) }
+  const stage = members.find(({ self }) => self)?.record.encryptionStage
   const noIndex: string[] = []
   const bases: MemberBasis[] = []
   for (const member of members) {
@@ -260,7 +264,7 @@ export function makeMembershipState(
       noIndex.push(
         `${member.record.name} gets no connections from this node: a node can redirect to at most ${MEMBERS_MAX} nodes`,
       )
-    else bases.push(basisOf(member, given, reached, facts, memory))
+    else bases.push(basisOf(member, given, reached, stage, facts, memory))
   }
   const isIpv6 = addresses.some(({ address }) => isIpv6Text(address))
   const isIpv4 = addresses.some(({ address }) => !isIpv6Text(address))
@@ -321,13 +325,15 @@ function basisOf(
   member: Member,
   { index, generation, firstGeneration }: IndexedMember,
   { arriving, all, probeTargets }: Reached,
-  { engine: datapath, links, config, stored }: RoundFacts,
+  stage: EncryptionStage | undefined,
+  { engine: datapath, links, config, stored, wireguardPeers }: RoundFacts,
   { index: indices, history, hashes }: Memory,
 ): MemberBasis {
   const { record, status, self } = member
   const isPeer = !self && status !== 'left'
   const link = isPeer ? commonSegment(links.usable, record.attachments) : undefined
-  const allowedPaths = isPeer ? allowedPathsTo(link, config, record) : NO_PATHS
+  const standing = { stage, hadHandshake: wireguardPeers?.has(record.id) === true }
+  const allowedPaths = isPeer ? allowedPathsTo(link, config, record, standing) : NO_PATHS
   const isLive = status === 'alive' || status === 'suspect'
   const accepted = new Set(record.accepts)
   const missing = self ? [] : arriving.filter((address) => !accepted.has(address))
@@ -412,7 +418,7 @@ function conclude(
   if (path?.probed !== undefined && path.open && path.mode !== undefined) indices.setWorkingMode(record.id, path.mode)
   // IPv6 VIPs need no probes. When the first IPv4 VIP starts them, the path stays open until they have a result.
   if (!isUnmet(status, path)) history.noteUnprobed(record.id, path?.open === true && !probe && basis.sharesAddress)
-  else if (history.wasUnprobed(record.id)) path = { ...path!, open: true }
+  else if (history.wasUnprobed(record.id) && !isBarred(allowedPaths, path?.mode)) path = { ...path!, open: true }
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true
   const flows = datapath.flowsByMember[index] ?? 0
@@ -435,7 +441,10 @@ function conclude(
     member.deadReason === 'daemon-only' || isUnmetPeer || (status !== 'dead' && mayReopen(path, isAwaiting, nowMs))
   const isUsable = isOpen || (mayWork && last !== undefined)
   const isForwarding =
-    mode !== undefined && existingFlows === 'forward' && (isStarting || isSlowToStart || (isUsable && acceptsOurs))
+    mode !== undefined &&
+    !isBarred(allowedPaths, mode) &&
+    existingFlows === 'forward' &&
+    (isStarting || isSlowToStart || (isUsable && acceptsOurs))
   const lacksOnlyGossip = status === 'dead' && isOpen && lastPathReplyMs(path) > member.statusSinceMs
   const isLeased =
     status === 'dead' && (isReturning || isUnmetPeer || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)

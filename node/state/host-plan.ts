@@ -16,6 +16,7 @@ import { hasLocalClients, arrivingNodeIps } from './own-record.ts'
 import { arrivingMtu } from './segment-mtus.ts'
 import type { MembershipState } from './cluster-state.ts'
 import { frameMac } from '../host/links/vpn.ts'
+import { encryptionOf, type EncryptionKeys } from '../base/config/encryption.ts'
 
 const IPV4_TCP_HEADERS_BYTES = 40
 const IPV6_TCP_HEADERS_BYTES = 60
@@ -162,9 +163,12 @@ export function leavesIpipToKernel({ kubernetes, tunnels }: Pick<Config, 'kubern
 function clamps(
   { addresses, mtus }: Pick<MembershipState, 'addresses' | 'mtus'>,
   attachments: readonly HostAttachment[],
-  { addressing, encryption, tunnels }: Pick<Config, 'addressing' | 'encryption' | 'tunnels'>,
+  config: EncryptionKeys & Pick<Config, 'addressing' | 'tunnels'>,
   kept: readonly string[],
 ): MssClamp[] {
+  const { addressing, tunnels } = config
+  // Also before the cluster has switched, so that open connections fit into WireGuard afterwards.
+  const encryption = encryptionOf(config)
   // A host without interfaces has no connections to clamp.
   if (attachments.length === 0) return []
   const own = attachments.map(({ mtu }) => mtu)

@@ -11,7 +11,15 @@
  */
 import { aliasAddressOf } from '../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
-import type { Claim, FloatingIpsRecord, Member, OwnAddress, OwnRecord, Unfit } from '../../gossip/types.ts'
+import type {
+  Claim,
+  EncryptionStage,
+  FloatingIpsRecord,
+  Member,
+  OwnAddress,
+  OwnRecord,
+  Unfit,
+} from '../../gossip/types.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import { hasGate } from '../base/config/gates.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
@@ -20,9 +28,11 @@ import { isPlaceholder } from '../base/config/placeholder.ts'
 import { advertise, type Serving } from './services/advertised.ts'
 import type { Health } from './services/service.ts'
 import type { ServiceTable } from './services/table.ts'
+import { isBeforeSwitch } from './encryption-stage.ts'
 import { clusterWideSettings } from './differences.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
 import { gossipAttachment } from '../host/links/own-links.ts'
+import { encryptionOf } from '../base/config/encryption.ts'
 
 export type Stage = 'starting' | 'serving' | 'restarting' | 'leaving'
 
@@ -49,6 +59,7 @@ export interface OwnState {
   hasPrograms?: boolean
   /** Public key of this node's WireGuard device, if it has one. */
   wireguardKey?: string | undefined
+  encryptionStage?: EncryptionStage | undefined
   hashKey?: string
   /** With the eBPF datapath and the request meter. */
   pushNonce?: string | undefined
@@ -112,7 +123,7 @@ export function ownRecord(
   bootId: string,
   own: OwnState,
 ): OwnRecord {
-  const { stage, drained, accepts, routes, claims, withheld, routesIpv6, wireguardKey, dns, floatingIps } = own
+  const { stage, drained, accepts, routes, claims, withheld, routesIpv6, dns, floatingIps } = own
   const drains = [own.drainedServices ?? [], own.yielded ?? []].flat()
   const [paused, withdrawn] = [drains.flatMap((one) => one.paused), drains.flatMap((one) => one.withdrawn)]
   if (stage === 'starting' && own.isJoining === true) paused.push(...failbackServices(services))
@@ -158,10 +169,7 @@ export function ownRecord(
     ...(own.hasPrograms === true && hasLocalClients(config, services) && { localClients: true }),
     ...(routesIpv6 === true && { routesIpv6 }),
     ...(config.addressing === 'nat' && { restores: true }),
-    ...(config.encryption !== 'none' &&
-      wireguardKey !== undefined && {
-        encryption: { scope: config.encryption, publicKey: wireguardKey, port: config.wireguard.port },
-      }),
+    ...encryptionFields(config, own),
     ...(config.tunnels === 'udp' && { tunnelPort: config.gossip.port }),
     // A node that is leaving or restarting hands DNS updates over to another node.
     ...(stage === 'serving' && dns !== undefined && dns.names.length > 0 && { names: dns.names }),
@@ -182,6 +190,18 @@ export function ownRecord(
     capacityFlows: flowsFullAt(config.load),
     configured: clusterWideSettings(config),
   }
+}
+
+function encryptionFields(
+  config: Config,
+  { wireguardKey, encryptionStage }: OwnState,
+): Pick<OwnRecord, 'encryption' | 'encryptionStage' | 'wireguardOffer'> {
+  const scope = encryptionOf(config)
+  if (scope === 'none') return config.encryption === undefined ? {} : { encryptionStage: 'off' }
+  const stage = encryptionStage && { encryptionStage }
+  if (wireguardKey === undefined) return { ...stage }
+  const settings = { scope, publicKey: wireguardKey, port: config.wireguard.port }
+  return { ...stage, ...(isBeforeSwitch(encryptionStage) ? { wireguardOffer: settings } : { encryption: settings }) }
 }
 
 /** Returns the services for which peers select a starting node at once. In the others, terms protect the active node. */

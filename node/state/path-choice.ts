@@ -7,6 +7,8 @@
  * In NAT mode the only forwarding mode is `nat`. It is used only if the peer advertises that it restores the original
  * destination address of forwarded packets.
  *
+ * If only one of two nodes requires encryption, cleartext paths between them are closed, and are not probed.
+ *
  * A path is not used until a probe over it has been answered. If a peer cannot be probed (an older protocol version, or
  * a datapath that sends no probes), the path is chosen from its member record alone.
  */
@@ -14,11 +16,13 @@ import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
 import { type SnapshotProbe, OUTER_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import type { AdvertisedAddresses } from '../../gossip/endpoint.ts'
-import type { Attachment, MemberRecord, MemberStatus } from '../../gossip/types.ts'
+import type { Attachment, EncryptionStage, MemberRecord, MemberStatus } from '../../gossip/types.ts'
 import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
 import type { Addressing, Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
+import { isBeforeSwitch, requiresEncryption } from './encryption-stage.ts'
 import { NO_MAC } from '../../system/ip/bytes.ts'
+import { encryptionOf, type EncryptionKeys, type EncryptionScope } from '../base/config/encryption.ts'
 
 /** First gossip protocol version in which nodes answer path probes. */
 const PROBED_SINCE_PROTOCOL = 2
@@ -41,10 +45,12 @@ export interface AllowedPaths {
   readonly link: { ours: Attachment; theirs: Attachment } | undefined
   /** Allowed forwarding modes, in order of preference. */
   readonly modes: readonly ProbedMode[]
+  /** The modes that carry only existing flows, because they are cleartext, and the node that requires encryption. */
+  readonly barred?: { readonly modes: readonly ProbedMode[]; readonly by: 'self' | 'peer' }
   /** Value of the `addressing` configuration key. */
   readonly addressing: Addressing
   /** Encryption scope in effect between this node and the peer. */
-  readonly encryption: Config['encryption']
+  readonly encryption: EncryptionScope
   /** Destination UDP port for unencrypted tunnels; absent for IPIP. */
   readonly tunnelPort?: number
   /** Set if there is no path because one node is IPv6-only and WireGuard over IPv6 is not available. */
@@ -54,11 +60,8 @@ export interface AllowedPaths {
 }
 
 /** Configuration keys that determine the forwarding modes. */
-export interface PathConfig extends Partial<Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>> {
+export interface PathConfig extends EncryptionKeys, Partial<Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>> {
   addressing: Addressing
-  encryption: Config['encryption']
-  publishNodeAddress?: boolean | undefined
-  floatingIps?: Config['floatingIps']
   tunnels?: Config['tunnels']
 }
 
@@ -71,16 +74,29 @@ export interface PathChoice {
   readonly probed: MemberPaths | undefined
 }
 
+type EncryptionFields = Pick<MemberRecord, 'encryption' | 'encryptionStage' | 'wireguardOffer'>
+
+/** What this node knows about its encryption toward one peer. */
+export interface WireguardStanding {
+  /** This node's stage. */
+  readonly stage?: EncryptionStage | undefined
+  /** Whether this daemon has ever seen a WireGuard handshake with the peer. */
+  readonly hadHandshake?: boolean
+}
+
 /**
- * Returns the encryption scope between this node and a peer. Traffic is encrypted only if both nodes enable encryption,
- * so that encryption can be enabled one node at a time. The stricter of the two scopes applies.
+ * Returns the encryption scope between this node and a peer. The stricter of the two scopes applies. A node that has
+ * not switched yet encrypts toward one that has, but only after a handshake, because their existing flows move too.
  * @param own this node's `encryption` setting
  */
 export function encryptionBetween(
-  own: Config['encryption'],
-  { encryption: theirs }: Pick<MemberRecord, 'encryption'>,
-): Config['encryption'] {
+  own: EncryptionScope,
+  { encryption, wireguardOffer }: EncryptionFields,
+  { stage, hadHandshake = false }: WireguardStanding = {},
+): EncryptionScope {
+  const theirs = isBeforeSwitch(stage) ? encryption : (encryption ?? wireguardOffer)
   if (own === 'none' || theirs === undefined) return 'none'
+  if ((isBeforeSwitch(stage) || encryption === undefined) && !hadHandshake) return 'none'
   return own === 'all' || theirs.scope === 'all' ? 'all' : 'cross-segment'
 }
 
@@ -102,15 +118,47 @@ export function tunnelPortOf(
 export function allowedPathsTo(
   common: AllowedPaths['link'],
   terms: PathConfig,
-  record: Pick<MemberRecord, 'restores' | 'encryption' | 'own' | 'floatingIps' | 'tunnelPort'> &
-    Partial<AdvertisedAddresses>,
+  record: PathRecord,
+  standing: WireguardStanding = {},
 ): AllowedPaths {
-  const { addressing, encryption: own } = terms
-  const encryption = encryptionBetween(own, record)
+  const paths = possiblePathsTo(common, terms, record, encryptionBetween(encryptionOf(terms), record, standing))
+  const own = isBeforeSwitch(standing.stage) ? 'none' : encryptionOf(terms)
+  const theirs = requiresEncryption(record) ? (record.encryption?.scope ?? 'all') : 'none'
+  if (paths.encryption !== 'none') return paths
+  const covers = (scope: EncryptionScope, mode: ProbedMode): boolean =>
+    scope === 'all' || (scope === 'cross-segment' && mode !== 'mac')
+  const modes = paths.modes.filter((mode) => !covers(own, mode) && !covers(theirs, mode))
+  const barred = paths.modes.filter((mode) => !modes.includes(mode))
+  if (barred.length === 0) return paths
+  return { ...paths, modes, barred: { modes: barred, by: own === 'none' ? 'peer' : 'self' } }
+}
+
+type PathRecord = Pick<MemberRecord, 'restores' | 'own' | 'floatingIps' | 'tunnelPort'> &
+  EncryptionFields &
+  Partial<AdvertisedAddresses>
+
+/** Whether the peer gets no new flows, because its flows take a cleartext path and one node requires encryption. */
+export function isBarred({ barred }: AllowedPaths, mode: ProbedMode | 'self' | undefined): boolean {
+  return barred?.modes.some((one) => one === mode) === true
+}
+
+function possiblePathsTo(
+  common: AllowedPaths['link'],
+  terms: PathConfig,
+  record: PathRecord,
+  encryption: EncryptionScope,
+): AllowedPaths {
+  const { addressing } = terms
   if (addressing === 'nat') {
     return { link: common, modes: record.restores === true ? ['nat'] : [], addressing, encryption }
   }
-  if (lacksIpv6Tunnel(terms, record)) return { link: undefined, modes: [], addressing, encryption, isApart: true }
+  if (
+    lacksIpv6Tunnel(
+      { ...terms, encryption },
+      { ...record, ...(record.wireguardOffer && { encryption: record.wireguardOffer }) },
+    )
+  )
+    return { link: undefined, modes: [], addressing, encryption, isApart: true }
   // MAC forwarding is unencrypted, so `encryption: all` rules it out.
   const isRelaying = common !== undefined && relaysReplies(terms, record)
   const link = addressing === 'ipip' || encryption === 'all' || isRelaying ? undefined : common
@@ -138,13 +186,15 @@ export function relaysReplies(
  * over IPv6, so both nodes need an IPv6 address and encryption.
  */
 export function lacksIpv6Tunnel(
-  { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<PathConfig, 'addressing'>,
+  config: Omit<PathConfig, 'addressing'>,
   {
     gossipAddress = '',
     gossipIpv6,
     encryption: theirs,
   }: Partial<AdvertisedAddresses> & Pick<MemberRecord, 'encryption'>,
 ): boolean {
+  const { nodeAddress = '', nodeAddressIpv6 } = config
+  const encryption = encryptionOf(config)
   if (!isPlaceholder(nodeAddress) && !isPlaceholder(gossipAddress)) return false
   return nodeAddressIpv6 === undefined || gossipIpv6 === undefined || encryption === 'none' || theirs === undefined
 }
@@ -164,11 +214,12 @@ export function probeOf(
   return accepted ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
 }
 
-export function snapshotProbe({ modes }: AllowedPaths, address: number, status: MemberStatus): SnapshotProbe {
+export function snapshotProbe({ modes, barred }: AllowedPaths, address: number, status: MemberStatus): SnapshotProbe {
   return {
     mac: modes.includes('mac'),
     ipip: modes.includes('ipip'),
     ...(modes.includes('nat') && { nat: true }),
+    ...(barred !== undefined && { refusesTunnel: true }),
     address,
     ...((status === 'suspect' || status === 'dead') && { status }),
   }
@@ -198,10 +249,11 @@ export function choosePath(
   { index, generation }: { index: number; generation: number },
   last: ProbedMode | undefined,
 ): PathChoice {
-  const { modes } = allowedPaths
-  const kept = last !== undefined && modes.includes(last) ? last : modes[0]
-  if (kept === undefined) return { mode: undefined, open: false, probed: undefined }
-  if (paths === undefined || !isProbed) return { mode: kept, open: true, probed: undefined }
+  const { modes, barred } = allowedPaths
+  const keptOf = (some: readonly ProbedMode[]) => (last !== undefined && some.includes(last) ? last : some[0])
+  const kept = keptOf([...modes, ...(barred?.modes ?? [])])
+  if (modes.length === 0) return { mode: kept, open: false, probed: undefined }
+  if (paths === undefined || !isProbed) return { mode: keptOf(modes), open: true, probed: undefined }
   const probed = paths.member(index, generation) ?? NOTHING_YET
   const mayUse = (mode: ProbedMode): boolean => {
     if (last !== 'mac' || kept !== 'mac' || mode === 'mac') return true

@@ -69,7 +69,10 @@ export function found(
 export interface Chosen
   extends
     Partial<
-      Pick<RoundFacts, 'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'ejections' | 'nowMs' | 'wireguard'>
+      Pick<
+        RoundFacts,
+        'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'ejections' | 'nowMs' | 'wireguard' | 'wireguardPeers'
+      >
     >,
     Partial<Pick<ConfigFile, 'addressing' | 'encryption' | 'services' | 'anycast' | 'labels'>> {
   /** Replaces `services`. */
@@ -122,6 +125,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
     guessesUntilMs: 0,
     wgIngress: undefined,
     wireguard: chosen.wireguard,
+    wireguardPeers: chosen.wireguardPeers,
   }
 }
 

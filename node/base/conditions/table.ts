@@ -421,9 +421,23 @@ export const RAISED_CONDITIONS = {
     hasEvent: true,
     category: 'paths',
   }),
-  'path-unencrypted': warning('node', 'Traffic to a peer is not encrypted', 'set `encryption` on every node', {
-    category: 'paths',
-  }),
+  'path-unencrypted': warning(
+    'node',
+    'A peer is not used, because only one of the two nodes encrypts',
+    'give every node the same version and `encryption`, and a working WireGuard',
+    {
+      category: 'paths',
+    },
+  ),
+  'encryption-pending': warning(
+    'node',
+    'An upgraded cluster does not encrypt yet',
+    'make WireGuard work between all nodes, or set `encryption: none`',
+    {
+      textAdvises: true,
+      category: 'paths',
+    },
+  ),
   'path-needs-ipv6': warning(
     'node',
     'No tunnel to or from an IPv6-only node is possible',

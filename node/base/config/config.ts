@@ -20,6 +20,7 @@ import { withStandardSpelling } from './spellings.ts'
 import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
+import { encryptionOf } from './encryption.ts'
 
 export { valueAt }
 
@@ -170,7 +171,7 @@ function withOptionalRanges(value: unknown): unknown {
  */
 function withAdaptedDevice(config: ConfigFile, given: unknown): ConfigFile {
   const isNamed = (given as { wireguard?: { device?: string } | null }).wireguard?.device !== undefined
-  if (isNamed || config.encryption === 'none') return config
+  if (isNamed || encryptionOf(config) === 'none') return config
   return { ...config, wireguard: { ...config.wireguard, device: adaptedWireguardDevice() } }
 }
 

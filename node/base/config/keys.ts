@@ -427,7 +427,8 @@ export const configSchema = a.section({
       'forwarding mode for redirected packets. `mac`: rewrite the destination MAC address. `ipip`: IPIP tunnel. ' +
       "`nat`: rewrite the destination to the backend's node IP. `auto`: choose `mac` or `ipip` for each peer",
   }),
-  encryption: key(a.oneOf(['none', 'cross-segment', 'all']).default('none'), {
+  encryption: key(a.oneOf(['none', 'cross-segment', 'all']).optional(), {
+    otherwise: '`all` in node-IP mode and with floating IPs, otherwise `none`',
     is:
       'which forwarded traffic is encrypted with WireGuard: none, only traffic between L2 segments, or all traffic ' +
       'between nodes',

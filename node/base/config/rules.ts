@@ -20,6 +20,7 @@ import {
   type Sections,
 } from './rule.ts'
 import { SERVICE_RULES } from './service-rules.ts'
+import { encryptionOf } from './encryption.ts'
 
 /** Returns this node's floating and anycast VIPs, each with its configuration path. */
 function configuredVips({ published, anycast }: Sections): { text: string; path: KeyPath }[] {
@@ -82,12 +83,13 @@ const ownNeedsTunnels: Rule = ({ publishNodeAddress, addressing }) => {
  * of an IPv4 VIP, because it has no IPv4 address of its own.
  */
 const ipv6OnlyHostFits: Rule = (sections) => {
-  const { nodeAddress, nodeAddressIpv6, reachedAt, encryption } = sections
+  const { nodeAddress, nodeAddressIpv6, reachedAt } = sections
+  const encryption = encryptionOf(sections)
   if (nodeAddress?.includes(':') !== true) return []
   const because = 'but nodeAddress is an IPv6 address'
   const surplus = { nodeAddressIpv6, reachedAt }
   return [
-    ...(encryption === 'all' || encryption === undefined
+    ...(encryption === 'all' || !('encryption' in sections)
       ? []
       : [
           {
@@ -109,7 +111,9 @@ const ipv6OnlyHostFits: Rule = (sections) => {
  * A node behind NAT needs WireGuard or UDP tunnels. The network would drop a plain IPIP packet because of the address
  * in its outer header.
  */
-const translatedNeedsUdp: Rule = ({ reachedAt, nodeAddress, encryption, tunnels }) => {
+const translatedNeedsUdp: Rule = (sections) => {
+  const { reachedAt, nodeAddress, tunnels } = sections
+  const encryption = encryptionOf(sections)
   if (reachedAt === undefined || reachedAt === nodeAddress || encryption === 'all' || tunnels === 'udp') return []
   const because = `but encryption is ${encryption}, and only WireGuard and UDP tunnels work through NAT`
   return [{ path: ['reachedAt'], because, remedy: 'set encryption: all or tunnels: udp on every node' }]
@@ -470,8 +474,9 @@ const tunnelsFit: Rule = ({ addressing, tunnels }) => {
 }
 
 /** The WireGuard device and its ingress device must not share a name with any other configured interface. */
-const wireguardHasItsDevice: Rule = ({ wireguard, datapath, attachments, encryption }) => {
-  if (encryption !== 'none' && RESERVED_DEVICES.has(wireguard?.device ?? '')) {
+const wireguardHasItsDevice: Rule = (sections) => {
+  const { wireguard, datapath, attachments } = sections
+  if (encryptionOf(sections) !== 'none' && RESERVED_DEVICES.has(wireguard?.device ?? '')) {
     const because = 'a name that is reserved by the kernel'
     return [{ path: ['wireguard', 'device'], because, remedy: 'choose an unused name, such as dprwg0' }]
   }

@@ -205,7 +205,7 @@ export function reservedPorts(sections: Sections, protocol: string): PortRange[]
 const targetIsNotOwnPort = eachService(({ protocol, targetPort }, sections) =>
   (targetPort === undefined ? [] : ownPorts(sections))
     .filter((own) => own.protocol === protocol && own.port === targetPort)
-    .filter(({ by }) => by !== 'WireGuard' || sections.encryption !== 'none')
+    .filter(({ by }) => by !== 'WireGuard' || (sections.encryption ?? 'none') !== 'none')
     .map(({ by }) => ({ path: ['targetPort'], because: `which is used by ${by}`, remedy: "use the server's port" })),
 )
 

@@ -16,6 +16,7 @@ import { exportAll, saveDatapath, type SavedDatapath } from '../datapath-file.ts
 import type { HostAttachment, LeftoverAddresses } from '../../host/links/host-facts.ts'
 import { RoutedFollower } from '../../control/routed-follower.ts'
 import { HostFollower } from '../../control/host-follower.ts'
+import { isBeforeSwitch } from '../../state/encryption-stage.ts'
 import { restoredAddress } from '../../state/host-plan.ts'
 import { isAnnouncedElsewhere } from '../../state/successors.ts'
 import type { Logger } from '../../base/log.ts'
@@ -104,7 +105,7 @@ export class BringUp {
     if (!isEarly) await setup.repair({ starting: true })
     await setup.ownDevices(mesh?.devices ?? [])
     undo.add('encryption', async () => await mesh?.stop())
-    await mesh?.open(smallestMtu(attachments))
+    await mesh?.start(smallestMtu(attachments))
     // Use the latest plan, which includes the devices that were just created.
     const { plan } = control.latest()
     await setup.prepare(plan)
@@ -159,6 +160,7 @@ export class BringUp {
     const { parts, setup, membership, log, asked } = this.#options
     const { datapath, control, deliveryWatch, handoff, mesh } = parts
     deliveryWatch?.configure(plan.vips)
+    mesh?.noteHandshakes(membership.members())
     control.runRound()
     if (deliveryWatch !== undefined) await deliveryWatch.applyFirewall(asked)
     // Recover local flows before steering starts, so that their packets are not treated as flow misses.
@@ -166,10 +168,8 @@ export class BringUp {
     const flows = await handoff.recover(scope)
     if (flows > 0) log.info({ event: 'recovered', flows }, 'recovered local flows')
     asked.throwIfAborted()
-    if (mesh !== undefined) {
-      await mesh.addPeers(membership.members())
-      control.record.setWireguardKey(mesh.publicKey)
-    }
+    await mesh?.addPeers(membership.members())
+    if (mesh?.snapshot !== undefined) control.record.setWireguardKey(mesh.publicKey)
     await this.#routed.follow()
     await setup.steer(plan)
     this.#steering = 'on'
@@ -179,7 +179,7 @@ export class BringUp {
 
   #follow(plan: HostPlan): HostFollower {
     const { parts, attachments, setup, membership, reloader, undo, warnings, log } = this.#options
-    const { datapath, control, mesh } = parts
+    const { datapath, control, mesh, encryption } = parts
     const { tunnels, nodeAddress: own, gossip } = reloader.config
     const { forwarding } = this.#options.host
     const udp = tunnels === 'udp' ? forwarding.udpTunnels({ own, port: gossip.port }) : undefined
@@ -188,7 +188,7 @@ export class BringUp {
       restored === undefined ? undefined : { vip: restored, services: reloader.services.current.table.all },
       parts.delivery !== undefined,
     )
-    const encrypts = mesh !== undefined
+    const encrypts = (): boolean => mesh !== undefined && !isBeforeSwitch(encryption.stage)
     const follower = new HostFollower({
       host: setup,
       datapath,

@@ -1,6 +1,7 @@
 /** The first stage of the startup: reads the node's keys and interfaces, and joins the cluster. */
 import { generateIdentity, parseIdentity } from '../../../gossip/members/identity.ts'
 import type { Config } from '../../base/config/keys.ts'
+import { hasPort } from '../../base/config/ports.ts'
 import { NodeError } from '../../base/errors.ts'
 import { Documents } from '../../features/configuration/documents.ts'
 import { type ClusterKeys, readClusterKeys } from '../../features/members/cluster-keys.ts'
@@ -11,6 +12,7 @@ import { resolveSeeds } from '../../features/members/seed-names.ts'
 import { initialState } from '../../features/ownership/floating-ips/saved-state.ts'
 import { advertisedOf, readVerdicts } from '../../features/ownership/roles/verdict-file.ts'
 import { storedVips } from '../../features/ownership/vips/kept-vips.ts'
+import { EncryptionSwitch } from '../../features/tunnels/wireguard/encryption-switch.ts'
 import { type WireguardMesh, makeMesh } from '../../features/tunnels/wireguard/mesh.ts'
 import { Saver } from '../../host/files/saver.ts'
 import type { HostGossip } from '../../host/host.ts'
@@ -38,6 +40,7 @@ export interface Joined {
   keys: ClusterKeys
   /** Undefined if encryption is off. */
   mesh: WireguardMesh | undefined
+  encryption: EncryptionSwitch
   cluster: Cluster
   reach: PublicIpWatch
   documents: Documents
@@ -75,7 +78,15 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   const isAnybodyThere = await checkSeeds(host.gossip, seeds, config, keys.contents)
   asked.throwIfAborted()
   const identity = await openIdentity(context, config)
-  const mesh = makeMesh({ config, isNewNode: identity.created, log, warnings, note: (event) => eventLog.note(event) })
+  const note = eventLog.note.bind(eventLog)
+  const encryption = new EncryptionSwitch({ config, files, log, warnings, note })
+  undo.add('encryption file', () => encryption.close())
+  const isPortServed =
+    encryption.stage !== 'on' &&
+    reloader.services.current.table.all.some(
+      (one) => one.protocol === 'udp' && hasPort(one.ports, config.wireguard.port),
+    )
+  const mesh = makeMesh({ config, isNewNode: identity.created, isPortServed, log, warnings, note })
   // Untrusted files have been quarantined by now, so the check can report them.
   owners.check(config)
   // Only a new node waits to learn its public IP, because the node IP is not advertised during the wait. A node that
@@ -93,6 +104,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
       document: documents.record,
       ...advertisedOf(readVerdicts(files, config.runtimeDirectory, bootId)),
       wireguardKey: mesh?.publicKeyBefore,
+      encryptionStage: encryption.stage,
       floatingIps: initialState(files, config, bootId)?.record,
     })
   // Hosts at different providers may have the same private IP, so do not publish the node IP until the public IP is
@@ -129,6 +141,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     left,
     keys,
     mesh,
+    encryption,
     cluster,
     reach,
     documents,

@@ -71,6 +71,7 @@ export function wireCore(wiring: Wiring) {
     document: wiring.documents.record,
     indexFile: saved.indexFile,
     mesh,
+    encryptionStage: wiring.encryption.stage,
     prober,
     routes: host.interfaces.routes,
     nowMs: boottimeMs,

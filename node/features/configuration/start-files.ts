@@ -10,6 +10,7 @@ import { checkedServices } from '../health/checks/checked-services.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
 import { readIdentity } from '../members/identity-file.ts'
 import { readWireguardKey } from '../tunnels/wireguard/key-file.ts'
+import { encryptionOf } from '../../base/config/encryption.ts'
 
 /**
  * @param isShared whether a document is in force; a daemon then starts without the CA files
@@ -23,6 +24,6 @@ export function checkStartFiles(files: Files, config: ConfigFile, isShared: bool
   // A node without an identity creates both keys.
   if (identity === undefined) return keys
   parseIdentity(identity)
-  if (config.encryption !== 'none') readWireguardKey(config.stateDirectory, readSecret)
+  if (encryptionOf(config) !== 'none') readWireguardKey(config.stateDirectory, readSecret)
   return keys
 }

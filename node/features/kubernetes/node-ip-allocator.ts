@@ -9,6 +9,7 @@ import { present } from '../../state/claims.ts'
 import { Capacity, openDecisions, type Decision, type Notice } from './decision.ts'
 import { familyOf, type KubeObjects, type KubeService } from './objects.ts'
 import type { PortReport } from './port-reports.ts'
+import { isBeforeSwitch } from '../../state/encryption-stage.ts'
 import { ipsOfNodes, isListedAt, proxiedPorts, reservedPorts, type PortsConfig } from './port-users.ts'
 import { isIncluded, membersByName, nodeIpsOf } from './scope.ts'
 import type { Steps } from './time-slices.ts'
@@ -54,6 +55,9 @@ export function* assignNodeIps(services: readonly KubeService[], inputs: NodeIpI
   const { config, objects } = inputs
   const decisions = yield* openDecisions(services)
   const [reserved, proxied] = [reservedPorts(config, objects), yield* proxiedPorts(config, objects)]
+  // A Service keeps the port in a cluster that does not encrypt yet.
+  if (config.encryption === undefined && !inputs.members.some(({ record }) => isBeforeSwitch(record.encryptionStage)))
+    reserved.set(`udp/${config.wireguard.port}`, 'WireGuard')
   const [nodes, nodeIps] = [entryNodes(inputs), ipsOfNodes(objects.nodes)]
   const families = new Set(objects.nodes.flatMap((node) => nodeIpsOf(node, config.kubernetes).map(familyOf)))
   const capacity = new Capacity()

@@ -37,7 +37,7 @@ export function reservedPorts(config: PortsConfig, { nodes, slices }: KubeObject
   }
   users.set(`tcp/${gossip.port}`, 'DPR')
   if (tunnels === 'udp') users.set(`udp/${gossip.port}`, 'DPR')
-  if (encryption !== 'none') users.set(`udp/${wireguard.port}`, 'WireGuard')
+  if ((encryption ?? 'none') !== 'none') users.set(`udp/${wireguard.port}`, 'WireGuard')
   for (const port of kubernetes.reservedPorts)
     for (const protocol of ['tcp', 'udp']) users.set(`${protocol}/${port}`, 'an entry of reservedPorts')
   return users

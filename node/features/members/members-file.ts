@@ -42,7 +42,7 @@ export function awaitsMembersMs({ exits }: Pick<Config, 'exits'>): number {
   return Math.max(STARTUP_HOLD_MS, exits.restartLeaseMs)
 }
 
-const FILE = 'members.json'
+export const MEMBERS_FILE = 'members.json'
 const FORMAT = 1
 const MEMBERS_MAX = 2_048
 /** Enough for the largest cluster with records of the maximum size. */
@@ -99,7 +99,7 @@ export class MembersFile {
 
   private constructor(files: Files, stateDirectory: string, wallMs: () => number, steadyMs: () => number) {
     this.#files = files
-    this.#path = join(stateDirectory, FILE)
+    this.#path = join(stateDirectory, MEMBERS_FILE)
     this.#wallMs = wallMs
     this.#steadyMs = steadyMs
     this.#offsetMs = wallMs() - steadyMs()

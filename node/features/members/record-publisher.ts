@@ -1,6 +1,6 @@
 /** Publishes this node's member record (../../state/own-record.ts) whenever one of its inputs changes. */
 import { isDeepStrictEqual } from 'node:util'
-import type { Claim, FloatingIpsRecord, Membership, OwnRecord, Unfit } from '../../../gossip/types.ts'
+import type { Claim, EncryptionStage, FloatingIpsRecord, Membership, OwnRecord, Unfit } from '../../../gossip/types.ts'
 import { ipNumber, isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import type { Config } from '../../base/config/keys.ts'
@@ -40,6 +40,7 @@ export interface RecordPublisherOptions {
   programs?: 'inherited' | 'new' | undefined
   /** Public key of the WireGuard device, if there is one. */
   wireguardKey?: string | undefined
+  encryptionStage?: EncryptionStage | undefined
   /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
   routesIpv6: (interfaces: readonly number[]) => boolean
   /** Called after a change that must reach the datapath at once. */
@@ -71,7 +72,8 @@ export class RecordPublisher {
     this.#config = config
     this.#attachments = attachments
     const hasPrograms = options.programs === 'inherited'
-    this.#own = { ...STARTING, ...verdicts, drained, wireguardKey, floatingIps, document, hasPrograms, isJoining }
+    const encryption = { wireguardKey, encryptionStage: options.encryptionStage }
+    this.#own = { ...STARTING, ...verdicts, ...encryption, drained, floatingIps, document, hasPrograms, isJoining }
   }
 
   get config(): Config {
@@ -149,6 +151,12 @@ export class RecordPublisher {
 
   setWireguardKey(wireguardKey: string): void {
     if (wireguardKey !== this.#own.wireguardKey) this.#publishChange({ wireguardKey })
+  }
+
+  setEncryptionStage(encryptionStage: EncryptionStage): void {
+    if (encryptionStage === this.#own.encryptionStage) return
+    this.#publishChange({ encryptionStage })
+    this.#options.changed()
   }
 
   setDns(dns: AdvertisedDns): void {

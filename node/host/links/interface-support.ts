@@ -6,6 +6,7 @@ import { hostAddress } from '../../base/config/placeholder.ts'
 import { NodeError } from '../../base/errors.ts'
 import { resolveAttachments } from './host-facts.ts'
 import { lacksEthernet } from './vpn.ts'
+import { encryptionOf } from '../../base/config/encryption.ts'
 
 const USE_ETHERNET = 'use an address of an Ethernet interface as the node IP'
 const USE_NODE_IPS = 'on a VPN, use node-IP mode without VIPs (docs/vpn.md)'
@@ -55,7 +56,7 @@ function vipError({ published }: Config, links: readonly KernelLink[]): NodeErro
 
 /** Outside node-IP mode, a node IP without Ethernet carries only gossip and DPR's own WireGuard. */
 function tunnelEndError(config: Config, links: readonly KernelLink[]): NodeError | undefined {
-  const { published, anycast, floatingIps, addressing, encryption, attachments } = config
+  const { published, anycast, floatingIps, addressing, attachments } = config
   const own = linkWith(config.nodeAddress, links)
   if (own === undefined || !lacksEthernet(own)) return undefined
   const found = `node IP ${hostAddress(config)} is on ${own.name}, which has no Ethernet header`
@@ -66,7 +67,7 @@ function tunnelEndError(config: Config, links: readonly KernelLink[]): NodeError
   if (!hasEthernet && (published.length + anycast.length > 0 || floatingIps !== undefined))
     return refusal(`${found}, so it cannot serve VIPs`, `${USE_NODE_IPS}; otherwise ${USE_ETHERNET}`)
   const needsTunnels = !hasEthernet || floatingIps !== undefined || addressing === 'ipip'
-  if (config.publishNodeAddress === true || encryption !== 'none' || !needsTunnels) return undefined
+  if (config.publishNodeAddress === true || encryptionOf(config) !== 'none' || !needsTunnels) return undefined
   return refusal(
     `${found}, so it cannot receive the redirected packets of VIPs`,
     `${USE_NODE_IPS}; otherwise ${USE_ETHERNET}`,

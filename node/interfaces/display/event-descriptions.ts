@@ -24,7 +24,7 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   stranger: { says: 'a peer with the wrong cluster key, or not in gossip.allow, tried to join', tone: 'warning' },
   twin: { says: 'two nodes have the same node id because an identity file was copied', tone: 'bad' },
   path: { says: 'the forwarding path between two nodes changed' },
-  wireguard: { says: 'the WireGuard device was re-created' },
+  wireguard: { says: 'the WireGuard device, its key or its use has changed' },
   'reached-at': { says: 'the address at which peers reach this node changed' },
   claimed: { says: 'the node claimed a VIP' },
   released: { says: 'the node released a VIP' },

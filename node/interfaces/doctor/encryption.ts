@@ -10,6 +10,7 @@ import { readWireguardKey } from '../../features/tunnels/wireguard/key-file.ts'
 import { readListeningProcesses } from './listeners.ts'
 import { ask } from '../../host/firewall/read-firewall.ts'
 import { resultsOfError, ok, problem, type CheckResult } from './check.ts'
+import { encryptionOf } from '../../base/config/encryption.ts'
 
 /** Ethernet MTU minus the WireGuard overhead. */
 const MTU = 1_420
@@ -17,7 +18,8 @@ const MTU = 1_420
 const PEER_ADDRESS = '192.0.2.1'
 
 export async function checkEncryption(commands: Commands, config: Config): Promise<readonly CheckResult[]> {
-  const { encryption, stateDirectory, wireguard } = config
+  const { stateDirectory, wireguard } = config
+  const encryption = encryptionOf(config)
   if (encryption === 'none') return [ok('disabled (encryption: none)')]
   const findings: CheckResult[] = []
   try {
@@ -46,7 +48,9 @@ export async function checkEncryption(commands: Commands, config: Config): Promi
   const by = isInKernel
     ? 'kernel WireGuard'
     : 'wireguard-go (about 10 MB/s), because this kernel has no WireGuard module'
-  return [ok(`${encryption}, using ${by}`)]
+  return [
+    ok(config.encryption === undefined ? `all by default; this host can use ${by}` : `${encryption}, using ${by}`),
+  ]
 }
 
 /**

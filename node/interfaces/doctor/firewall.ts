@@ -29,6 +29,7 @@ import { serviceTableOf } from '../../state/services/table.ts'
 import { orOk, problem, warning, type CheckResult } from './check.ts'
 import { familiesOf, servedFamilies, servesIpv6, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import type { LinkKind } from './interfaces.ts'
+import { encryptionOf } from '../../base/config/encryption.ts'
 
 export interface FirewallFacts {
   tables: readonly FirewallTable[]
@@ -220,7 +221,8 @@ function droppingChain(
 function tunnelNeeds(host: Host): Need[] {
   const { config } = host
   const attachments = facingPeers(host)
-  const { addressing, encryption, nodeAddress, wireguard } = config
+  const { addressing, nodeAddress, wireguard } = config
+  const encryption = encryptionOf(config)
   if (addressing === 'mac' || addressing === 'nat') return []
   if (encryption !== 'none') {
     const port = String(wireguard.port)

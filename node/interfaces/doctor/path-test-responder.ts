@@ -48,7 +48,7 @@ export interface PathTestResponderSources {
     testArrivals(run: number, addresses: readonly number[]): Promise<(number | null)[]>
   }
   snapshot: () => Snapshot | undefined
-  record: (id: string) => Pick<MemberRecord, 'accepts' | 'gossipAddress' | 'encryption'> | undefined
+  record: (id: string) => Pick<MemberRecord, 'accepts' | 'gossipAddress' | 'encryption' | 'wireguardOffer'> | undefined
   isSteering: () => boolean
   startedMs: number
   /** Monotonic clock, ms. */
@@ -133,6 +133,6 @@ export class PathTestResponder {
     if (probe.ipip && tunnel === 'ipip' && [ours, theirs].every(({ accepts }) => accepts.some(isIpv6Text))) {
       probes.push({ path: 'protocol-41', pathType: BY_IPIP, bytes: SMALL_BYTES, isUnused: false, isProtocol41: true })
     }
-    return { address, probes, port: encrypted ? theirs.encryption?.port : tunnelPort }
+    return { address, probes, port: encrypted ? (theirs.encryption ?? theirs.wireguardOffer)?.port : tunnelPort }
   }
 }

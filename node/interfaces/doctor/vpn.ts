@@ -2,6 +2,7 @@
 import { unsupportedInterface, vpnWithoutBpf } from '../../host/links/interface-support.ts'
 import { lacksEthernet } from '../../host/links/vpn.ts'
 import { ok, resultsOfError, warning, type CheckResult, type ExaminedHost } from './check.ts'
+import { encryptionOf } from '../../base/config/encryption.ts'
 
 /** The default interface names of the VPNs that filter by IP protocol. */
 const FILTERING_VPN = /^(?:tailscale|nebula)/u
@@ -16,7 +17,7 @@ export function evaluateVpn({ config, links, attachments, isTransparent }: Exami
       return warning(found, 'to balance them, use node-IP mode with a node IP on the VPN (docs/vpn.md)')
     }
     if (!isTransparent) return resultsOfError(vpnWithoutBpf(name))
-    if (config.encryption === 'none' && config.tunnels !== 'udp' && FILTERING_VPN.test(name))
+    if (encryptionOf(config) === 'none' && config.tunnels !== 'udp' && FILTERING_VPN.test(name))
       return warning(`the VPN on ${name} probably drops IPIP tunnels`, 'set tunnels: udp on every node')
     return ok(`clients and peers reach this node through the VPN interface ${name}`)
   })

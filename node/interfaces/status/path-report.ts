@@ -1,10 +1,10 @@
 /** Reports the paths to peers for the control socket, metrics and the log. */
 import type { MemberPaths, PathFigures } from '../../../datapath/paths/path-states.ts'
-import type { EncryptionJson, PathJson, PathModeJson } from '../../base/schema/control-api.ts'
+import type { PathJson, PathModeJson } from '../../base/schema/control-api.ts'
 import type { RecordedEvent } from '../../base/event-log.ts'
 import type { Logger } from '../../base/log.ts'
 import { type Paint, someOf } from '../../base/format.ts'
-import type { ProbedMode, AllowedPaths } from '../../state/path-choice.ts'
+import { isBarred, type ProbedMode, type AllowedPaths } from '../../state/path-choice.ts'
 import type { KnownMember, ClusterState } from '../../state/cluster-state.ts'
 import type { Condition } from '../../base/conditions/condition.ts'
 
@@ -59,7 +59,7 @@ function pathJson({ member, path, allowedPaths }: KnownMember, nowMs: number): P
     encrypted: mode === 'ipip' && allowedPaths.encryption !== 'none',
     ...(mode === 'ipip' && allowedPaths.tunnelPort !== undefined && { tunnelPort: allowedPaths.tunnelPort }),
     open,
-    why: why(mode, open, found, allowedPaths),
+    why: isBarred(allowedPaths, path?.mode) ? barredText(allowedPaths) : why(mode, open, found, allowedPaths),
     ...found,
     tunnelMtu: mtuJson(found, allowedPaths, probed),
   }
@@ -109,6 +109,12 @@ function why(
     .join(', ')
 }
 
+function barredText({ barred }: AllowedPaths): string {
+  return barred?.by === 'self'
+    ? 'this node requires encryption, and the peer does not encrypt'
+    : 'the peer requires encryption, and this node does not encrypt'
+}
+
 function noAnswer(pathMode: string, { answerAgeMs }: PathModeJson): string {
   return answerAgeMs === null
     ? `no probe reply over ${pathMode} yet`
@@ -121,7 +127,7 @@ const CLOSED_MAX = 4
 /** Warns about live peers to which every path has failed its probes. */
 export function pathConditions(paths: readonly PathJson[]): Condition[] {
   const closed = paths.filter(
-    ({ mode, open, mac, ipip, nat }) => mode !== null && !open && ![mac, ipip, nat].some(isUnknown),
+    ({ open, mac, ipip, nat }) => !open && (mac ?? ipip ?? nat) !== null && ![mac, ipip, nat].some(isUnknown),
   )
   if (closed.length > CLOSED_MAX) {
     const names = closed.map(({ name }) => name)
@@ -136,16 +142,16 @@ export function pathConditions(paths: readonly PathJson[]): Condition[] {
   })
 }
 
-/**
- * Warns about traffic that should be encrypted but is not, because the peer has encryption off.
- * @param scope this node's encryption scope
- */
-export function unencryptedWarnings(paths: readonly PathJson[], scope: EncryptionJson['scope'] | undefined): string[] {
-  if (scope === undefined) return []
-  const names = paths
-    .filter(({ open, mode, encrypted }) => open && !encrypted && (scope === 'all' || mode === 'ipip'))
-    .map(({ name }) => name)
-  return names.length === 0 ? [] : [`traffic to ${someOf(names)} is unencrypted: encryption is not enabled on the peer`]
+/** Warns about the peers that get no new flows, because only one side requires encryption. */
+export function unencryptedWarnings(clusterState: Pick<ClusterState, 'known'>): string[] {
+  // A starting peer advertises its first WireGuard key late.
+  const barred = liveMembers(clusterState).filter(
+    ({ allowedPaths, mode, member }) => isBarred(allowedPaths, mode) && member.record.restartLeaseMs === 0,
+  )
+  return [...Map.groupBy(barred, ({ allowedPaths }) => barredText(allowedPaths))].map(([reason, peers]) => {
+    const names = someOf(peers.map(({ member }) => member.record.name))
+    return `no new flows are redirected to or from ${names}: ${reason}`
+  })
 }
 
 function isUnknown(pathMode: PathModeJson | null): boolean {

@@ -13,7 +13,6 @@ import { present, shownAddress } from '../../state/claims.ts'
 import type {
   AddressJson,
   EjectionJson,
-  EncryptionJson,
   FloatingIpJson,
   PeerJson,
   ServiceJson,
@@ -254,18 +253,14 @@ function reachJson(
 }
 
 /** Returns the conditions that follow from the cluster state. Other nodes may report the same ones. */
-export function stateConditions(
-  clusterState: ClusterState,
-  encryption: EncryptionJson['scope'] | undefined,
-  isPolicySet: boolean,
-): Condition[] {
+export function stateConditions(clusterState: ClusterState, isPolicySet: boolean): Condition[] {
   const { members, conditions, ejections, engine: datapath } = clusterState
   const paths = pathsJson(clusterState)
   return [
     ...conditions,
     ...withCode('services-punted', puntedWarnings(datapath)),
     ...pathConditions(paths),
-    ...withCode('path-unencrypted', unencryptedWarnings(paths, encryption)),
+    ...withCode('path-unencrypted', unencryptedWarnings(clusterState)),
     ...ejections.ejected.map((one): Condition => ({
       code: 'node-ejected',
       subject: one.node,

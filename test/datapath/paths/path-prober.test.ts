@@ -36,6 +36,13 @@ it.each([
   until(n, () => n.hosts[A]!.sees(B) === 'unknown up' && n.hosts[B]!.sees(A) === 'unknown up')
 })
 
+it('a peer whose tunnel is refused sees only the mac path up', () => {
+  const n = net()
+  n.hosts[B]!.change(A, { probe: { ...n.hosts[B]!.members[A]!.probe!, ipip: false, refusesTunnel: true } }, n.nowMs)
+  n.run(4_000)
+  expect(n.hosts[A]!.sees(B)).toBe('up down')
+})
+
 describe('a new peer', () => {
   it('starts unknown, is probed immediately on both paths, and is up after the first reply', () => {
     const n = net()

@@ -38,6 +38,8 @@ const RECORD: Required<MemberRecord> = {
   localClients: true,
   restores: true,
   encryption: { scope: 'all', publicKey: Buffer.alloc(32, 7).toString('base64'), port: 51_820 },
+  encryptionStage: 'ready',
+  wireguardOffer: { scope: 'all', publicKey: Buffer.alloc(32, 8).toString('base64'), port: 51_820 },
   tunnelPort: 7_600,
   names: [{ task: 'a', works: true, holds: { addresses: VIPS, count: 2, ttlSeconds: 30, pending: false } }],
   witnessed: [{ id, address: VIP, ok: true }],

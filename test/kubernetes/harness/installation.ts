@@ -13,7 +13,7 @@ export const POOL = ['10.77.1.0/27', '2001:db8:77::1:0/123']
 export type Values = Readonly<Record<string, unknown>>
 
 function flagsOf(mode: Mode, values: Values): string[] {
-  const all = Object.entries({ ...(mode === 'floating-vip' && { pool: POOL }), ...values })
+  const all = Object.entries({ encryption: 'none', ...(mode === 'floating-vip' && { pool: POOL }), ...values })
   return all.flatMap(([key, value]) => ['--set-json', `${key}=${JSON.stringify(value)}`])
 }
 

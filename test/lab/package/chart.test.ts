@@ -40,6 +40,10 @@ describe.skipIf(helm === undefined)(`Helm chart (${HELM_MISSING})`, () => {
   }
   const podOf = (resources: Resource[]) => resources.find(({ kind }) => kind === 'DaemonSet')!.spec!.template
 
+  test('omits encryption by default, so that an upgraded cluster switches only when WireGuard works', () => {
+    expect(configOf(render()).encryption).toBeUndefined()
+  })
+
   test('passes helm lint', () => {
     const { status, stdout } = run('lint', '--strict', chart)
     expect(status, stdout).toBe(0)
@@ -51,6 +55,7 @@ describe.skipIf(helm === undefined)(`Helm chart (${HELM_MISSING})`, () => {
       [],
       { publishNodeAddress: true, publishedRanges: [], kubernetes: { resourceName: 'dpr' } },
     ],
+    ['no encryption', ['encryption=none'], { encryption: 'none' }],
     ['one block', ['pool=10.1.0.96/28'], { publishedRanges: ['10.1.0.96/28'] }],
     [
       'a string of blocks',

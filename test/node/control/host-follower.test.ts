@@ -82,7 +82,7 @@ beforeEach(() => {
       isMissing: () => false,
       setMembers: () => undefined,
     },
-    encrypts: false,
+    encrypts: () => false,
     plan,
     attachments,
     log: createLogger({ level: 'silent', format: 'json' }),

@@ -4,12 +4,7 @@ import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../.
 import type { DatapathPaths, PathState } from '../../../datapath/paths/path-states.ts'
 import type { Attachment, Encryption, Member } from '../../../gossip/types.ts'
 import { choosePath, allowedPathsTo } from '../../../node/state/path-choice.ts'
-import {
-  unencryptedWarnings,
-  countPaths,
-  pathsJson,
-  pathConditions,
-} from '../../../node/interfaces/status/path-report.ts'
+import { countPaths, pathsJson, pathConditions } from '../../../node/interfaces/status/path-report.ts'
 import { buildCluster } from '../../../node/routing/snapshot-builder.ts'
 import { path, way } from '../interfaces/api/control-fixtures.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
@@ -26,9 +21,7 @@ const ways = (addressing: Addressing = 'auto', encryption: Config['encryption'] 
   allowedPathsTo(LINK, { addressing, encryption }, theirs === undefined ? {} : { encryption: theirs })
 
 describe('UDP tunnels', () => {
-  it.each<
-    [own: Config['tunnels'], theirs: number | undefined, encryption: Config['encryption'], port: number | undefined]
-  >([
+  it.each<[own: Config['tunnels'], theirs: number | undefined, encryption: 'none' | 'all', port: number | undefined]>([
     ['udp', 7_700, 'none', 7_700],
     ['udp', undefined, 'none', undefined],
     ['ip', 7_700, 'none', undefined],
@@ -108,8 +101,9 @@ describe('the encryption scope', () => {
   const theirs = (scope: Encryption['scope']): Encryption => ({ scope, publicKey: 'x', port: 51_820 })
   it.each<[own: Config['encryption'], theirs: Encryption | undefined, between: string, modes: string[]]>([
     ['none', undefined, 'none', ['mac', 'ipip']],
-    ['none', theirs('all'), 'none', ['mac', 'ipip']],
-    ['all', undefined, 'none', ['mac', 'ipip']],
+    ['none', theirs('all'), 'none', []],
+    ['all', undefined, 'none', []],
+    ['cross-segment', undefined, 'none', ['mac']],
     ['cross-segment', theirs('cross-segment'), 'cross-segment', ['mac', 'ipip']],
     ['cross-segment', theirs('all'), 'all', ['ipip']],
     ['all', theirs('cross-segment'), 'all', ['ipip']],
@@ -312,23 +306,6 @@ describe('path status text', () => {
     expect(textsOf(pathConditions(paths))).toEqual([
       'packets do not reach h0, h1, h2, h3, h4 and 95 more from this node: no new flows are redirected to them',
     ])
-  })
-
-  it.each<[wanted: 'all' | 'cross-segment' | undefined, mode: 'mac' | 'ipip', isSet: boolean, isInClear: boolean]>([
-    ['all', 'mac', false, true],
-    ['all', 'ipip', true, false],
-    ['cross-segment', 'mac', false, false],
-    ['cross-segment', 'ipip', false, true],
-    [undefined, 'ipip', false, false],
-  ])('local encryption %s, peer %s, enabled on the peer: %s', (wanted, mode, isSet, isInClear) => {
-    const cluster = new Cluster()
-    cluster.become({}, isSet ? { encryption: { scope: 'all', publicKey: 'k', port: 51_820 } } : {})
-    cluster.paths = found(mode === 'mac' ? 'up' : 'down', 'up')
-    const paths = pathsJson(cluster.look({ encryption: wanted ?? 'none' }))
-    expect(paths.map((path) => path.mode)).toEqual([mode])
-    expect(unencryptedWarnings(paths, wanted)).toEqual(
-      isInClear ? ['traffic to h2 is unencrypted: encryption is not enabled on the peer'] : [],
-    )
   })
 
   it('omits ages, round-trip times and MTUs that are unknown', () => {

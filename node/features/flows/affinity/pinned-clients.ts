@@ -1,6 +1,7 @@
 /** Applies `keepStickyClients` to all affinity tables of this node (pinned-table.ts), also across a daemon restart. */
 import { join } from 'node:path'
 import { z } from 'zod'
+import { isBarred } from '../../../state/path-choice.ts'
 import type { HandshakeCounts } from '../../../../datapath/datapath.ts'
 import type { SnapshotTable } from '../../../../datapath/snapshot.ts'
 import type { Membership } from '../../../../gossip/types.ts'
@@ -153,7 +154,7 @@ export class PinnedClients {
 /** A stalled daemon answers no path probes although its kernel serves, so it gets the time of one request. */
 function mayKeepClients(node: KnownMember, retransmitted: number, nowMs: number): boolean {
   const { status, existing, policy, member, mode } = node
-  if (status === 'left' || existing !== 'forward') return false
+  if (status === 'left' || existing !== 'forward' || isBarred(node.allowedPaths, mode)) return false
   const mayBeStalled = status === 'dead' && nowMs - member.statusSinceMs < TIMEOUT_MS
   if (retransmitted >= RETRANSMITTED_MAX && policy.isLeased !== true) return mayBeStalled
   // With the TUN datapath, only MAC forwarding works without a daemon, and peers do not know a node's datapath.

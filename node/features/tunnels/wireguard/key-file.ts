@@ -7,7 +7,7 @@ import { makeDirectory } from '../../../host/files/directory.ts'
 import { NodeError } from '../../../base/errors.ts'
 import { readPrivateFile } from '../../../host/files/private-file.ts'
 
-const FILE_NAME = 'wireguard.key'
+export const WIREGUARD_KEY_FILE = 'wireguard.key'
 /** The public key file is for operators. Its existence also shows that this node has used encryption before. */
 const PUBLIC_FILE_NAME = 'wireguard.pub'
 const KEY_BYTES = 32
@@ -37,7 +37,7 @@ export function loadOrCreateWireguardKey(stateDirectory: string, keep?: Keep): W
 
 /** Reads the key; undefined if there is none yet. @throws NodeError E_WIREGUARD_KEY */
 export function readWireguardKey(stateDirectory: string, read = readPrivateFile): WireguardKey | undefined {
-  const path = join(stateDirectory, FILE_NAME)
+  const path = join(stateDirectory, WIREGUARD_KEY_FILE)
   const present = read({
     path,
     code: 'E_WIREGUARD_KEY',
@@ -59,7 +59,7 @@ export function readWireguardKey(stateDirectory: string, read = readPrivateFile)
 export function createWireguardKey(stateDirectory: string, keep: Keep = (write) => write()): WireguardKey {
   const pair = generateKeyPairSync('x25519')
   const [privateKey, publicKey] = [textOf(pair.privateKey, 'd'), textOf(pair.publicKey, 'x')]
-  const [path, publicPath] = [join(stateDirectory, FILE_NAME), join(stateDirectory, PUBLIC_FILE_NAME)]
+  const [path, publicPath] = [join(stateDirectory, WIREGUARD_KEY_FILE), join(stateDirectory, PUBLIC_FILE_NAME)]
   const isFirst = !existsSync(publicPath) && !existsSync(path)
   keep(() => {
     makeDirectory(stateDirectory, 0o700)

@@ -13,10 +13,12 @@ import {
   setPeers,
   setPrivateKey,
   WIREGUARD_BYTES,
+  type PeerState,
   type WgIngress,
   type WireguardKind,
   type WireguardPeer,
 } from '../../../../datapath/host/wireguard.ts'
+import { HostError } from '../../../../system/errors.ts'
 import { createCommands, type Commands } from '../../../../system/linux/command.ts'
 import { boottimeMs } from '../../../../system/linux/libc.ts'
 import type { KernelLink } from '../../../../system/linux/links.ts'
@@ -34,6 +36,7 @@ import type { Warnings } from '../../../base/warnings.ts'
 import { doubledMs } from '../../../base/backoff.ts'
 import { createWireguardKey, loadOrCreateWireguardKey, type WireguardKey } from './key-file.ts'
 import { Handshakes, KeyOrigins, peersOf, type MemberPeer } from './peers.ts'
+import { encryptionOf, encryptsByDefault, type EncryptionKeys } from '../../../base/config/encryption.ts'
 
 /** Initial retry delay for a device that cannot be created or keeps disappearing. Doubles with each failure. */
 const RETRY_MS = 1_000
@@ -41,6 +44,8 @@ const RETRY_MS_MAX = 30_000
 /** The failure count resets after a device has been up for this long. */
 const STABLE_AFTER_MS = 60_000
 const HANDSHAKES_EVERY_MS = 15_000
+/** Interval for reading the handshakes while the first one with a peer decides whether the two nodes encrypt. */
+const TRIAL_EVERY_MS = 1_000
 /** Time allowed for a newly alive member to add this node as a WireGuard peer. */
 const ACQUAINTANCE_MS = 30_000
 /** Time allowed for a new public key to reach all members. */
@@ -49,9 +54,11 @@ const KEY_PROPAGATION_MS = 500
 const WG_INGRESS = '-in'
 
 export interface MeshSetup {
-  config: Pick<Config, 'encryption' | 'stateDirectory' | 'wireguard'>
+  config: EncryptionKeys & Pick<Config, 'stateDirectory' | 'wireguard'>
   /** Whether the node has a new identity. It then also gets a new WireGuard key. */
   isNewNode: boolean
+  /** Whether a service keeps the WireGuard port, because it had the port before this node tried to encrypt. */
+  isPortServed?: boolean
   log: Logger
   warnings: Warnings
   note: (event: RecordedEvent) => void
@@ -82,7 +89,8 @@ export interface MeshInputs {
  */
 export function makeMesh(setup: MeshSetup): WireguardMesh | undefined {
   const { log, warnings } = setup
-  const { encryption, stateDirectory } = setup.config
+  const { stateDirectory } = setup.config
+  const encryption = encryptionOf(setup.config)
   if (encryption === 'none') return undefined
   const saverOptions = {
     about: 'wireguard-key',
@@ -124,6 +132,14 @@ export class WireguardMesh {
   #retryMs = -Infinity
   #handshakesMs: number
   readonly #handshakes = new Handshakes(HANDSHAKES_EVERY_MS)
+  /** The device's peers as last read, and the keys among them whose handshake is too old. */
+  #seen: ReadonlyMap<string, PeerState> = new Map()
+  #stale: ReadonlySet<string> = new Set()
+  #recentPeers: ReadonlySet<string> = new Set()
+  #provenPeers: ReadonlySet<string> = new Set()
+  /** Time until which the handshakes are read often, because a peer on trial has just been added. */
+  #trialUntilMs = -Infinity
+  #trialMs = -Infinity
 
   constructor(options: MeshOptions) {
     const { device } = options.config.wireguard
@@ -157,6 +173,30 @@ export class WireguardMesh {
     return this.#snapshot
   }
 
+  /** Ids of the peers with a recent handshake; undefined without a device. */
+  get handshakes(): ReadonlySet<string> | undefined {
+    return this.#snapshot?.ifindex ? this.#recentPeers : undefined
+  }
+
+  /** Ids of the peers with which this daemon has ever seen a handshake on trial. The same object until it changes. */
+  get provenPeers(): ReadonlySet<string> {
+    return this.#provenPeers
+  }
+
+  /**
+   * Opens the devices at the daemon's start. A node whose file does not ask for encryption starts without them too, and
+   * `tick` tries again.
+   * @throws like `open`
+   */
+  async start(mtu: number): Promise<void> {
+    try {
+      await this.open(mtu)
+    } catch (error) {
+      if (!encryptsByDefault(this.#options.config)) throw error
+      this.#failed(error)
+    }
+  }
+
   /**
    * Creates the devices, or adopts those left by the previous daemon.
    * @param mtu as in MeshInputs
@@ -165,6 +205,12 @@ export class WireguardMesh {
   async open(mtu: number): Promise<void> {
     const { commands, config, now } = this.#options
     const [device, wgIngressName] = this.devices as [string, string]
+    const [lack] = await commands.missing(['wg'])
+    if (lack !== undefined) throw lack
+    if (this.#options.isPortServed === true) {
+      const what = `WireGuard cannot listen on UDP port ${config.wireguard.port}: a service has that port`
+      throw new HostError('E_WIREGUARD', what, 'Choose another wireguard.port, and restart the daemon.')
+    }
     this.#mtu = mtu
     const size = mtu - WIREGUARD_BYTES
     const { privateKey, publicKey } = this.#key
@@ -172,6 +218,7 @@ export class WireguardMesh {
     const { kind, ifindex, peers } = await openWireguard(commands, device, settings)
     const wgIngress = await openWgIngress(commands, wgIngressName, { name: device, ifindex }, size)
     this.#has = new Map([...peers].map(([key, peer]) => [key, `${peer.endpoint} ${peer.allowedIps}`]))
+    this.#seen = peers
     this.#followed = ''
     this.#needsReopen = false
     this.#kind = kind
@@ -186,7 +233,20 @@ export class WireguardMesh {
 
   /** Adds these members as WireGuard peers without removing any. @throws HostError E_HOST_COMMAND */
   async addPeers(members: readonly Member[]): Promise<void> {
-    await this.#follow(this.#peersOf(members), false)
+    if (this.#snapshot !== undefined) await this.#follow(this.#peersOf(members), false)
+  }
+
+  /** Updates `handshakes` and `provenPeers` from the last reading of the device. */
+  noteHandshakes(members: readonly Member[]): void {
+    const peers = [...this.#peersOf(members).values()]
+    const recent = peers.filter(
+      ({ publicKey }) => this.#seen.get(publicKey)?.handshakeAt && !this.#stale.has(publicKey),
+    )
+    this.#recentPeers = new Set(recent.map(({ id }) => id))
+    const proven = recent.filter(({ id, keepaliveSeconds }) => keepaliveSeconds && !this.#provenPeers.has(id))
+    if (proven.length === 0) return
+    const listed = this.#provenPeers.intersection(new Set(members.map(({ record }) => record.id)))
+    this.#provenPeers = new Set([...listed, ...proven.map(({ id }) => id)])
   }
 
   /** Detects a missing device. @param interfaces the host's interfaces as listed by the kernel; returned unchanged */
@@ -208,8 +268,8 @@ export class WireguardMesh {
   /** Syncs the device with the member list. Cheap if nothing has changed, so it can be called often. */
   tick({ members, version, mtu, privateAddresses }: MeshInputs): void {
     const nowMs = this.#options.now()
-    if (this.#doing !== undefined || this.#isStopped || this.#snapshot === undefined || nowMs < this.#retryMs) return
-    if (this.#needsReopen || this.#snapshot.ifindex === 0 || mtu !== this.#mtu) {
+    if (this.#doing !== undefined || this.#isStopped || nowMs < this.#retryMs) return
+    if (this.#needsReopen || !this.#snapshot?.ifindex || mtu !== this.#mtu) {
       this.#do(async () => {
         await this.open(mtu)
         this.#options.warnings.clear('wireguard-failed')
@@ -229,6 +289,15 @@ export class WireguardMesh {
     } else if (nowMs - this.#handshakesMs > HANDSHAKES_EVERY_MS) {
       this.#handshakesMs = nowMs
       this.#do(() => this.#checkHandshakes(members(), nowMs))
+    } else if (nowMs < this.#trialUntilMs && nowMs - this.#trialMs >= TRIAL_EVERY_MS) {
+      this.#trialMs = nowMs
+      this.#do(async () => {
+        const { peers } = await readWireguard(this.#options.commands, this.devices[0]!)
+        const isSame = (key: string): boolean => peers.get(key)?.handshakeAt === this.#seen.get(key)?.handshakeAt
+        this.#stale = new Set(this.#stale.values().filter(isSame))
+        this.#seen = peers
+        this.noteHandshakes(members())
+      })
     }
   }
 
@@ -306,15 +375,20 @@ export class WireguardMesh {
 
   /** Runs one operation. A failure raises a warning and schedules a retry. */
   #do(step: () => Promise<void>): void {
-    const { log, warnings } = this.#options
     this.#doing = step()
-      .catch((error: unknown) => {
-        this.#needsReopen = true
-        this.#retryLater()
-        if (warnings.raise('wireguard-failed', error))
-          log.warn({ event: 'wireguard', error }, 'cannot update the WireGuard tunnels')
-      })
+      .catch((error: unknown) => this.#failed(error))
       .finally(() => (this.#doing = undefined))
+  }
+
+  #failed(error: unknown): void {
+    const { log, warnings } = this.#options
+    this.#needsReopen = true
+    this.#retryLater()
+    // Another program has the port or the device name. A retry could take them while that program restarts.
+    if (this.#snapshot === undefined && error instanceof HostError && error.code === 'E_WIREGUARD')
+      this.#retryMs = Infinity
+    if (warnings.raise('wireguard-failed', error))
+      log.warn({ event: 'wireguard', error }, 'cannot update the WireGuard tunnels')
   }
 
   async #follow(peers: ReadonlyMap<string, MemberPeer>, isComplete: boolean): Promise<void> {
@@ -323,11 +397,15 @@ export class WireguardMesh {
     const gone = isComplete ? [...this.#has.keys()].filter((key) => !peers.has(key)) : []
     const wanted = [...peers.values()].filter((peer) => this.#has.get(peer.publicKey) !== textOf(peer))
     if (gone.length + wanted.length === 0) return
-    await setPeers(commands, this.devices[0]!, { gone, wanted })
+    const endsTrial = (peer: MemberPeer): boolean => this.#has.get(peer.publicKey)?.endsWith(TRIAL) === true
+    const settings = wanted.map((peer) => ({ ...(endsTrial(peer) && { keepaliveSeconds: 0 }), ...peer }))
+    await setPeers(commands, this.devices[0]!, { gone, wanted: settings })
+    if (wanted.some(({ keepaliveSeconds }) => keepaliveSeconds))
+      this.#trialUntilMs = this.#options.now() + ACQUAINTANCE_MS
     for (const key of gone) this.#has.delete(key)
     // WireGuard assigns an allowed IP to the peer that was configured with it last, so the previous peer loses it.
-    const taken = new Set(wanted.map(textOf))
-    for (const [key, text] of this.#has) if (taken.has(text)) this.#has.set(key, '')
+    const taken = new Set(wanted.map((peer) => textOf(peer).replace(TRIAL, '')))
+    for (const [key, text] of this.#has) if (taken.has(text.replace(TRIAL, ''))) this.#has.set(key, '')
     for (const peer of wanted) this.#has.set(peer.publicKey, textOf(peer))
     warnings.clear('wireguard-failed')
   }
@@ -353,6 +431,9 @@ export class WireguardMesh {
     )
     if (strayed.length > 0) await setPeers(commands, device, { gone: [], wanted: strayed })
     const missing = this.#handshakes.check(seen)
+    this.#seen = seen
+    this.#stale = missing
+    this.noteHandshakes(members)
     const unresponsive = [...peers.values()].filter(
       ({ publicKey, aliveSinceMs }) =>
         aliveSinceMs !== undefined && nowMs - aliveSinceMs > ACQUAINTANCE_MS && missing.has(publicKey),
@@ -371,7 +452,9 @@ export class WireguardMesh {
   }
 }
 
-/** Formats a peer's endpoint and allowed IP as the device reports them. */
-function textOf({ address, endpoint }: WireguardPeer): string {
-  return `${endpoint} ${address}/32`
+const TRIAL = ' on trial'
+
+/** Formats a peer's endpoint and allowed IP as the device reports them, and marks a peer with keepalives. */
+function textOf({ address, endpoint, keepaliveSeconds }: WireguardPeer): string {
+  return `${endpoint} ${address}/32${keepaliveSeconds ? TRIAL : ''}`
 }

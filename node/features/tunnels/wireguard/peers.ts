@@ -4,6 +4,7 @@ import type { Encryption, Member } from '../../../../gossip/types.ts'
 import { endpointOf, endpointText } from '../../../../gossip/endpoint.ts'
 import { isPreferred } from '../../../../gossip/preferred.ts'
 import { withoutReplaced } from '../../../../gossip/replaced.ts'
+import { isBeforeSwitch } from '../../../state/encryption-stage.ts'
 
 /**
  * Maximum expected time between handshakes. An active tunnel has one every two minutes (WireGuard, section 6.1), and
@@ -11,7 +12,11 @@ import { withoutReplaced } from '../../../../gossip/replaced.ts'
  */
 const HANDSHAKE_MS_MAX = 200_000
 
+/** Before the switch, no path probes use the tunnel, so keepalives cause its handshakes. */
+const TRIAL_KEEPALIVE_SECONDS = 10
+
 export interface MemberPeer extends WireguardPeer {
+  id: string
   /** The member's display name. */
   name: string
   /**
@@ -23,7 +28,7 @@ export interface MemberPeer extends WireguardPeer {
 }
 
 /**
- * Returns the members to configure as WireGuard peers, by public key: all members on other hosts that use encryption
+ * Returns the members to configure as WireGuard peers, by public key: all members on other hosts that advertise a key
  * and have not left. Dead members are included, because their kernel may still be serving without the daemon.
  * @param origins node IPs by public key, from KeyOrigins
  * @param privateAddresses addresses to use instead of the advertised ones, by peer id
@@ -36,7 +41,7 @@ export function peersOf(
   // A member with this node's IP is this host's old identity from before a reinstall.
   const own = members.find(({ self }) => self)?.record
   const byAddress = new Map<string, EncryptingMember>()
-  for (const member of withoutReplaced(members)) {
+  for (const member of withoutReplaced(members).map(withOffer)) {
     const { self, status, record } = member
     if (self || record.gossipAddress === own?.gossipAddress || status === 'left' || !isEncrypting(member)) continue
     const other = byAddress.get(record.gossipAddress)
@@ -58,7 +63,10 @@ export function peersOf(
       const aliveSinceMs = status === 'alive' && record.accepts.length > 0 ? statusSinceMs : undefined
       const isLiving = status === 'alive' || status === 'suspect'
       const endpoint = endpointText({ port, address: privateAddresses.get(record.id) ?? place.address })
-      return [[publicKey, { publicKey, address, endpoint, name: record.name, aliveSinceMs, isLiving }]]
+      const isTrial = isBeforeSwitch(own?.encryptionStage) || isBeforeSwitch(record.encryptionStage)
+      const { id, name } = record
+      const peer = { id, publicKey, address, endpoint, name, aliveSinceMs, isLiving }
+      return [[publicKey, { ...peer, ...(isTrial && { keepaliveSeconds: TRIAL_KEEPALIVE_SECONDS }) }]]
     }),
   )
 }
@@ -75,7 +83,10 @@ export class KeyOrigins {
 
   /** @returns node IPs by public key */
   note(members: readonly Member[]): ReadonlyMap<string, string> {
-    const encrypting = members.filter(isEncrypting).toSorted((a, b) => (isPreferred(a, b) ? -1 : 1))
+    const encrypting = members
+      .map(withOffer)
+      .filter(isEncrypting)
+      .toSorted((a, b) => (isPreferred(a, b) ? -1 : 1))
     const isAdvertised = (key: string, address: string): boolean =>
       encrypting.some(({ record }) => record.encryption.publicKey === key && record.gossipAddress === address)
     for (const [key, address] of this.#addresses) if (!isAdvertised(key, address)) this.#addresses.delete(key)
@@ -92,13 +103,23 @@ export class KeyOrigins {
    * @returns whether another member advertises the key
    */
   passOver(publicKey: string, members: readonly Member[]): boolean {
-    const namedBy = members.filter(isEncrypting).filter(({ record }) => record.encryption.publicKey === publicKey)
+    const namedBy = members
+      .map(withOffer)
+      .filter(isEncrypting)
+      .filter(({ record }) => record.encryption.publicKey === publicKey)
     const places = [...new Set(namedBy.map(({ record }) => record.gossipAddress))].sort()
     if (places.length < 2) return false
     const next = places.indexOf(this.#addresses.get(publicKey) ?? '') + 1
     this.#addresses.set(publicKey, places[next % places.length]!)
     return true
   }
+}
+
+/** Treats an offered key like one in use. */
+function withOffer(member: Member): Member {
+  const { encryption, wireguardOffer } = member.record
+  if (encryption !== undefined || wireguardOffer === undefined) return member
+  return { ...member, record: { ...member.record, encryption: wireguardOffer } }
 }
 
 function isEncrypting(member: Member): member is EncryptingMember {

@@ -42,7 +42,6 @@ describe('a valid file', () => {
         workers: 1,
       },
       addressing: 'auto',
-      encryption: 'none',
       tunnels: 'ip',
       tunnelNetwork: 'public',
       privateAddress: 'publish',

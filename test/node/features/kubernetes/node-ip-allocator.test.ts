@@ -92,7 +92,7 @@ describe('ports', () => {
       [{ ports: ['tcp/8081'], assigned: { addresses: [IP1, IP2], ports: [] } }],
       [`${BOTH} PortConflict`],
     ],
-    ['unused well-known ports', [{ ports: ['udp/51820', 'tcp/179', 'tcp/2379', 'tcp/6443', 'udp/9600'] }], [BOTH]],
+    ['unused well-known ports', [{ ports: ['tcp/179', 'tcp/2379', 'tcp/6443', 'udp/9600'] }], [BOTH]],
     ['a NodePort', [{}, { loadBalancerClass: '', nodePorts: ['tcp/80'] }], ['PortConflict']],
     ['its own NodePort', [{ nodePorts: ['tcp/80'] }], [BOTH]],
     ['an external IP', [{}, { loadBalancerClass: '', externalIps: [IP2] }], ['PortConflict']],
@@ -110,6 +110,14 @@ describe('ports', () => {
 
   it.each<[string, string, Inputs, string]>([
     ['WireGuard with encryption', 'udp/51820', { config: configOf(`${NODE_IPS}\nencryption: all`) }, 'PortConflict'],
+    ['WireGuard by default', 'udp/51820', {}, 'PortConflict'],
+    ['WireGuard with none', 'udp/51820', { config: configOf(`${NODE_IPS}\nencryption: none`) }, BOTH],
+    [
+      'WireGuard before the switch',
+      'udp/51820',
+      { members: [memberOf('n1', { encryptionStage: 'pending' }), memberOf('n2')] },
+      BOTH,
+    ],
     ['an API server on another host', 'tcp/8443', { slices: [{ ...API_SERVER, apiServers: ['10.9.0.1'] }] }, BOTH],
     ['an older version', 'tcp/80', { n2: { ports: undefined, isCurrent: true } }, BOTH],
     ['an older version may run etcd', 'tcp/2379', { n2: { ports: undefined, isCurrent: true } }, 'PortConflict'],

@@ -102,6 +102,7 @@ describe('firewall', () => {
   const nodeIp = {
     ...config(),
     publishNodeAddress: true,
+    encryption: 'none' as const,
     nodeAddressIpv6: '2001:db8::1',
     publishedRanges: [],
     published: [],

@@ -10,6 +10,6 @@ test.each([
   [12, [expect.stringContaining("the eBPF datapath has no space for 12 of the services' ports")]],
 ])('warns if services do not fit in the kernel: %i', (puntedServices, expected) => {
   const state = clusterStateOf({ members: [memberOf('h1', {}, { self: true })] })
-  const conditions = stateConditions({ ...state, engine: { ...state.engine, puntedServices } }, undefined, false)
+  const conditions = stateConditions({ ...state, engine: { ...state.engine, puntedServices } }, false)
   expect(textsOf(conditions)).toEqual(expected)
 })

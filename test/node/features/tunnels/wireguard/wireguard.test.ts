@@ -83,8 +83,17 @@ describe('peers', () => {
       memberOf('h0', withKey('f', { gossipAddress: '10.1.0.1' }), { status: 'dead' }),
     ]
     expect([...peersOf(members).values()].toSorted((a, b) => a.name.localeCompare(b.name))).toEqual([
-      { publicKey: 'b', address: '10.1.0.2', endpoint: '10.1.0.2:51820', name: 'h2', aliveSinceMs: 0, isLiving: true },
       {
+        id: 'id-h2',
+        publicKey: 'b',
+        address: '10.1.0.2',
+        endpoint: '10.1.0.2:51820',
+        name: 'h2',
+        aliveSinceMs: 0,
+        isLiving: true,
+      },
+      {
+        id: 'id-h4',
         publicKey: 'd',
         address: '10.1.0.4',
         endpoint: '10.1.0.4:51820',
