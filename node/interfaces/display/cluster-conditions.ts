@@ -161,6 +161,7 @@ function outageRemedy(
     const [namespace, name] = isDetailed ? service.split(/[/:]/u) : ['NAMESPACE', 'NAME']
     return `${status.unannounced ? '' : 'check its pods and their nodes; '}\`kubectl -n ${namespace} describe service ${name}\` shows its endpoints and Events`
   }
+  if (status.unannounced) return 'correct `vips`, or add the address to `published` on one node'
   const lacksPrimary = mode === 'single-primary' && state === 'down'
   // A database keeps running without its daemon, behind a partition, and with a broken check.
   const unknown = lacksPrimary

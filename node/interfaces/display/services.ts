@@ -23,6 +23,7 @@ export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatus
   const hosts = withoutReplacedNodes(cluster.hosts).filter(({ status }) => status !== 'left')
   const runners = Map.groupBy(hosts.flatMap(runnersOn), ({ state }) => state.service)
   const addresses = cluster.addresses.map(({ address }) => address)
+  const published = new Set(addresses)
   const owned = new Set(cluster.addresses.flatMap(({ address, announcer }) => (announcer === null ? [] : address)))
   const { outages, evidence } = clusterEvidence(cluster)
   const failing = new Set(evidence?.services.flatMap(({ service, state }) => (state === 'failing' ? service : [])))
@@ -31,7 +32,8 @@ export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatus
       const own = runners.get(settings.service) ?? []
       return statusOf(settings, withEntrySelection(settings, own, hosts, cluster.addresses), addresses)
     })
-    .map((status) => withOwners(status, owned))
+    // Outside Kubernetes, a published VIP without an owner has its own condition.
+    .map((status) => withReachable(status, status.kubernetes ? owned : published))
     .map((status) => {
       const unanswered = unansweredOf(status, outages, failing.has(status.service))
       return unanswered ? { ...status, unanswered } : status
@@ -63,11 +65,11 @@ export function unansweredOf(
   return at.some((some) => some.length === 0) ? { confirmed } : { confirmed, at: [...new Set(at.flat())] }
 }
 
-/** A Kubernetes Service is down at a VIP that no node announces, however healthy its pods are. */
-function withOwners(status: ServiceStatusJson, owned: ReadonlySet<string>): ServiceStatusJson {
-  const { kubernetes, vips = [], state } = status
+/** A service is down at a VIP that clients cannot reach, however healthy its servers are. */
+function withReachable(status: ServiceStatusJson, reachable: ReadonlySet<string>): ServiceStatusJson {
+  const { vips = [], state } = status
   const { downAt: before = state === 'down' ? vips : [], ...rest } = status
-  const unannounced = kubernetes ? vips.filter((vip) => !owned.has(vip)) : []
+  const unannounced = vips.filter((vip) => !reachable.has(vip))
   if (unannounced.length === 0) return status
   const downAt = vips.filter((vip) => unannounced.includes(vip) || before.includes(vip))
   return { ...rest, state: 'down', ...(downAt.length < vips.length && { downAt }), unannounced }

@@ -182,6 +182,17 @@ describe('1,024 services', () => {
   })
 })
 
+test.each<[name: string, published: number, expected: string]>([
+  ['all', 2, 'up|'],
+  ['one', 1, `down at ${B}|no node announces ${B}`],
+  ['none', 0, `down|no node announces ${A}, ${B}`],
+])('a service is up only at the VIPs that a node publishes: %s', (_name, published, expected) => {
+  const ports = [{ first: 80, last: 80 }]
+  const cluster = clusterWith([{ name: 'web', protocol: 'tcp', port: 80, ports, vips: [A, B] }], [{}])
+  const [service] = serviceStatuses({ ...cluster, addresses: cluster.addresses.slice(0, published) })
+  expect(`${stateText(service!)}|${notesText(service!)}`).toBe(expected)
+})
+
 test.each<[name: string, owners: (string | null)[], expected: string]>([
   ['all VIPs have an owner', ['h1', 'h1'], 'up|'],
   ['one VIP has no owner', ['h1', null], `down at ${B}|no node announces ${B}`],
