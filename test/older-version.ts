@@ -6,6 +6,8 @@ import { join, resolve } from 'node:path'
 const ROOT = resolve(import.meta.dirname, '..')
 /** Commit of the version that a cluster in mid-upgrade still runs. */
 export const OLDER = '501e46e'
+/** Commit of the latest release. */
+export const PREVIOUS_RELEASE = '579dabae'
 
 /** Unpacks it there unless it is there already. It runs with this version's modules. */
 function olderCheckout(directory: string, commit: string): void {

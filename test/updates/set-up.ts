@@ -12,7 +12,7 @@
  */
 
 /** Released versions by their commits, and this one. */
-export const VERSIONS = ['501e46e', '5e6e38d', '396f6c9a', 'e8f4c2e5', '158457e6', 'today'] as const
+export const VERSIONS = ['501e46e', '5e6e38d', '396f6c9a', 'e8f4c2e5', '158457e6', '579dabae', 'today'] as const
 export type Version = (typeof VERSIONS)[number]
 
 /** Supervisor that runs the daemon and starts it again. */
