@@ -6,21 +6,21 @@
  *   RST     ──▶ client                                           with the captured number
  *   ACK     ──▶ client ── RST ──▶ server                         on the path of the client's other packets
  *
- * The segments are sent as the server's, so conntrack undoes any NAT. It passes a SYN-ACK whatever its numbers are.
+ * The segments are sent as the server's, so conntrack undoes any NAT. It passes a SYN-ACK whatever its numbers are. The
+ * client's packets are captured before and after NAT, because those from a tunnel are readable only afterwards.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { put32, u32 } from '../../system/ip/bytes.ts'
 import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { attachFilter, wordFilter } from '../../system/linux/socket-filter.ts'
-import type { ClientConnection } from '../../system/sockets/client-connections.ts'
+import type { TranslatedConnection } from '../../system/sockets/client-connections.ts'
 import { openRawSocket } from '../linux/raw-sockets.ts'
 import { isIpv6Packet } from '../packet/checksum.ts'
 import { type ClientSegment, writeClientProbe } from '../packet/client-probe.ts'
 import { IPV6_HEADER_BYTES, IPV6_SOURCE, TCP_ACK, TCP_RST } from '../packet/ip-view.ts'
 
 const ETH_P_ALL = 3
-const PACKET_IGNORE_OUTGOING = 23
 const SO_RCVBUFFORCE = 33
 const IPV4_HEADER_BYTES = 20
 const IPV4_SOURCE = 12
@@ -28,8 +28,8 @@ const PACKET_BYTES = 128
 /** Size of `struct sockaddr_in6`. The kernel accepts it for the other families too. */
 const ADDRESS_BYTES = 28
 
-/** As many connections as `wordFilter` can match. */
-const BURST = 100
+/** As many connections as `wordFilter` can match with their ports before and after NAT. */
+const BURST = 50
 /** How long each attempt waits for the answers to a burst. Containers answer at once, and VPN clients later. */
 const WAITS_MS = [20, 500, 500]
 /** A socket sends at most one challenge ACK in 500 ms. */
@@ -52,14 +52,14 @@ interface Sockets {
  * @param priority as for `ClientProber`
  * @returns the number of clients that have confirmed with a RST
  */
-export async function resetClients(connections: readonly ClientConnection[], priority = 0): Promise<number> {
+export async function resetClients(connections: readonly TranslatedConnection[], priority = 0): Promise<number> {
   if (connections.length === 0) return 0
   const sockets = openSockets(priority)
   const endMs = performance.now() + TOTAL_MS_MAX
   let left = connections
   for (const [attempt, waitMs] of WAITS_MS.entries()) {
     if (attempt > 0 && left.length > 0) await sleep(PAUSE_MS)
-    const open: ClientConnection[] = []
+    const open: TranslatedConnection[] = []
     for (let from = 0; from < left.length; from += BURST) {
       const burst = left.slice(from, from + BURST)
       open.push(...(performance.now() < endMs ? await resetBurst(sockets, burst, waitMs) : burst))
@@ -73,7 +73,6 @@ export async function resetClients(connections: readonly ClientConnection[], pri
 function openSockets(priority: number): Sockets {
   // With protocol 0, the socket receives nothing until it has a filter and is bound.
   const capture = libc.socket(libc.AF_PACKET, libc.SOCK_DGRAM | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
-  libc.setIntOption(capture, libc.SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
   libc.setIntOption(capture, libc.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)
   capturePorts(capture, [])
   memory.bytes.fill(0).set([libc.AF_PACKET, 0, 0, ETH_P_ALL])
@@ -83,38 +82,45 @@ function openSockets(priority: number): Sockets {
   return { capture, ipv4, ipv6 }
 }
 
-function capturePorts(fd: number, connections: readonly ClientConnection[]): void {
-  const words = connections.map(({ ports }) => ports)
+function capturePorts(fd: number, connections: readonly TranslatedConnection[]): void {
+  const words = connections.flatMap(({ ports, translated }) => [ports, translated.ports])
   attachFilter(fd, wordFilter(words, [IPV4_HEADER_BYTES, IPV6_HEADER_BYTES]))
 }
 
 /** @returns the connections whose clients have not confirmed */
-async function resetBurst(sockets: Sockets, burst: ClientConnection[], waitMs: number): Promise<ClientConnection[]> {
+async function resetBurst(
+  sockets: Sockets,
+  burst: TranslatedConnection[],
+  waitMs: number,
+): Promise<TranslatedConnection[]> {
   const { bytes, address } = memory
-  const open = new Map(burst.map((one) => [`${one.client} ${one.ports}`, one]))
+  const open = new Set(burst)
+  const byEnds = new Map(
+    burst.flatMap((one) => [one, one.translated].map(({ client, ports }) => [`${client} ${ports}`, one])),
+  )
   capturePorts(sockets.capture, burst)
   for (const connection of burst) send(sockets, connection, { kind: 'challenge', sequence: 0, ack: 0 })
   for (let waitedMs = 0; open.size > 0 && waitedMs < waitMs; waitedMs += POLL_MS) {
     await sleep(POLL_MS)
-    const latest = new Map<ClientConnection, { next: number; expected: number }>()
+    const latest = new Map<TranslatedConnection, { next: number; expected: number }>()
     for (let i = 0; i < PACKETS_PER_POLL && libc.read(sockets.capture, address, PACKET_BYTES) > 0; i++) {
       const [client, tcp] = isIpv6Packet(bytes, 0)
         ? [ipv6Number(bytes, IPV6_SOURCE), IPV6_HEADER_BYTES]
         : [u32(bytes, IPV4_SOURCE), IPV4_HEADER_BYTES]
-      const [key, flags] = [`${client} ${u32(bytes, tcp)}`, bytes[tcp + 13]!]
-      if (flags & TCP_RST) open.delete(key)
-      else if (flags & TCP_ACK && open.has(key))
-        latest.set(open.get(key)!, { next: u32(bytes, tcp + 4), expected: u32(bytes, tcp + 8) })
+      const [connection, flags] = [byEnds.get(`${client} ${u32(bytes, tcp)}`), bytes[tcp + 13]!]
+      if (connection === undefined || !open.has(connection)) continue
+      if (flags & TCP_RST) open.delete(connection)
+      else if (flags & TCP_ACK) latest.set(connection, { next: u32(bytes, tcp + 4), expected: u32(bytes, tcp + 8) })
     }
     for (const [connection, { next, expected }] of latest) {
       send(sockets, connection, { kind: 'reset', sequence: expected, ack: 0 })
       send(sockets, connection, { kind: 'question', sequence: expected, ack: next })
     }
   }
-  return [...open.values()]
+  return [...open]
 }
 
-function send(sockets: Sockets, { translated }: ClientConnection, segment: ClientSegment): void {
+function send(sockets: Sockets, { translated }: TranslatedConnection, segment: ClientSegment): void {
   const { bytes, address } = memory
   const length = writeClientProbe(bytes, translated, segment)
   const to = bytes.subarray(PACKET_BYTES).fill(0)

@@ -7,7 +7,7 @@ import { isIpv6Number } from '../ip/ipv6-number.ts'
 import * as libc from '../linux/libc.ts'
 import { eachAttribute, NetlinkDump, type DumpHandler } from '../linux/netlink.ts'
 import { isForwarding } from '../linux/sysctl.ts'
-import { selectConnections } from './conntrack.ts'
+import { selectConnections, type TrackedConnection } from './conntrack.ts'
 import { SocketScope, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_FIN_WAIT2 } from './local-sockets.ts'
 import { CLIENT_LABELS, isLeaving } from './routed-connections.ts'
 import { destroyRequest, dumpRequest, failure, INET_DIAG_MSG_BYTES, numberOf } from './sock-diag.ts'
@@ -29,9 +29,12 @@ export interface Ends {
   ports: number
 }
 
-export interface ClientConnection extends Ends {
+export interface TranslatedConnection extends Ends {
   /** The ends after netfilter's NAT. */
   translated: Ends & { ipv6?: { client: Uint8Array; vip: Uint8Array } }
+}
+
+export interface ClientConnection extends TranslatedConnection {
   /** False during the handshake, and after a FIN. */
   isEstablished: boolean
   origin: { kind: 'program'; priority: number; destroy: DumpHandler['request'] } | { kind: 'routed'; stays: boolean }
@@ -104,20 +107,24 @@ async function routedConnections(addresses: ReadonlySet<number>): Promise<Client
   if (!isForwarding()) return []
   const found = new Map<string, ClientConnection>()
   await selectConnections('list', (entry) => {
-    const { original, reply, tcp, hasLabel } = entry
+    const { original, tcp, hasLabel } = entry
     const stays = hasLabel(CLIENT_LABELS.stays)
     if (tcp === undefined || !addresses.has(original.destination) || !(stays || isLeaving(entry))) return false
-    const [client, vip] = [original.source, original.destination]
-    const ports = original.sourcePort * 0x1_0000 + original.destinationPort
-    const translated = {
-      client: reply.destination,
-      vip: reply.source,
-      ports: reply.destinationPort * 0x1_0000 + reply.sourcePort,
-      ...(isIpv6Number(client) && { ipv6: entry.replyIpv6() }),
-    }
+    const connection = translatedOf(entry)
     const [isEstablished, origin] = [tcp === 'established', { kind: 'routed', stays } as const]
-    found.set([client, vip, ports].join(), { client, vip, ports, translated, isEstablished, origin })
+    found.set([connection.client, connection.vip, connection.ports].join(), { ...connection, isEstablished, origin })
     return false
   })
   return [...found.values()]
+}
+
+export function translatedOf({ original, reply, replyIpv6 }: TrackedConnection): TranslatedConnection {
+  const translated = {
+    client: reply.destination,
+    vip: reply.source,
+    ports: reply.destinationPort * 0x1_0000 + reply.sourcePort,
+    ...(isIpv6Number(original.source) && { ipv6: replyIpv6() }),
+  }
+  const ports = original.sourcePort * 0x1_0000 + original.destinationPort
+  return { client: original.source, vip: original.destination, ports, translated }
 }

@@ -2,10 +2,13 @@
 import { readFile } from 'node:fs/promises'
 import { TranslationTable } from '../../../datapath/delivery/translation-table.ts'
 import { RESETS_PER_SECOND } from '../../../datapath/flows/limits.ts'
+import { INJECTED_PRIORITY } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { resetClients } from '../../../datapath/paths/client-resetter.ts'
 import { TranslatedServers } from '../../../datapath/paths/translated-servers.ts'
 import { readTextOr } from '../../../system/files/optional-file.ts'
 import { readResolvers } from '../../../system/linux/resolvers.ts'
 import { Conntrack } from '../../../system/sockets/conntrack.ts'
+import { containerConnections } from '../../../system/sockets/container-connections.ts'
 import { ListenerTable } from '../../../system/sockets/listeners.ts'
 import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { targetedConnections } from '../../../system/sockets/routed-connections.ts'
@@ -14,6 +17,8 @@ import { SockDiag } from '../../../system/sockets/sock-diag.ts'
 import { SocketReader } from '../../../system/sockets/socket-reader.ts'
 import type { HostSockets, EndedSockets } from '../sockets.ts'
 import { LinuxLocalClients } from './local-clients.ts'
+
+const NONE: EndedSockets = { ended: 0, left: 0 }
 
 export const linuxSockets: HostSockets = {
   readers(translations, ask) {
@@ -42,15 +47,16 @@ async function readSocketCounts(): Promise<string> {
 
 async function endSockets(
   scope: SocketScope,
-  isSelected?: (client: number, ports: number) => boolean,
+  isSelected: (client: number, ports: number) => boolean = () => true,
 ): Promise<EndedSockets> {
   const diag = new SockDiag()
   const translations = TranslationTable.attached()
   try {
     const direct = await diag.end(scope.with(translations), RESETS_PER_SECOND, isSelected)
-    if (!translations?.targetPorts.length) return direct
-    const routed = await endTargetedSockets(diag, scope, isSelected)
-    return { ended: direct.ended + routed.ended, left: direct.left + routed.left }
+    const routed = translations?.targetPorts.length ? await endTargetedSockets(diag, scope, isSelected) : NONE
+    const inContainers = await containerConnections(scope.with(translations), isSelected)
+    const reset = await resetClients(inContainers, INJECTED_PRIORITY)
+    return { ended: direct.ended + routed.ended + reset, left: direct.left + routed.left + inContainers.length - reset }
   } finally {
     translations?.close()
     diag.close()
@@ -61,14 +67,14 @@ async function endSockets(
 async function endTargetedSockets(
   diag: SockDiag,
   scope: SocketScope,
-  isSelected: (client: number, ports: number) => boolean = () => true,
+  isSelected: (client: number, ports: number) => boolean,
 ): Promise<EndedSockets> {
   const sockets = (await targetedConnections(scope))
     .filter(({ original }) =>
       isSelected(original.source, ((original.sourcePort << 16) | original.destinationPort) >>> 0),
     )
     .map(({ reply }) => reply)
-  if (sockets.length === 0) return { ended: 0, left: 0 }
+  if (sockets.length === 0) return NONE
   const wanted = new Set(sockets.map((one) => [one.destination, one.destinationPort, one.sourcePort].join()))
   const targets = new SocketScope(
     new Set(sockets.map((one) => one.source)),
