@@ -142,7 +142,6 @@ function settingsOf(site: SiteSpec, name: ServiceName): object {
       nodes,
       failback: false,
       failClosed: true,
-      onMarkedDown: 'shutdown-sessions',
       check: { type: 'http' },
     },
   }

@@ -122,10 +122,12 @@ describe('a preferred node that takes 3 s to set up its host', () => {
 
 describe('the sessions of a drained node', () => {
   const SHUTDOWN = { onMarkedDown: 'shutdown-sessions' }
+  const KEEP = { onMarkedDown: 'keep-sessions' }
   const ORDERED = { mode: 'active-passive', nodes: ['h1', 'h2'] }
   const rows: [title: string, keys: object, end: string | undefined, warning: RegExp][] = [
-    ['are counted by default', ORDERED, undefined, /db still has 1 session on this node, although h2/u],
-    ['are reset with shutdown-sessions', { ...ORDERED, ...SHUTDOWN }, 'reset', /^$/u],
+    ['are reset by default', ORDERED, 'reset', /^$/u],
+    ['are reset without a check', { ...ORDERED, check: undefined }, 'reset', /^$/u],
+    ['are counted with keep-sessions', { ...ORDERED, ...KEEP }, undefined, /db still has 1 session .* although h2/u],
     ['are reset if backups take over', { nodes: ['h1'], backups: ['h2'], ...SHUTDOWN }, 'reset', /^$/u],
     ['stay if its equals serve', { nodes: ['h1', 'h2'], backups: ['h3'], ...SHUTDOWN }, undefined, /^$/u],
   ]
@@ -146,6 +148,20 @@ describe('the sessions of a drained node', () => {
         expect(await c.warnings(['h1'])).not.toContain('db still')
       }),
     )
+  })
+})
+
+it.each([
+  ['are reset if only the access lists differ', { deny: ['192.0.2.1'] }, 'reset'],
+  ['stay if each node selects the other', { nodes: ['h2', 'h1'] }, undefined],
+])('the sessions of a node whose file differs %s', (_, keys, end) => {
+  const service = { name: 'db', protocol: 'tcp', port: PORTS.db, mode: 'active-passive', nodes: ['h1', 'h2'] }
+  return inCluster({ ...ACTIVE_PASSIVE, nodes: 2, config: { services: [service] } }, async (c) => {
+    const session = await clientOf(c)()
+    await c.reload('h1', { services: [{ ...service, ...keys }] })
+    if (end !== undefined) await c.post('h1', 'drain')
+    await c.pass(5_000)
+    expect([session!.backend, session!.end?.how]).toEqual(['h1', end])
   })
 })
 

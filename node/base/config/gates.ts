@@ -15,9 +15,7 @@ export function failsClosed({ failClosed, mode }: GateKeys): boolean {
 }
 
 export function shutsDownSessions({ onMarkedDown, mode, protocol }: GateKeys): boolean {
-  return onMarkedDown === undefined
-    ? mode === 'single-primary' && protocol === 'tcp'
-    : onMarkedDown === 'shutdown-sessions'
+  return onMarkedDown === undefined ? mode !== undefined && protocol === 'tcp' : onMarkedDown === 'shutdown-sessions'
 }
 
 /** Whether a node may serve only if its kernel enforces the service's settings. */

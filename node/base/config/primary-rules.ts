@@ -7,7 +7,9 @@ import { eachService, type Rule, type RuleProblem } from './rule.ts'
 const problem = (key: string, because: string, remedy: string): RuleProblem[] => [{ path: [key], because, remedy }]
 
 const needsCheck = eachService((service) => {
-  if (service.check !== undefined || !(failsClosed(service) || shutsDownSessions(service))) return []
+  // Without a check, a node of an `active-passive` service can still lose its role.
+  const resetsOnlyByCheck = shutsDownSessions(service) && service.mode !== 'active-passive'
+  if (service.check !== undefined || !(failsClosed(service) || resetsOnlyByCheck)) return []
   const key = service.failClosed === true ? 'failClosed' : service.mode === 'single-primary' ? 'mode' : 'onMarkedDown'
   return problem(key, 'but the service has no check', 'add a check that passes only on the nodes that may serve')
 })

@@ -174,7 +174,7 @@ const service = a.service({
     is: 'only nodes whose `check` passes get connections. If there is none, clients are refused. Needs the eBPF datapath',
   }),
   onMarkedDown: key(a.oneOf(['shutdown-sessions', 'keep-sessions']).optional(), {
-    otherwise: '`shutdown-sessions` with `single-primary`, otherwise `keep-sessions`',
+    otherwise: '`shutdown-sessions` with a `mode`, otherwise `keep-sessions`',
     is: "`shutdown-sessions`: reset a node's open TCP connections when its `check` fails or it loses its role",
   }),
   targetPort: key(a.integer(1, 65_535).optional(), {

@@ -179,6 +179,7 @@ function wireGates(
     nodeIpv6,
     prober,
     ipv6GatewaysOf: (name) => host.interfaces.routes.ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes)),
+    peers: control.peerServices,
     countSessions,
     endSessions,
     publish(verdicts) {

@@ -4,13 +4,15 @@
  * that was lost while the daemon was down.
  */
 import { findOffer } from '../../../../gossip/offers.ts'
+import type { MemberRecord } from '../../../../gossip/types.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { shutsDownSessions } from '../../../base/config/gates.ts'
 import { selectedOf } from '../../../routing/group-table.ts'
 import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
 import { groupAt, type ServiceGroup, type ServiceState } from '../../../state/service-state.ts'
-import { hashesOf } from '../../../state/services/advertised.ts'
+import { differingKeys, hashesOf } from '../../../state/services/advertised.ts'
 import type { Service } from '../../../state/services/service.ts'
+import type { PeerServices } from '../../access/peer-services.ts'
 import { isRunning } from '../../health/evidence/probe-plan.ts'
 import { addressesOf, hasRoles, termOf } from './roles.ts'
 import { isOlderClaim } from './terms.ts'
@@ -19,8 +21,11 @@ import { isOlderClaim } from './terms.ts'
 const FIRST_SCAN_MS = 500
 /** A stale entry node can still add sessions, so scans that find none continue at doubling intervals up to the maximum. */
 const SCAN_EVERY_MS = { min: 1_000, max: 8_000 }
+/** Service keys that have no effect on which node has the role. */
+const NO_SELECTION_KEYS = new Set(['allow', 'deny', 'onMarkedDown', 'policy', 'affinity'])
 
 export interface StandbySessionsParts {
+  peers: Pick<PeerServices, 'keysOf'>
   /** Counts the established connections of a service at these addresses; undefined after a failure. */
   countSessions: (service: Service, addresses: readonly string[]) => Promise<number | undefined>
   /** Resets them. Never rejects. @param why completes "this node ..." */
@@ -86,13 +91,13 @@ export class StandbySessions {
   }
 
   async #scan(scans: Scans, nowMs: number): Promise<void> {
-    const { countSessions, endSessions } = this.#parts
+    const { countSessions, endSessions, peers } = this.#parts
     this.#isScanning = true
     let count = await countSessions(scans.role.service, scans.role.addresses)
     scans.intervalMs = count === 0 ? 2 * scans.intervalMs : SCAN_EVERY_MS.min
     scans.dueMs = scans.intervalMs > SCAN_EVERY_MS.max ? Infinity : nowMs + scans.intervalMs
     const { service, addresses, successor } = scans.role
-    if (count !== 0 && this.#scans.get(service.name) === scans && mustEnd(scans.role)) {
+    if (count !== 0 && this.#scans.get(service.name) === scans && mustEnd(scans.role, peers)) {
       await endSessions(service, addresses, `has lost its role to ${successor.record.name}`)
       count = await countSessions(service, addresses)
     }
@@ -128,9 +133,16 @@ function successorIn(cluster: ClusterState, service: Service, group: ServiceGrou
   )
 }
 
-function mustEnd({ service, successor: { member, record } }: LostRole): boolean {
-  const { id, digest } = hashesOf(service)
-  // Nodes with different settings may each select the other.
-  if (!shutsDownSessions(service) || (record.offers && findOffer(record.offers, id))?.digest !== digest) return false
+function mustEnd({ service, successor: { member } }: LostRole, peers: StandbySessionsParts['peers']): boolean {
+  if (!shutsDownSessions(service) || !selectsAlike(service, member.record, peers)) return false
   return service.mode !== 'single-primary' || !isOlderClaim(termOf(member, service))
+}
+
+/** Nodes with different settings may each select the other. */
+function selectsAlike(service: Service, peer: MemberRecord, peers: StandbySessionsParts['peers']): boolean {
+  const { id, digest } = hashesOf(service)
+  const offer = peer.offers && findOffer(peer.offers, id)
+  if (offer === undefined || offer.digest === digest) return offer !== undefined
+  const keys = peers.keysOf(peer, id)
+  return typeof keys === 'object' && differingKeys(service, keys).every((key) => NO_SELECTION_KEYS.has(key))
 }

@@ -32,7 +32,11 @@ it('a primary ends its sessions after a promotion, but only counts them after an
   const promoted = termAfter(0, stateWith(PG, [{ ...PRIMARY, term: 0 }, PRIMARY]), 'witness', true)
   const outcomes = [promoted, promoted + 1].map(async (term) => {
     let open = 2
-    const sessions = new StandbySessions({ countSessions: async () => open, endSessions: async () => void (open = 0) })
+    const sessions = new StandbySessions({
+      peers: { keysOf: () => undefined },
+      countSessions: async () => open,
+      endSessions: async () => void (open = 0),
+    })
     const state = stateWith(PG, [PRIMARY, { ...PRIMARY, term }])
     const cluster = { ...state, own: { ...state.own, accepts: [A] } }
     for (const nowMs of [0, 1_000]) sessions.tick(cluster, cluster.services.states, nowMs)
