@@ -1,6 +1,7 @@
 /**
  * Checks that every name that a release offered to users and scripts still exists. released-names.json lists them.
- * Only add to that file: removing a line there means breaking a released interface.
+ * Only add to that file. A name that users gain from losing is also listed under `retired`, and needs an upgrade step
+ * in the changelog.
  */
 import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -47,5 +48,13 @@ const CURRENT: Record<string, () => readonly string[] | Promise<string[]>> = {
 test.each(Object.keys(CURRENT))('all released %s still exist', async (kind) => {
   const current = new Set(await CURRENT[kind]!())
   expect(RELEASED[kind]!.length).toBeGreaterThan(0)
-  expect(RELEASED[kind]!.filter((name) => !current.has(name))).toEqual([])
+  const missing = RELEASED[kind]!.filter((name) => !current.has(name))
+  expect(missing).toEqual(RELEASED[kind]!.filter((name) => RELEASED['retired']!.includes(name)))
+})
+
+test('the changelog has an upgrade step for each retired name', () => {
+  const steps = matchesIn('CHANGELOG.md', /^### Upgrade steps\n(.*?)^#/gmsu).join('')
+  const hasStep = (name: string): boolean => steps.includes(`\`${name}\``)
+  expect(steps).not.toBe('')
+  expect(RELEASED['retired']!.filter((name) => !hasStep(name))).toEqual([])
 })
