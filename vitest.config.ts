@@ -79,7 +79,7 @@ const IS_CI = process.env['TEST_TIER'] === 'ci'
 
 /** Kernel test files for `npm run test:ci`, which covers each major feature once. `npm run test:all` runs all files. */
 const CI_KERNEL = [
-  'test/{datapath,node,system}/**/*.kernel.test.ts',
+  'test/{cli,datapath,node,system}/**/*.kernel.test.ts',
   'test/docker/compose.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
   'test/lab/package/three-hosts.kernel.test.ts',

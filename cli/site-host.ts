@@ -1,4 +1,5 @@
-/** The flag `--host` of `dpr init`: the site's host name, which the web checks request. */
+/** The site's host name, which the web checks of `dpr init` request: from `--host`, or from the operator if needed. */
+import { createInterface } from 'node:readline/promises'
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { WEB_PORTS } from '../node/base/config/ports.ts'
 import { hostName } from '../node/base/config/values.ts'
@@ -21,6 +22,41 @@ export function validateSiteHost(host: string, config: ConfigFile): void {
   throw new NodeError('E_USAGE', `--host needs a service on a web port (${[...WEB_PORTS.keys()].join(', ')})`, {
     remedy: `omit it, and set check: { type: web, host: ${host}, learn: true } in the configuration`,
   })
+}
+
+/**
+ * Tries the local web server, and asks for the site's name on a terminal until the server has a route for it.
+ * @param given the value of `--host`
+ * @throws NodeError E_CHECK_UNVERIFIED if the checks would not reach the application
+ */
+export async function routedSiteHost(given: string | undefined, config: ConfigFile): Promise<string | undefined> {
+  const { missingRoute } = await import('../node/interfaces/doctor/web-route.ts')
+  for (let host = given; ;) {
+    const found = await missingRoute(config, host)
+    if (found === undefined) return host
+    const problem = `${found} ${host === undefined ? 'without a host name' : `for ${host}`}, like a proxy without a route`
+    const answer = given === undefined ? await askForHost(problem, config) : undefined
+    if (answer === undefined) {
+      const name = host === undefined ? "give the site's name with --host NAME" : 'check the name in --host'
+      throw new NodeError('E_CHECK_UNVERIFIED', `${problem}; nothing was written`, {
+        remedy: `${name}; if the application is not running yet, or its checks need another path than /, use --no-probe`,
+      })
+    }
+    host = answer
+  }
+}
+
+/** @returns undefined without a terminal, or if the operator gives no name */
+async function askForHost(problem: string, config: ConfigFile): Promise<string | undefined> {
+  if (!process.stdin.isTTY || !process.stderr.isTTY) return undefined
+  const lines = createInterface({ input: process.stdin, output: process.stderr, terminal: false })
+  process.stderr.write(`${problem}.\nThe site's host name, such as www.example.org: `)
+  const { value = '' } = await lines[Symbol.asyncIterator]().next()
+  lines.close()
+  const host = value.trim()
+  if (host === '') return undefined
+  validateSiteHost(host, config)
+  return host
 }
 
 /** @throws NodeError E_FILE_EXISTS if no check in the existing configuration requests `host` */

@@ -33,7 +33,7 @@ import {
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { ensureOperatorKey, operatorKeyFileBeside } from '../operator-key.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
-import { hasWebCheck, requireSiteHost, validateSiteHost } from '../site-host.ts'
+import { hasWebCheck, requireSiteHost, routedSiteHost, validateSiteHost } from '../site-host.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { flowTableEntriesFor } from '../table-size.ts'
 import { coveringRanges, refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
@@ -49,7 +49,8 @@ export default class Init extends Command {
   static override description =
     'On the first node, this generates the cluster key and the operator key. On every other node, use dpr join ' +
     'instead, or copy cluster.key into the directory first. An existing key is validated and kept, even with ' +
-    '--force. If an existing configuration matches the flags, nothing changes.'
+    '--force. If an existing configuration matches the flags, nothing changes. If the local web server answers ' +
+    "like a proxy without a route, the command asks for the site's name, or fails without a terminal."
   static override examples = [
     '<%= config.bin %> init --services tcp/80,tcp/443 --host www.example.org',
     '<%= config.bin %> init --services tcp/80,tcp/443 --seeds 203.0.113.7',
@@ -65,6 +66,7 @@ export default class Init extends Command {
     }),
     ...overrideFlags('init'),
     host: Flags.string({ summary: "the web site's host name, which the health checks request", helpValue: 'NAME' }),
+    'no-probe': Flags.boolean({ summary: 'do not test whether the local web server has a route for the site' }),
   }
 
   override async run(): Promise<void> {
@@ -106,6 +108,7 @@ export default class Init extends Command {
     }
     refuseUnsupportedInterface(config)
     refuseBroadcastVips(config, networkInterfaces())
+    const host = flags['no-probe'] || !hasWebCheck(config) ? flags.host : await routedSiteHost(flags.host, config)
     // The operator key comes first: once the cluster key exists, a repeated run no longer founds a cluster.
     const { operatorKeys, note } = chooseOperatorKeys(configFile, given.operatorKeys, !existsSync(keyFile))
     const stateDirectory = process.env['DPR_STATE_DIRECTORY'] || config.stateDirectory
@@ -117,7 +120,7 @@ export default class Init extends Command {
       this.log(`deleted the services, members, policy and bans of an earlier cluster from ${stateDirectory}`)
     }
     const isNew = ensureKey(dir, keyFile)
-    const text = renderConfig({ ...config, operatorKeys }, hasPlaceholder, flags.host)
+    const text = renderConfig({ ...config, operatorKeys }, hasPlaceholder, host)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
     const start = isInOwnContainer() ? START_CONTAINER : `run ${startCommand(configFile)}`
@@ -145,7 +148,7 @@ export default class Init extends Command {
         `encryption is set to cross-segment because ${remote.join(', ')} is on another subnet; this needs wireguard-tools`,
       )
     }
-    if (flags.host === undefined && hasWebCheck(config))
+    if (host === undefined && hasWebCheck(config))
       this.log('the web checks request an IP address: if the site needs its name, repeat with --force --host NAME')
     if (hasPlaceholder) {
       this.log('publishedRanges is a placeholder: replace it with your VIP range before starting')

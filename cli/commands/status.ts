@@ -277,13 +277,14 @@ function encryption({ scope, by, device, port, peers }: EncryptionJson, paint: P
 
 /** Formats `10.1.0.101: healthy for 3 min (status 200)` or `10.1.0.101: refused for 12 s (connection refused)` */
 function checkText(
-  { address, health, tested, sinceMs, why, answer }: CheckJson,
+  { address, health, tested, sinceMs, why, answer, unverified }: CheckJson,
   isOnStandby: boolean,
   paint: Paint,
 ): string {
   const isExpected = isOnStandby && health === 'failing'
   const detail = why ?? answer
-  const found = tested ? `${isExpected ? 'not selected' : health} for ${duration(sinceMs)}` : 'not checked yet'
+  const state = isExpected ? 'not selected' : unverified && health === 'healthy' ? 'unverified' : health
+  const found = tested ? `${state} for ${duration(sinceMs)}` : 'not checked yet'
   const text = `${address}: ${found}${detail === undefined ? '' : ` (${detail})`}`
   return health === 'healthy' || isExpected ? text : paint('bad', text)
 }

@@ -104,6 +104,12 @@ export const ERROR_GROUPS = {
         'check dpr peers, and start or reconnect the missing nodes; they may be deploying, so run dpr peers forget ' +
         'only for nodes that are switched off for good',
     },
+    E_CHECK_UNVERIFIED: {
+      exitCode: 121,
+      meaning:
+        'The web server answers like a proxy without a route, so dpr init wrote nothing, or a deploy did not start.',
+      remedy: "give the site's name with dpr init --host, or set the check's host and path",
+    },
     E_DEPLOY_BUSY: {
       exitCode: 104,
       meaning: 'The deploy did not start, because another deploy or its command is still running on this node.',

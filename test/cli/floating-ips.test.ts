@@ -17,7 +17,7 @@ const IP = '203.0.113.10'
 
 describe('dpr init', () => {
   async function init(flags: string, dir = scratchDirectory('floating')) {
-    const result = await runDpr(['init', '--dir', dir, '--node-address', '10.1.0.1', ...flags.split(' ')])
+    const result = await runDpr(['init', '--no-probe', '--dir', dir, '--node-address', '10.1.0.1', ...flags.split(' ')])
     return { ...result, dir, config: () => loadConfig({ file: join(dir, 'config.yaml'), env: {}, flags: {} }) }
   }
   const HETZNER = `--floating-ip ${IP} --provider hetzner`

@@ -32,7 +32,7 @@ export async function initSections(services: string): Promise<Sections> {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-init-'))
   try {
     const flags = ['--dir', directory, '--name', 'h1', '--node-address', '10.1.0.1', '--services', services]
-    await runOk([DPR, 'init', ...flags], { timeoutMs: INIT_TIMEOUT_MS })
+    await runOk([DPR, 'init', '--no-probe', ...flags], { timeoutMs: INIT_TIMEOUT_MS })
     const written = parse(readFileSync(join(directory, 'config.yaml'), 'utf8')) as Sections
     return Object.fromEntries(Object.entries(written).filter(([key]) => !LAB_KEYS.has(key))) as Sections
   } finally {

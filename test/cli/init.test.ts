@@ -34,7 +34,7 @@ beforeEach(() => {
 const ADDRESS = ['--node-address', '10.1.0.1']
 
 function init(...flags: string[]) {
-  return runDpr(['init', '--dir', dir, ...flags])
+  return runDpr(['init', '--no-probe', '--dir', dir, ...flags])
 }
 
 describe('dpr init', () => {
@@ -305,7 +305,7 @@ describe('dpr init', () => {
   })
 
   test('names a directory that cannot be created', async () => {
-    const { exitCode, stderr } = await runDpr(['init', '--dir', '/proc/nowhere', ...ADDRESS])
+    const { exitCode, stderr } = await runDpr(['init', '--no-probe', '--dir', '/proc/nowhere', ...ADDRESS])
     expect(exitCode).toBe(24)
     expect(stderr[0]).toContain('cannot create /proc/nowhere')
   })

@@ -17,7 +17,15 @@ function host() {
   const dir = scratchDirectory('operator-key')
   const file = join(dir, 'config.yaml')
   const init = async (...flags: string[]) => {
-    const { exitCode, stderr } = await runDpr(['init', '--dir', dir, '--node-address', '10.1.0.1', ...flags])
+    const { exitCode, stderr } = await runDpr([
+      'init',
+      '--no-probe',
+      '--dir',
+      dir,
+      '--node-address',
+      '10.1.0.1',
+      ...flags,
+    ])
     expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [] })
     return loadConfig({ file, env: {}, flags: {} }).operatorKeys
   }
@@ -48,7 +56,9 @@ describe('dpr init', () => {
     const { dir, file } = host()
     await saveDocument(linuxFiles, dir, { document: documentOf(marked(1)), highest: {} })
     const initIn = (where: string) =>
-      runScript(`DPR_CONFIG=${file} DPR_STATE_DIRECTORY=${dir} $DPR init --dir ${where} --node-address 10.1.0.1`)
+      runScript(
+        `DPR_CONFIG=${file} DPR_STATE_DIRECTORY=${dir} $DPR init --no-probe --dir ${where} --node-address 10.1.0.1`,
+      )
     expect((await initIn(host().dir)).stdout).toContain('not in force')
     expect((await initIn(dir)).stdout).toContain('of an earlier cluster')
     expect(readDocument(linuxFiles, dir)).toBeUndefined()

@@ -3,6 +3,11 @@ import { describe, expect, it } from 'vitest'
 import { errnoOf } from '../../node/base/errors.ts'
 import type { AcceptJson } from '../../node/base/schema/deploy-api.ts'
 import type { WebResponse } from '../../node/host/checks/check-basics.ts'
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
+import { renderServices } from '../../cli/commands/services.ts'
+import { renderStatus } from '../../cli/commands/status.ts'
+import { headline } from '../../node/interfaces/display/headline.ts'
+import { serviceStatuses } from '../../node/interfaces/display/services.ts'
 import { DeployClient } from '../../node/interfaces/api/deploy-client.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
@@ -56,7 +61,7 @@ async function after(c: Cluster, status: Status, ...names: readonly string[]): P
 }
 
 /** Deploys a release that returns a status. @returns the error, or the warnings, any advice and the last line */
-function deploy(c: Cluster, name: string, status: Status, then?: () => unknown): Promise<string> {
+function deploy(c: Cluster, name: string, status: Status, then?: () => unknown, force = true): Promise<string> {
   const said: string[] = []
   const run = async () => {
     respond(c, status, name)
@@ -70,7 +75,7 @@ function deploy(c: Cluster, name: string, status: Status, then?: () => unknown):
     pause: () => c.pass(250),
     nowMs: () => c.nowMs,
     command: { run, interruptedBy: undefined },
-    force: true,
+    force,
     drainMs: 0,
     healthMs: 3_000,
     say: (text) => said.push(text),
@@ -94,6 +99,56 @@ it('a changed node fails only while a peer responds as before', () =>
     expect(await c.warnings(['h2'])).toContain('web gets status 404 instead of status 200')
     expect(await after(c, 200, 'h1')).toBe('h2')
   }))
+
+describe('a check that has only seen a proxy without a route', () => {
+  const plain = (_: unknown, text: string) => text
+  async function shown(c: Cluster): Promise<string> {
+    const cluster = await c.get<ClusterJson>('h1', 'cluster/status')
+    const summary = headline(cluster).map(({ text }) => text)
+    return [
+      renderServices(serviceStatuses(cluster), 'ring', plain),
+      renderStatus(await c.status('h1'), plain),
+      ...summary,
+    ].join('\n')
+  }
+
+  it('serves, but is unverified and refuses a deploy, also with a stored baseline', () =>
+    inCluster(site([404, 404], { host: undefined }), async (c) => {
+      await c.pass(3_000)
+      expect(String(c.node('h2').disk.get(FILE))).toContain('"status":404')
+      c.powerOff('h2')()
+      await c.pass(10_000)
+      const text = await shown(c)
+      expect(text).toMatch(/web +unverified +\? of 2 .*h1, h2 unverified \(status 404\)/u)
+      expect(text).toMatch(/web unverified\n[^]*set the check's host[^]*unverified: web/u)
+      expect(await deploy(c, 'h2', 200, undefined, false)).toMatch(/^E_CHECK_UNVERIFIED /u)
+      expect([c.node('h2').response?.status, await failing(c)]).toEqual([404, ''])
+      await after(c, 200, 'h1', 'h2')
+      expect(await shown(c)).not.toContain('unverified (')
+      expect([await c.warnings(), await deploy(c, 'h2', 200, undefined, false)]).toEqual(['', DONE])
+    }))
+
+  it.each<[Status, boolean]>([
+    [404, true],
+    [404, false],
+    [421, true],
+    ['closed', true],
+    ['tls-failed', true],
+  ])('passes only a release that replaces %s, with learn: %s', LONG, (status, learn) =>
+    inCluster(site([status, status], { learn }), async (c) => {
+      expect(await deploy(c, 'h1', status, undefined, false)).toMatch(
+        /^E_DEPLOY_UNHEALTHY .*without a route.*host and path/u,
+      )
+      expect([await deploy(c, 'h1', 200), await deploy(c, 'h2', 200, undefined, false)]).toEqual([DONE, DONE])
+    }),
+  )
+
+  it.each<Status>([401, 403, 'not-http'])('is not one that gets %s', LONG, (status) =>
+    inCluster(site([status, status], { host: undefined }), async (c) => {
+      expect([await c.warnings(), await deploy(c, 'h1', status, undefined, false)]).toEqual(['', DONE])
+    }),
+  )
+})
 
 describe('the verdict', LONG, () => {
   it.each<[string, Setup, Status, string]>([
@@ -152,7 +207,8 @@ describe('the verdict', LONG, () => {
 
   it('spares a 404 site that a node with a default page joins', () =>
     growing([404, 200], async (c) => {
-      expect([await failing(c), await after(c, 404, 'h2'), await c.warnings()]).toEqual(['', '', ''])
+      expect([await failing(c), await after(c, 404, 'h2')]).toEqual(['', ''])
+      expect(await c.warnings()).not.toContain('instead of')
     }))
 
   it('fails the nodes that join one working node without their application, also after its outage', () =>

@@ -335,6 +335,12 @@ export const RAISED_CONDITIONS = {
     'repair the application, or run `dpr health accept` if the change is intended',
     { textAdvises: true },
   ),
+  'check-unverified': warning(
+    'node',
+    'A `web` check has only seen the response of a proxy without a route, such as 404',
+    "set the check's `host` and `path` to a page of the application, or start the application",
+    { textAdvises: true },
+  ),
   'servers-omitted': warning(
     'node',
     'More backend servers refuse connections than the status lists',

@@ -51,6 +51,8 @@ export interface HostJson {
     checked: boolean
     answer?: string | undefined
     isDoubted?: boolean | undefined
+    /** See `CheckJson`. */
+    unverified?: true | undefined
   }[]
   /** Number of TCP services that the node runs without a health check. Present if `services` is incomplete. */
   uncheckedServices?: number | undefined
@@ -131,6 +133,8 @@ export interface ServiceStatusJson extends ServiceSettingsJson {
   unannounced?: string[]
   /** Set if a node reports that clients get no answers, whatever `state` is. `at` is absent if all VIPs may be affected. */
   unanswered?: { confirmed: boolean; at?: string[] }
+  /** Set if a node counts as healthy by a check that proves nothing, whatever `state` is. */
+  unverified?: true
   /** Number of nodes that are alive, healthy, not draining and not ejected, at the VIP that has the fewest. */
   healthy: number
   /** For a single-primary service: the nodes whose daemon runs and whose check passes. */
@@ -161,6 +165,8 @@ export interface ServiceNodeJson {
   /** Whether the service has a health check, and the latest result or fault. Absent if the node did not report them. */
   checked?: boolean
   reason?: string
+  /** See `CheckJson`. */
+  unverified?: true
 }
 
 /** A node that did not respond to a cluster query, and why. */

@@ -210,6 +210,8 @@ export interface ServiceJson {
 export interface OwnServiceJson extends ServiceJson {
   /** Whether the service has a health check. A service without a health check is reported as healthy. */
   checked: boolean
+  /** See `CheckJson`. */
+  unverified?: true
   /** The `selected` nodes of the cluster. Absent if the service does not select among its nodes. */
   activeNodes?: ActiveNodeJson[]
 }
@@ -235,6 +237,8 @@ export interface CheckJson {
   answer?: string
   /** The normal response of a `web` check, such as `status 200`. Absent until it is learned. */
   normal?: string
+  /** Set if the service's `web` check passes, but has only seen the response of a proxy without a route. */
+  unverified?: true
 }
 
 /** Forwarding paths from this node to a peer, as determined by path probes. */

@@ -8,6 +8,8 @@ import { keepLocal } from './local-socket.ts'
 export interface WebResponse {
   /** The last HTTP status. `closed`: the server closed or reset the connection without a response. */
   readonly status: number | 'closed' | 'not-http' | 'tls-failed'
+  /** With `tls-failed`: the server has sent something that is not TLS. */
+  readonly isNotTls?: true | undefined
   readonly certificate?: ServerCertificate | undefined
   /** Without a configured name, the requested name from a certificate. Another name may select another virtual host. */
   readonly guessedName?: string | undefined

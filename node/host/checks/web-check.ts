@@ -199,7 +199,7 @@ export class WebCheck {
     const startedMs = now()
     for (let redirects = 0; ; redirects++) {
       const request = { endpoints, port, host: page.host, path: page.path, timeoutMs, tls, signal }
-      const { head, verdict, presented: seen } = await get(spec, target, request)
+      const { head, verdict, presented: seen, isNotTls } = await get(spec, target, request)
       if (certificate === undefined && !isNamed && seen?.otherName) this.#certificateNames.set(port, seen.otherName)
       // After a redirect to another name, clients depend on both certificates.
       if (certificate === undefined || (seen?.coversName && seen.certificate.validToMs < certificate.validToMs))
@@ -207,7 +207,7 @@ export class WebCheck {
       if (head === 'timeout') return undefined
       if (typeof head === 'string') {
         const advice = tls && !isNamed ? '; if the server requires SNI, set `host`' : ''
-        return verdict ?? verdictOnResponse({ status: head, certificate, guessedName }, advice)
+        return verdict ?? verdictOnResponse({ status: head, isNotTls, certificate, guessedName }, advice)
       }
       const next = redirects < REDIRECTS_MAX ? redirectWithinSite(head, scheme, page, port) : undefined
       if (next === undefined) {

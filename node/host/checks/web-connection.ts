@@ -10,6 +10,8 @@ import { ResponseReader, type Head } from './response-reader.ts'
 import { readCertificate } from './server-certificate.ts'
 
 const buffer = Buffer.alloc(16_384)
+/** OpenSSL's errors for a record of another protocol. A failed write has them only in its message. */
+const NOT_TLS = /wrong.version.number|packet.length.too.long/iu
 
 export interface WebRequest {
   readonly endpoints: HairpinAddresses
@@ -27,6 +29,7 @@ export interface WebReply {
   /** Set if the connection could not be opened. */
   readonly verdict?: CheckResult | undefined
   readonly presented?: ReturnType<typeof readCertificate>
+  readonly isNotTls?: true | undefined
 }
 
 export function requestText({ host, path }: WebRequest, keep: boolean): string {
@@ -109,13 +112,13 @@ export class WebConnection {
   }
 
   /** The phase decides, because a TLS alert races with the reset that follows it. */
-  readonly #fail = (error?: unknown): void =>
-    this.#close(this.#isInHandshake ? 'tls-failed' : 'closed', connectVerdict(error))
+  readonly #fail = (error?: unknown): void => this.#close(this.#isInHandshake ? 'tls-failed' : 'closed', error)
 
   /** @param head the reply to a request that has none yet */
-  #close(head: WebReply['head'], verdict?: CheckResult): void {
+  #close(head: WebReply['head'], error?: unknown): void {
     clearTimeout(this.#pending?.timer)
-    this.#pending?.resolve({ head, verdict, presented: this.#presented })
+    const isNotTls = (error instanceof Error && NOT_TLS.test(error.message)) || undefined
+    this.#pending?.resolve({ head, verdict: connectVerdict(error), presented: this.#presented, isNotTls })
     this.#pending = undefined
     this.#signal.removeEventListener('abort', this.#fail)
     this.#socket.destroy()

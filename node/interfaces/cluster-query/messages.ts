@@ -291,6 +291,7 @@ const host = z.object({
       checked: z.boolean(),
       answer: text.optional(),
       isDoubted: z.boolean().optional(),
+      unverified: z.literal(true).optional(),
     }),
     REPORTED_SERVICES_MAX,
   ),

@@ -233,7 +233,7 @@ function reportedServices(status: StatusJson): Pick<HostJson, 'services' | 'unch
   const derived = kubernetesNames(status.serviceSettings)
   const all = (status.services ?? [])
     .filter(({ service, excluded }) => excluded !== true && !derived.has(service))
-    .map(({ service, health, sinceMs, checked }) => {
+    .map(({ service, health, sinceMs, checked, unverified }) => {
       const results = checks.get(service) ?? []
       const { why, answer = why } = worstOf(results)
       const isUnverified = health === 'healthy' && results.some((one) => one.health === 'healthy' && one.why !== null)
@@ -242,13 +242,14 @@ function reportedServices(status: StatusJson): Pick<HostJson, 'services' | 'unch
         health,
         sinceMs,
         checked,
+        ...(unverified && { unverified }),
         ...(answer !== undefined && { answer: answer.slice(0, ANSWER_CHARACTERS_MAX) }),
         ...(isUnverified && { isDoubted: isUnverified }),
       }
     })
   const unchecked = new Set(all.filter(({ service, checked }) => !checked && !udp.has(service)))
   const services = mostImportant(all, REPORTED_SERVICES_MAX, (one) =>
-    one.health !== 'healthy' ? 3 : one.isDoubted === true ? 2 : Number(unchecked.has(one)),
+    one.health !== 'healthy' ? 3 : one.isDoubted === true || one.unverified ? 2 : Number(unchecked.has(one)),
   )
   return { services, ...(services.length < all.length && { uncheckedServices: unchecked.size }) }
 }

@@ -53,6 +53,7 @@ export function headline(cluster: ConditionSources): Phrase[] {
     ...isolation(hosts),
     ...down,
     ...count,
+    ...unverified(services),
     ...activeNodes(services),
     ...problems.slice(0, NODE_PHRASES_MAX),
     ...omitted,
@@ -102,6 +103,11 @@ function outages(services: readonly ServiceStatusJson[]): Phrase[] {
     text: `${one.service} is ${stateText(one)} (${healthyCountText(one)})`,
     tone: serviceTone(one),
   }))
+}
+
+function unverified(services: readonly ServiceStatusJson[]): Phrase[] {
+  const names = services.flatMap((one) => (one.unverified ? one.service : []))
+  return names.length === 0 ? [] : [{ text: `unverified: ${someOf(names, SERVICES_MAX)}`, tone: 'warning' }]
 }
 
 /**

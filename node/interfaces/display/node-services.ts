@@ -31,7 +31,7 @@ export interface ServiceGroup {
 export function serviceGroups(services: readonly NodeService[]): ServiceGroup[] {
   const stated = services.map((one) => {
     const { text, tone } = serviceState(one)
-    const outage = tone === 'good' && one.unanswered ? { state: 'up' as const, unanswered: one.unanswered } : undefined
+    const outage = tone !== 'bad' && one.unanswered ? { state: 'up' as const, unanswered: one.unanswered } : undefined
     const but = outage ? `, but ${stateText(outage)}` : ''
     const share = one.share === undefined ? '' : `, share ${shareText(one.share)}`
     const pods = one.endpoints === undefined ? '' : ` with ${podsText(one.endpoints)}`

@@ -17,15 +17,16 @@ const TONES = {
   'not answering': 'bad',
   'may not answer': 'warning',
   degraded: 'warning',
+  unverified: 'warning',
   up: 'good',
 } as const
 export const SHOWN_STATES = Object.keys(TONES)
 
-type ServiceState = Pick<ServiceStatusJson, 'state' | 'downAt' | 'unanswered'>
+type ServiceState = Pick<ServiceStatusJson, 'state' | 'downAt' | 'unanswered' | 'unverified'>
 
 /** Combines the health of the servers with the evidence from the clients' path. */
-export function shownState({ state, unanswered }: ServiceState): keyof typeof TONES {
-  if (state === 'down' || unanswered === undefined) return state
+export function shownState({ state, unanswered, unverified }: ServiceState): keyof typeof TONES {
+  if (state === 'down' || unanswered === undefined) return state === 'up' && unverified ? 'unverified' : state
   return unanswered.confirmed ? 'not answering' : 'may not answer'
 }
 
@@ -44,7 +45,7 @@ export interface StatusColumn<Row> {
 export const SERVICE_STATUS_COLUMNS = {
   service: { title: 'Service', text: ({ service }) => service },
   state: { title: 'State', text: stateText, tone: serviceTone },
-  healthy: { title: 'Healthy', text: ({ healthy, nodes }) => `${healthy} of ${nodes.length}` },
+  healthy: { title: 'Healthy', text: countText },
   ports: { title: 'Ports', text: (one) => portsText(one, CELL_ITEMS_MAX) },
   vips: { title: 'VIPs', text: (one) => vipsText(one, CELL_ITEMS_MAX) },
   policy: { title: 'Policy', text: policyText },
@@ -83,13 +84,17 @@ export function stateText(service: ServiceState): string {
   return at === undefined ? text : `${text} at ${someOf(at, CELL_ITEMS_MAX)}`
 }
 
+/** Formats `2 of 3`, or `? of 3` if the checks cannot tell. */
+function countText({ healthy, nodes, unverified }: ServiceStatusJson): string {
+  return `${unverified && healthy > 0 ? '?' : healthy} of ${nodes.length}`
+}
+
 /** Formats `2 of 3 healthy`, `primary: db2`, `no node runs it` or `no node has a ready pod`. */
 export function healthyCountText(service: ServiceStatusJson): string {
-  const { healthy, nodes, kubernetes } = service
+  const { nodes, kubernetes } = service
   // In panic mode, an unhealthy node is active.
   const isInPanic = service.state === 'down' && nodes.some(({ selected }) => selected)
-  if (nodes.length > 0)
-    return (isInPanic ? undefined : activeTextOf(service)) ?? `${healthy} of ${nodes.length} healthy`
+  if (nodes.length > 0) return (isInPanic ? undefined : activeTextOf(service)) ?? `${countText(service)} healthy`
   return kubernetes ? 'no node has a ready pod' : 'no node runs it'
 }
 
@@ -228,22 +233,23 @@ function namesOf(nodes: readonly ServiceNodeJson[]): string {
 }
 
 function noteOf(node: ServiceNodeJson): string {
-  const { health, reason, share } = node
+  const { health, reason, share, unverified } = node
   const note = [...conditionsOf(node), ...(share === undefined ? [] : [`share ${shareText(share)}`])].join(', ')
-  return health === 'healthy' || isPassive(node) || reason === undefined ? note : `${note} (${reason})`
+  return (health === 'healthy' && !unverified) || isPassive(node) || reason === undefined ? note : `${note} (${reason})`
 }
 
 function isDead({ status }: ServiceNodeJson): boolean {
   return status === 'dead'
 }
 
-/** Returns everything that keeps new connections away from the node. */
+/** Returns everything that keeps the node from being plainly healthy. */
 function conditionsOf(node: ServiceNodeJson): string[] {
-  const { status, health, unhealthyAt, missing, ejected, draining } = node
+  const { status, health, unhealthyAt, missing, unverified, ejected, draining } = node
   if (isDead(node)) return [status]
   const at = unhealthyAt === undefined ? '' : ` at ${someOf(unhealthyAt, CELL_ITEMS_MAX)}`
   return [
     health !== 'healthy' && !isPassive(node) && (missing === true ? 'not configured' : `${health}${at}`),
+    unverified === true && 'unverified',
     ejected && 'ejected',
     draining && 'draining',
     status !== 'alive' && status,
@@ -259,5 +265,5 @@ function toneOfNode(node: ServiceNodeJson): Severity {
   if (isDead(node)) return 'bad'
   // Stopping the server during a drain is normal.
   if (node.draining || node.status !== 'alive') return 'warning'
-  return (node.health !== 'healthy' && !isPassive(node)) || node.ejected ? 'bad' : 'good'
+  return (node.health !== 'healthy' && !isPassive(node)) || node.ejected ? 'bad' : node.unverified ? 'warning' : 'good'
 }

@@ -153,13 +153,15 @@ function statusOf(
   const isPartlyDown = downAt.length > 0 && downAt.length < vips.length
   // Without `vips`, a service may be absent from a VIP on purpose: mail and web servers may each listen on their own.
   const isDown = downAt.length > 0 && (!isPartlyDown || settings.vips !== undefined)
+  const nodes = runners.map((runner) => nodeOf(runner, vips))
   return {
     ...settings,
     state: isDown ? 'down' : isDegraded ? 'degraded' : 'up',
     ...(isPartlyDown && { downAt: downAt as string[] }),
+    ...(nodes.some(({ unverified }) => unverified) && { unverified: true }),
     healthy,
     ...(primaries && { primaries }),
-    nodes: runners.map((runner) => nodeOf(runner, vips)),
+    nodes,
   }
 }
 
@@ -222,6 +224,7 @@ function nodeOf(runner: Runner, vips: readonly (string | undefined)[]): ServiceN
   if (state.selected === true) node.selected = true
   if (state.backup === true) node.backup = true
   if (report !== undefined) node.checked = report.checked
+  if (report?.unverified && health === 'healthy' && host.status !== 'dead') node.unverified = true
   const reason = (health === 'healthy' ? undefined : runner.fault) ?? report?.answer
   if (reason !== undefined) node.reason = reason
   return node

@@ -260,11 +260,12 @@ export function servicesRunBy({ services }: Pick<PeerJson, 'services'>): Service
 }
 
 /** Formats a service's health: `healthy`, `not checked`, `on standby`, `refused for 12.0 s` */
-export function serviceState({ health, sinceMs, checked = true, excluded, role }: ServiceFacts): {
+export function serviceState({ health, sinceMs, checked = true, unverified, excluded, role }: ServiceFacts): {
   text: string
   tone: Severity
 } {
   if (excluded === true) return { text: 'not run on this node', tone: 'good' }
+  if (unverified) return { text: 'unverified', tone: 'warning' }
   if (role !== undefined && (health === 'healthy' || isPassive({ role, health })))
     return { text: ROLE_STATES[role], tone: 'good' }
   if (health === 'healthy') return { text: checked ? health : 'not checked', tone: 'good' }
@@ -276,6 +277,7 @@ export interface ServiceFacts {
   sinceMs: number | null
   /** Whether the service has a health check. Without one, the service is healthy as long as a socket is listening. */
   checked?: boolean
+  unverified?: true | undefined
   excluded?: true
   role?: ServiceRole
 }

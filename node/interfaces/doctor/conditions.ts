@@ -7,13 +7,12 @@ import type { StatusJson } from '../../base/schema/control-api.ts'
 import { escapeInvisible } from '../../base/text.ts'
 import { CONTROL_SOCKET, controlGet } from '../api/control-client.ts'
 import { notes } from '../display/problems.ts'
-import { evaluateNormalResponses } from './blind-checks.ts'
 import { ok, resultsOfError, type CheckResult } from './check.ts'
 
 export async function checkConditions(runtimeDirectory: string): Promise<CheckResult[]> {
   try {
     const status = await controlGet<StatusJson>(`${runtimeDirectory}/${CONTROL_SOCKET}`, '/v1/status')
-    return [...evaluateConditions(reportedConditions(status, status)), ...evaluateNormalResponses(status.checks)]
+    return evaluateConditions(reportedConditions(status, status))
   } catch (error) {
     if (!(error instanceof NodeError)) throw error
     return error.code === 'E_SOCKET_UNREACHABLE' ? [] : resultsOfError(error, 'warning')

@@ -167,6 +167,7 @@ export function statusJson(
   const paths = pathsJson(clusterState)
   const warnings = host.conditions.filter(isWarning)
   const dns = dnsJson(clusterState)
+  const unverified = new Set(host.checks.flatMap((check) => (check.unverified ? check.service : [])))
   return {
     picture: number,
     name: record.name,
@@ -212,7 +213,13 @@ export function statusJson(
     services: servicesJson(self, clusterState).map((service, place) => {
       const state = clusterState.services.states[place]!
       const activeNodes = activeNodesJson(clusterState, state)
-      return { ...service, checked: state.service.check !== undefined, ...(activeNodes && { activeNodes }) }
+      const isUnverified = service.health === 'healthy' && unverified.has(service.service)
+      return {
+        ...service,
+        checked: state.service.check !== undefined,
+        ...(isUnverified && { unverified: true as const }),
+        ...(activeNodes && { activeNodes }),
+      }
     }),
     serviceSettings: serviceSettingsJson(clusterState.services.table),
     ejections: ejectionsJson(clusterState),

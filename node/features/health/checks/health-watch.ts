@@ -52,6 +52,7 @@ export interface HealthWatchOptions extends LocalServersOptions, HealthLogOption
   responses?: {
     judging(run: RunServiceCheck, checks: HealthChecks['states']): RunServiceCheck
     normalOf(service: string, address: string): string | undefined
+    unverified(): readonly { service: string }[]
   }
   /** Id of this node. */
   id: string
@@ -408,9 +409,14 @@ export class HealthWatch {
 
   status(): CheckJson[] {
     const nowMs = this.#nowMs()
+    const unverified = new Set(this.#responses?.unverified().map(({ service }) => service))
     const states = this.#checks.states().map((state) => {
       const normal = this.#responses?.normalOf(state.service, state.address)
-      return { ...state, ...(normal !== undefined && { normal }) }
+      return {
+        ...state,
+        ...(normal !== undefined && { normal }),
+        ...(unverified.has(state.service) && { unverified: true as const }),
+      }
     })
     return this.#log.shown(states).map(({ sinceMs, why, answer, ...state }) => ({
       ...state,

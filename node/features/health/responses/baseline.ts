@@ -4,7 +4,7 @@
  */
 import { z } from 'zod'
 import type { Report } from './messages.ts'
-import { classOf, isChange, isCoveredBy, isSame, responseSchema, type Response } from './response.ts'
+import { classOf, isChange, isCoveredBy, isSame, isUnrouted, responseSchema, type Response } from './response.ts'
 
 /** A response must last this long to be learned. That is three checks at the default interval. */
 const STABLE_MS = 1_500
@@ -49,8 +49,13 @@ function isRollback({ replaced, sinceMs }: Baseline, response: Response, nowMs: 
 }
 
 /** Whether a response is typical of a proxy without its application. */
-function isMissing({ status }: Response): boolean {
-  return status === 404 || typeof status !== 'number'
+function isMissing(response: Response): boolean {
+  return isUnrouted(response) || response.status === 'not-http'
+}
+
+/** Whether a baseline stems from an application's response, so that the loss of the application is a change. */
+export function knowsApplication(baseline: Baseline | undefined): boolean {
+  return [baseline?.normal, baseline?.replaced].some((response) => response !== undefined && !isUnrouted(response))
 }
 
 /** A clock that is set back must not prolong an acceptance without limit. */

@@ -1,6 +1,7 @@
 /**
  * Compares the responses of `web` checks with their baselines (baseline.ts). A changed response raises a condition.
- * With `learn`, it also holds up a deploy, and fails the check while a peer still gives the normal response.
+ * With `learn`, it also holds up a deploy, and fails the check while a peer still gives the normal response. A check
+ * that has only seen the response of a proxy without a route passes, but leaves its service unverified.
  */
 import { crc32 } from 'node:zlib'
 import type { Membership } from '../../../../gossip/types.ts'
@@ -14,10 +15,18 @@ import { serviceName, type OwnService, type Service } from '../../../state/servi
 import type { CheckStatus, RunServiceCheck } from '../checks/health-checks.ts'
 import { acceptAdvice, broadcast } from './accept.ts'
 import { BaselineFile, type BaselineFileParts, type BaselineKey } from './baseline-file.ts'
-import { afterResponse, hasChanged, isWitness, mayBorrow, withAcceptance, withoutAcceptance } from './baseline.ts'
+import {
+  afterResponse,
+  hasChanged,
+  isWitness,
+  knowsApplication,
+  mayBorrow,
+  withAcceptance,
+  withoutAcceptance,
+} from './baseline.ts'
 import { encode, ROWS_MAX, TOPIC_RESPONSES, type Acceptance, type Report, type Request } from './messages.ts'
 import { PeerReports, type PeerReportsParts } from './peer-reports.ts'
-import { changeText, isChange, isSame, responseText, type Response } from './response.ts'
+import { changeText, isChange, isSame, isUnrouted, responseText, type Response } from './response.ts'
 
 /** These statuses depend on the load, so the previous response still applies. */
 const INCONCLUSIVE: readonly unknown[] = [408, 429]
@@ -46,10 +55,21 @@ export interface ResponseChange {
   warning: string
 }
 
+/** A service whose check cannot tell whether the application runs. */
+export interface UnverifiedService {
+  service: string
+  /** Whether the check has `host`. */
+  isNamed: boolean
+  /** Names the response. */
+  text: string
+  remedy: string
+}
+
 /** A check's latest response. */
 interface Latest extends BaselineKey {
   readonly isIpv6: boolean
   readonly response: Response
+  readonly isUnrouted: boolean
   /** Since when the server has given this response; undefined if the check has failed since. */
   sinceMs: number | undefined
 }
@@ -114,12 +134,37 @@ export class ResponseWatch {
     })
   }
 
+  /** Returns the services whose checks have only seen the response of a proxy without a route, at all addresses. */
+  unverified(): UnverifiedService[] {
+    const passing = this.#current().flatMap(({ latest }) => (latest.sinceMs === undefined ? [] : latest))
+    return [...Map.groupBy(passing, ({ service }) => service)].flatMap(([service, all]) => {
+      const isBlind = all.every((latest) => latest.isUnrouted && !knowsApplication(this.#baselines.get(latest)))
+      if (!isBlind || this.#parts.isStopped(service)) return []
+      const isNamed = this.#service(service)?.check?.host !== undefined
+      const text = `only gets ${responseText({ ...all[0]!.response, defects: [] })}, as from a proxy without a route`
+      const remedy = isNamed
+        ? "start the application, or set the check's host and path to one of its pages"
+        : "set the check's host to the site's name, and its path to a page that exists"
+      return { service, isNamed, text, remedy }
+    })
+  }
+
   get conditions(): Condition[] {
     // A proxy has no route while a deploy replaces the application.
     const isDown = (service: string) => this.#deployOf(service)?.failure === null || this.#parts.isStopped(service)
     const texts = new Map(this.changes().flatMap((one) => (isDown(one.service) ? [] : [[one.service, one.warning]])))
     const shown = [...texts].slice(0, CONDITIONS_MAX)
-    return shown.map(([key, text]) => ({ code: 'response-changed', key, related: { service: [key] }, text }))
+    const about = (key: string) => ({ key, related: { service: [key] } })
+    return [
+      ...shown.map(([service, text]): Condition => ({ code: 'response-changed', ...about(service), text })),
+      ...this.unverified()
+        .slice(0, CONDITIONS_MAX)
+        .map(({ service, text, remedy }): Condition => ({
+          code: 'check-unverified',
+          ...about(service),
+          text: `the check of ${service} ${text}, so it cannot notice a stopped application; ${remedy}`,
+        })),
+    ]
   }
 
   close(): Promise<void> {
@@ -149,7 +194,15 @@ export class ResponseWatch {
     // Without TLS, the name comes from another port, which may be down. It can select another virtual host.
     const place = guessedName && schemeOf(spec, port) === 'http' ? `${address} ${guessedName}` : address
     const sinceMs = (before?.place === place && isSame(response, before.response) ? before.sinceMs : undefined) ?? nowMs
-    const latest = { service, page, place, isIpv6: isIpv6Text(address), response, sinceMs }
+    const latest = {
+      service,
+      page,
+      place,
+      isIpv6: isIpv6Text(address),
+      response,
+      isUnrouted: isUnrouted(result.response),
+      sinceMs,
+    }
     byAddress.set(address, latest)
     return latest
   }

@@ -1,5 +1,6 @@
 /** The part of a `web` check's response that is learned, and the rule for what counts as a change. Pure. */
 import { z } from 'zod'
+import type { WebResponse } from '../../../host/checks/check-basics.ts'
 
 const DEFECTS = ['expired', 'wrong-name', 'untrusted'] as const
 const TEXTS = {
@@ -27,6 +28,15 @@ export function classOf({ status }: Response): Response['status'] | 'ok' {
   return typeof status === 'number' && status >= 200 && status < 400 ? 'ok' : status
 }
 
+/**
+ * Whether a proxy gives this response for a name that it has no route for, whether or not its applications run: Traefik
+ * answers 404 or 421, nginx can close the connection, and Caddy refuses the handshake. A server that speaks another
+ * protocol is no such proxy.
+ */
+export function isUnrouted({ status, isNotTls }: Pick<WebResponse, 'status' | 'isNotTls'>): boolean {
+  return status === 404 || status === 421 || status === 'closed' || (status === 'tls-failed' && isNotTls !== true)
+}
+
 /** Whether a response has the status class of another, and no defect that the other lacks. */
 export function isCoveredBy(response: Response, other: Response): boolean {
   return classOf(response) === classOf(other) && !hasNewDefect(response, other)
@@ -41,7 +51,7 @@ export function isChange(response: Response, normal: Response): boolean {
   const [from, to] = [classOf(normal), classOf(response)]
   if (typeof normal.status !== 'number') return typeof response.status !== 'number' && to !== from
   // An application that asks for a password has started behind a proxy that had no route.
-  const isBetter = to === 'ok' || (from === 404 && to === 401)
+  const isBetter = to === 'ok' || (isUnrouted(normal) && to === 401)
   return (to !== from && !isBetter) || hasNewDefect(response, normal)
 }
 

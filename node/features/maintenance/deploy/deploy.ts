@@ -68,6 +68,8 @@ export interface DeployParts {
   isServing: () => boolean
   health: {
     gaps(): Gaps
+    /** Throws if the health checks could not verify a release. */
+    refuseIfUnverified(among?: readonly string[]): void
     /** Discards all results so far. */
     restart(): void
     /** Returns the services that are not yet proven healthy by results since `restart`. */
@@ -167,7 +169,7 @@ export class Deploy {
   /**
    * Handles a step of the client. A `drain` step with a new id begins a deploy. Steps can be repeated.
    * @throws NodeError E_DEPLOY_BUSY, E_DEPLOY_BLOCKED, E_DEPLOY_NO_MAJORITY, E_DEPLOY_CANCELED, E_DRAIN_LAST,
-   * E_FILE_UNWRITABLE
+   * E_CHECK_UNVERIFIED, E_FILE_UNWRITABLE
    */
   step({ id, step, force, services, why }: StepRequest): DeployJson {
     if (id !== this.#record?.id) {
@@ -251,6 +253,7 @@ export class Deploy {
     const { id, turn, drain, health, nowMs, nameOf, report } = this.#parts
     const { force, failure, services } = this.#record!
     if (turn.isHeld) {
+      if (!force && failure === null) health.refuseIfUnverified(services)
       if (services && !force && failure === null && drain.sinceWallMs === undefined) drain.refuseIfLast(services)
       const before = failure === null && { staysDrained: drain.sinceWallMs !== undefined, gapsBefore: health.gaps() }
       // Store the phase first, so that the next daemon undoes the drain after a crash.

@@ -31,7 +31,7 @@ export interface DeploysOptions extends StateOptions {
   /** This node, with the real health of its withdrawn services. */
   self: FreshHealthParts['self']
   health: Pick<HealthWatch, 'update' | 'status' | 'checkScope' | 'unconfirmed' | 'containerFault'>
-  responses: Pick<ResponseWatch, 'changes' | 'beforeDeploy'>
+  responses: Pick<ResponseWatch, 'changes' | 'unverified' | 'beforeDeploy'>
   /** `close` closes it. */
   listeners: ListenerSource
   /** Monotonic clock, ms. */
@@ -67,6 +67,7 @@ export class Deploys {
       self,
       watch: health,
       changes: () => options.responses.changes(),
+      unverified: () => options.responses.unverified(),
       readListeners: () => (this.#reading = this.#listeners.read(['tcp', 'udp'])),
       nowMs: options.nowMs,
     })

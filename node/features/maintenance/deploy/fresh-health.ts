@@ -7,12 +7,14 @@
  *                            the service must stay healthy until the port probes would have found it closed
  *     with `learn`           also its normal response, whatever its health was before. A proxy keeps the port open if
  *                            the release crashes, so the check must pass for `WATCH_MS`, and after another restart
+ *     with a `web` check     a response that is not that of a proxy without a route, if it has never given another
  */
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
+import { NodeError } from '../../../base/errors.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
 import type { DeployJson } from '../../../base/schema/deploy-api.ts'
 import { acceptAdvice } from '../../health/responses/accept.ts'
-import type { ResponseChange } from '../../health/responses/response-watch.ts'
+import type { ResponseChange, UnverifiedService } from '../../health/responses/response-watch.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { reachesServicePort } from '../../health/checks/checked-port.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
@@ -40,6 +42,7 @@ export interface FreshHealthParts {
   self: () => ServingNode
   watch: Pick<HealthWatch, 'update' | 'status' | 'unconfirmed' | 'containerFault'>
   changes: () => readonly ResponseChange[]
+  unverified: () => readonly UnverifiedService[]
   readListeners: () => Promise<Pick<Listeners, 'has'>>
   nowMs: () => number
 }
@@ -66,13 +69,31 @@ export class FreshHealth {
     return gapsOf(this.#local()).map(([name, places]) => [name, places.filter((one) => !changed.has(`${name} ${one}`))])
   }
 
+  /**
+   * Refuses a deploy that would only leave the node drained. A check with `host` may be waiting for the first release.
+   * @throws NodeError E_CHECK_UNVERIFIED
+   */
+  refuseIfUnverified(among?: readonly string[]): void {
+    const blind = this.#unverified(among).find(({ isNamed }) => !isNamed)
+    if (blind === undefined) return
+    const message = `the check of ${blind.service} ${blind.text}, so it cannot verify a release; the command did not run`
+    const remedy = `${blind.remedy}; if this deploy starts the application for the first time, use --force`
+    throw new NodeError('E_CHECK_UNVERIFIED', message, { remedy })
+  }
+
+  #unverified(among: readonly string[] | undefined): UnverifiedService[] {
+    return this.#parts.unverified().filter(({ service }) => among?.includes(service) ?? true)
+  }
+
   /** Returns what a deploy's client must know about learned responses. */
   notesOn({ phase, services }: DeployJson): Pick<DeployJson, 'watchMs' | 'advice' | 'warnings'> {
     const changes = this.#parts.changes().filter(({ service }) => services?.includes(service) ?? true)
     const learning = phase === 'checking' ? this.#learning(services) : []
     const changed = learning.filter((name) => changes.some(({ service }) => service === name))
-    const advice = changed.some((name) => !this.#parts.watch.containerFault(name)) && { advice: acceptAdvice(changed) }
-    if (phase !== 'done') return learning.length > 0 ? { watchMs: WATCH_MS + STABLE_MS, ...advice } : {}
+    const mayAccept = changed.some((name) => !this.#parts.watch.containerFault(name))
+    const advice = mayAccept ? acceptAdvice(changed) : phase === 'checking' && this.#unverified(services)[0]?.remedy
+    if (phase !== 'done')
+      return { ...(learning.length > 0 && { watchMs: WATCH_MS + STABLE_MS }), ...(advice && { advice }) }
     const warnings = changes.map(({ warning }) => warning)
     for (const name of services ?? this.#local().map(({ service }) => service.name)) {
       const why = this.#parts.watch.containerFault(name)
@@ -117,6 +138,7 @@ export class FreshHealth {
       if (changed.has(name)) waiting.set(name, changed.get(name))
       else if (checks.get(name)?.some(({ tested, why }) => !tested && why === null)) waiting.set(name, undefined)
     }
+    for (const { service, text } of this.#unverified(among)) waiting.set(service, `its check ${text}`)
     if (learning.some((name) => waiting.get(name) !== undefined)) this.#watchedMs = 0
     if (waiting.size > 0 || learning.length === 0 || this.#watchedMs >= WATCH_MS)
       return [...waiting].map(([name, why]) => (why === undefined ? name : `${name} (${why})`))

@@ -80,6 +80,7 @@ export function participantOf(node: DeployNode): Participant {
     },
     health: {
       gaps: () => [],
+      refuseIfUnverified: () => undefined,
       restart: () => undefined,
       unproven(_gaps, among) {
         node.checked = among

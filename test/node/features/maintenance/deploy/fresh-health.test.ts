@@ -47,6 +47,7 @@ async function afterCommand(service: string, state: NodeState = {}) {
       status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
     },
     changes: () => [],
+    unverified: () => [],
     readListeners: async () => ({ has: () => server.listens }),
     nowMs: () => nowMs,
   })
