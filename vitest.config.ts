@@ -58,9 +58,10 @@ const SLOW_UNIT = [
   // These open real libp2p connections.
   'test/compliance/libp2p-network.test.ts',
   'test/gossip/links/{key-rotation,loopback}.test.ts',
+  'test/node/features/members/join/exchange.test.ts',
   // These load a cloud SDK, or start processes that load the whole program.
   'test/node/host/dns/cloudflare.test.ts',
-  'test/cli/{bench,called-as,daemon-flags,debugger,dpr,floating-ips,init,join,operator-key,top/terminal}.test.ts',
+  'test/cli/{bench,called-as,daemon-flags,debugger,dpr,floating-ips,init,join,operator-key,token,top/terminal}.test.ts',
   // These wait for real timers or child processes.
   'test/node/{host/process/exits,base/log-output}.test.ts',
   'test/datapath/host/guard.test.ts',

@@ -8,6 +8,8 @@ import type { Command } from '@oclif/core'
 export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.Class }>>> = {
   init: () => import('./commands/init.ts'),
   token: () => import('./commands/token.ts'),
+  'token:list': () => import('./commands/token/list.ts'),
+  'token:revoke': () => import('./commands/token/revoke.ts'),
   join: () => import('./commands/join.ts'),
   'config:apply': () => import('./commands/config/apply.ts'),
   'config:show': () => import('./commands/config/show.ts'),

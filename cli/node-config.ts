@@ -54,14 +54,7 @@ export function sameAnswers(
   given: ConfigFile,
   { env = {}, remedy }: { env?: Environment; remedy?: string } = {},
 ): ConfigFile {
-  const refuse = (why: string): NodeError =>
-    new NodeError('E_FILE_EXISTS', `${file} already exists${why}; nothing was written`, { remedy })
-  let present: ConfigFile
-  try {
-    present = loadConfig({ file, env, flags: {} })
-  } catch (error) {
-    throw errnoOf(error) === 'E_CONFIG_INVALID' ? refuse(' and is invalid (see dpr config check)') : error
-  }
+  const present = existingConfig(file, env, remedy)
   const differences = KEYS.flatMap(({ path, flag }) => {
     if (flag === undefined || answers[flag.name] === undefined) return []
     const [there, said] = [present, given].map((config) =>
@@ -69,9 +62,23 @@ export function sameAnswers(
     )
     return there === said ? [] : [`${path.join('.')} is ${there} instead of ${said}`]
   })
-  if (differences.length > 0) throw refuse(`, and ${differences.join(', ')}`)
+  if (differences.length > 0) throw refusal(file, `, and ${differences.join(', ')}`, remedy)
   readClusterKeyFile(linuxFiles, present.clusterKeyFile)
   return present
+}
+
+/** @throws NodeError E_FILE_EXISTS if the file is invalid */
+export function existingConfig(file: string, env: Environment, remedy?: string): ConfigFile {
+  try {
+    return loadConfig({ file, env, flags: {} })
+  } catch (error) {
+    if (errnoOf(error) !== 'E_CONFIG_INVALID') throw error
+    throw refusal(file, ' and is invalid (see dpr config check)', remedy)
+  }
+}
+
+function refusal(file: string, why: string, remedy: string | undefined): NodeError {
+  return new NodeError('E_FILE_EXISTS', `${file} already exists${why}; nothing was written`, { remedy })
 }
 
 /**

@@ -25,6 +25,8 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'node:boot',
       'node:rotate-key',
       'config:rotate-cluster-key',
+      'token:list',
+      'token:revoke',
       'peers:forget',
       'policy:show',
       'policy:set',

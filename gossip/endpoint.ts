@@ -15,6 +15,10 @@ export function endpointText({ address, port }: Endpoint): string {
   return `${address.includes(':') ? `[${address}]` : address}:${port}`
 }
 
+export function multiaddrOf({ address, port }: Endpoint): string {
+  return `/${address.includes(':') ? 'ip6' : 'ip4'}/${address}/tcp/${port}`
+}
+
 /** Parses the format of `endpointText`. Returns undefined for invalid input. */
 export function readEndpoint(text: string): Endpoint | undefined {
   const [, ipv6, ipv4, digits] = /^(?:\[([\da-f:]+)\]|([\d.]+)):([1-9]\d{0,4})$/u.exec(text) ?? []

@@ -5,6 +5,7 @@
  * can replay a run exactly.
  */
 import type { Endpoint } from './endpoint.ts'
+import type { JoinIssuer } from './join.ts'
 
 /**
  * A channel within a connection. `probe` frames must never queue behind `bulk` frames, and neither may queue behind RPC
@@ -88,6 +89,7 @@ export interface MemberNetworkOptions {
   connectionsMax: number
   handshakeMs: number
   frameBytesMax: number
+  issuer: JoinIssuer | undefined
 }
 
 /** The network of a whole `Membership` (shell.ts), which also manages cluster keys and the allow-list. */

@@ -3,6 +3,7 @@ import type { RpcCallback, RpcFailure, RpcOutcome } from './links/rpc.ts'
 import { isIpv4 } from './checks.ts'
 import { lanConfig, type GossipConfig } from './config.ts'
 import { GossipError, type RpcErrorCode } from './errors.ts'
+import type { JoinIssuer } from './join.ts'
 import { createSigner, parseIdentity, verifySignature, type Verifier } from './members/identity.ts'
 import { Libp2pNetwork } from './links/libp2p-network.ts'
 import { decodeMessage, encodeMessage, isEmptyDelta } from './members/messages.ts'
@@ -37,6 +38,8 @@ export interface MembershipOptions {
   clusterKeys?: readonly Uint8Array[]
   /** Peer ids that may be members: see `setAllowList`. */
   allowList?: readonly string[]
+  /** Redeems the join tokens that are presented on the gossip port. */
+  issuer?: JoinIssuer
   /** The node IP and gossip port. */
   listen: Endpoint
   /** Additional IPv6 address to listen on, if it is available. */
@@ -106,6 +109,7 @@ export async function createMembership(
     connectionsMax: config.connectionsMax,
     handshakeMs: config.handshakeTimeoutMs,
     frameBytesMax: config.frameBytesMax,
+    issuer: options.issuer,
   })
   return new Shell(options, config, network)
 }

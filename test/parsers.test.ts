@@ -79,7 +79,8 @@ import * as configuration from '../node/interfaces/configuration/messages.ts'
 import { readNodeReport } from '../node/interfaces/convergence/messages.ts'
 import * as clusterQuery from '../node/interfaces/cluster-query/messages.ts'
 import { status } from './node/interfaces/api/control-fixtures.ts'
-import { decodeToken } from '../cli/join/token.ts'
+import { readGrant, readTokensResponse, TOPIC_TOKENS } from '../node/features/members/join/messages.ts'
+import { decodeToken, idOfToken } from '../node/features/members/join/token.ts'
 import { addressProbeReply } from '../datapath/packet/address-probe.ts'
 import { ADDRESS_PROBE_SEQUENCE, ARRIVAL_FIRST_PORT } from '../datapath/packet/probes-layout.generated.ts'
 import { below, pick } from '../lab/harness/mutations.ts'
@@ -668,10 +669,48 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     },
   },
   'a join token with a correct checksum': {
+    valid: [
+      json({
+        from: 'h1',
+        addresses: ['10.1.0.1'],
+        port: 7600,
+        holderSeed: HEX,
+        issuerKey: HEX,
+        cluster: HEX,
+        expiresAtMs: 1,
+      }),
+    ],
+    parse: (bytes) => {
+      const payload = deflateRawSync(bytes).toString('hex')
+      return succeedsOr('E_TOKEN_INVALID', () => {
+        const token = decodeToken(`dpr2.${payload}.${hash('sha256', payload).slice(0, 8)}`)
+        expect(`${idOfToken(token)} ${new Date(token.expiresAtMs ?? 0).toISOString()} ${token.from}`).toMatch(
+          /^[ -~]+$/u,
+        )
+      })
+    },
+  },
+  'the grant for a join token': {
     valid: [json({ from: 'h1', key: HEX, seeds: ['h1'], settings: { operatorKeys: [SIGNED.signer] }, omitted: ['a'] })],
     parse: (bytes) => {
-      const payload = deflateRawSync(bytes).toString('base64url')
-      return succeedsOr('E_TOKEN_INVALID', () => decodeToken(`dpr1.${payload}.${hash('sha256', payload).slice(0, 8)}`))
+      const grant = readGrant(bytes)
+      if (grant !== undefined) expect([grant.from, ...grant.seeds, ...grant.omitted].join()).toMatch(/^[ -~]+$/u)
+      return grant !== undefined
+    },
+  },
+  'a request about join tokens': {
+    valid: [json({ revoke: HEX.slice(0, 12) })],
+    parse: (bytes) => TOPIC_TOKENS.read(bytes) !== undefined,
+  },
+  'a list of join tokens': {
+    valid: [json({ tokens: [{ id: HEX.slice(0, 12), createdAtMs: 1, expiresAtMs: 2 }], was: 'valid' })],
+    parse: (bytes) => {
+      const response = readTokensResponse(bytes)
+      for (const { id, createdAtMs, expiresAtMs } of response?.tokens ?? [])
+        expect([id, ...[createdAtMs, expiresAtMs ?? 0].map((ms) => new Date(ms).toISOString())].join()).toMatch(
+          /^[!-~]+$/u,
+        )
+      return response !== undefined
     },
   },
   'a reply to an address probe': {
@@ -737,6 +776,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   PROBE_QUERY: ['a list of probe results'],
   TOPIC_HASH_KEY: ['a hash key response'],
   TOPIC_ROTATION: ['a key rotation request', 'a key rotation step', 'a key rotation response'],
+  TOPIC_TOKENS: ['a request about join tokens', 'a list of join tokens'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],
 }

@@ -21,6 +21,8 @@ import { BaselineFile } from '../node/features/health/responses/baseline-file.ts
 import { hasChanged } from '../node/features/health/responses/baseline.ts'
 import { readState } from '../node/features/kubernetes/state-file.ts'
 import { StoreFeed } from '../node/features/kubernetes/store-feed.ts'
+import { digestOf } from '../node/features/members/cluster-keys.ts'
+import { TokenStore } from '../node/features/members/join/token-store.ts'
 import { readHashKeyFile, readRotationFile } from '../node/features/members/key-state.ts'
 import { MembersFile } from '../node/features/members/members-file.ts'
 import { initialState } from '../node/features/ownership/floating-ips/saved-state.ts'
@@ -128,6 +130,34 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       const { key } = readHashKeyFile(files, directory)
       expect([0, 16]).toContain(Buffer.from(key, 'hex').length)
       return key !== ''
+    },
+  },
+  'join-tokens.json': {
+    content: {
+      version: 1,
+      tokens: [
+        {
+          holderKey: HASHES[0],
+          issuerSeed: HASHES[0],
+          cluster: digestOf(Buffer.from(SECRET)),
+          createdAtMs: 1,
+          expiresAtMs: null,
+          isRevoked: false,
+        },
+      ],
+    },
+    use: (files) => {
+      const secret = () => Buffer.from(SECRET)
+      const store = new TokenStore({
+        ...PLACE,
+        files: { ...files, stamp: () => '' },
+        secret,
+        onProblem: () => undefined,
+      })
+      const valid = store.valid()
+      for (const { id } of valid)
+        expect(store.find(id)).toMatchObject({ holderKey: { length: 32 }, issuerSeed: { length: 32 } })
+      return valid.length > 0
     },
   },
   'key-rotation.json': {

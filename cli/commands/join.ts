@@ -1,10 +1,11 @@
 /**
  * `dpr join`: adds this host to a cluster, with the token that `dpr token` printed there.
  *
- *     token ─▶ lock ─▶ seeds accept the key ─▶ key, configuration ─▶ shared document ─▶ doctor ─▶ start ─▶ wait
+ *     token ─▶ lock ─▶ issuer grants the key ─▶ seeds accept it ─▶ key, configuration ─▶ shared document ─▶ doctor
+ *           ─▶ start ─▶ wait
  *
  * Each file is written atomically and never replaced, and a step that is done is skipped. So the command can be
- * repeated after a failure or a kill at any point.
+ * repeated after a failure or a kill at any point. Once both files exist, the token only identifies the cluster.
  */
 import { existsSync, rmSync } from 'node:fs'
 import { networkInterfaces } from 'node:os'
@@ -15,11 +16,13 @@ import { linuxFiles } from '../../node/host/linux/files.ts'
 import { CONTROL_SOCKET, controlGet } from '../../node/interfaces/api/control-client.ts'
 import { configFileOf, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
-import { NodeError, errnoOf } from '../../node/base/errors.ts'
+import { NodeError, errnoOf, problemsOf } from '../../node/base/errors.ts'
 import { duration, someOf } from '../../node/base/format.ts'
 import { withStoredDocument } from '../../node/features/configuration/document-file.ts'
-import { readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
-import { acquireSingleInstance, isInstanceAlive, type SingleInstance } from '../../node/host/process/single-instance.ts'
+import { digestOf, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
+import type { Grant } from '../../node/features/members/join/messages.ts'
+import { decodeToken, type Token } from '../../node/features/members/join/token.ts'
+import { isInstanceAlive } from '../../node/host/process/single-instance.ts'
 import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
 import { serviceTableOf } from '../../node/state/services/table.ts'
 import { escapeInvisible } from '../../node/base/text.ts'
@@ -27,12 +30,13 @@ import { deleteClusterFiles } from '../cluster-files.ts'
 import { floatingIpNotes, PROVIDER_HOST_FLAGS } from '../floating-ip-setup.ts'
 import { refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
 import { readHostNetwork } from '../host-guesses.ts'
+import { lockCommand } from '../join/command-lock.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
-import { additionsFor, joinedConfig, renderJoinedConfig } from '../join/joined-config.ts'
+import { additionsFor, joinedConfig, renderJoinedConfig, withFlags } from '../join/joined-config.ts'
+import { redeem } from '../join/redemption.ts'
 import { obstaclesOf, servedServices, STARTING, type Obstacle } from '../join/serving.ts'
 import { takeToken } from '../join/token-input.ts'
-import { decodeToken } from '../join/token.ts'
-import { sameAnswers } from '../node-config.ts'
+import { existingConfig, sameAnswers } from '../node-config.ts'
 import { paint } from '../output.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
@@ -46,10 +50,7 @@ const POLL_MS = 500
 const QUIET_MS = 4_000
 /** How long probes are repeated, because the peers may not have seen the new node yet. */
 const VERIFY_MS = 3_000
-const LOCK = 'dpr-join'
-/** Maximum wait for another `dpr join`, which has its own timeouts. */
-const LOCK_WAIT_MS = 600_000
-/** The flags of `dpr init` that describe one host. The token has the rest. */
+/** The flags of `dpr init` that describe one host. The issuer has the rest. */
 const HOST_FLAGS = new Set([
   'name',
   'node-address',
@@ -68,7 +69,7 @@ const joining = () => import('../../node/features/members/joining.ts')
 export default class Join extends Command {
   static override summary = 'Add this host to a cluster, with a token from dpr token.'
   static override description =
-    'Writes the cluster key and a configuration that matches the cluster, runs the checks of dpr doctor, starts the ' +
+    'Exchanges the token for the cluster key and the settings of its issuer, writes both, runs the checks of dpr doctor, starts the ' +
     'daemon, and waits until the node serves. Reads the token from the argument, --token-file, DPR_TOKEN or standard ' +
     'input. Never overwrites a file, and can be repeated. Exits with 0 if the node is ready for all its services, even if no probe can verify them.'
   static override examples = [
@@ -88,7 +89,7 @@ export default class Join extends Command {
       helpValue: 'PATH',
     }),
     timeout: Flags.string({
-      summary: 'how long to wait for a seed, and then for the node to serve',
+      summary: 'how long to wait for the issuer and a seed, and then for the node to serve',
       helpValue: 'TIME',
       default: '60s',
     }),
@@ -102,19 +103,20 @@ export default class Join extends Command {
     const token = decodeToken(await takeToken(argv as string[], flags['token-file']))
     const configFile = resolve(flags.dir === undefined ? configFileOf(process.env) : join(flags.dir, 'config.yaml'))
     const answers = overrideValues('init', flags)
-    const secret = Buffer.from(token.key, 'hex')
-    const lock = await this.#lock()
+    const lock = await lockCommand('join', () => this.log('waiting for another dpr join on this host'))
     try {
-      const network = { ...readHostNetwork(), vpns: (await vpnSetup()).readVpnAddresses(token.seeds) }
-      const wanted = joinedConfig(token, join(dirname(configFile), 'cluster.key'), answers, process.env, network)
-      const { config, written } = existsSync(configFile)
-        ? this.#keep(configFile, wanted, answers, secret)
-        : await this.#write(configFile, wanted, answers, secret, timeoutMs)
+      const { config, written, omitted } = existsSync(configFile)
+        ? await this.#keep(configFile, token, answers)
+        : await this.#write(configFile, token, answers, timeoutMs)
       const isRunning = await isInstanceAlive()
       if (!isRunning) await (await seedDocument()).storeSeedDocument(config)
       if (!flags['no-start'] && !isRunning) await this.#examine(configFile, { config, written })
       if (written.length > 0) this.log(`${written.join(' and ')} written, with the settings of ${token.from}`)
-      await this.#listAdditions(config, additionsFor(withStoredDocument(linuxFiles, config), token), configFile)
+      await this.#listAdditions(
+        config,
+        additionsFor(withStoredDocument(linuxFiles, config), { from: token.from, omitted }),
+        configFile,
+      )
       for (const note of [...floatingIpNotes(config), ...vipRangeNotes(config, networkInterfaces())]) this.log(note)
       if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
       // A daemon in the background would be killed with this container, and leave its steering filters behind.
@@ -127,47 +129,41 @@ export default class Join extends Command {
     }
   }
 
-  /** Waits for another `dpr join` on this host. The kernel releases the lock of a killed process. */
-  async #lock(): Promise<SingleInstance> {
-    for (let waitedMs = 0; waitedMs < LOCK_WAIT_MS; waitedMs += POLL_MS) {
-      try {
-        return await acquireSingleInstance(LOCK)
-      } catch (error) {
-        if (errnoOf(error) !== 'E_ALREADY_RUNNING') throw error
-      }
-      if (waitedMs === 0) this.log('waiting for another dpr join on this host')
-      await sleep(POLL_MS)
-    }
-    const remedy = `wait for it, or stop it; ss -xlp src unix:@${LOCK} shows its process`
-    throw new NodeError('E_ALREADY_RUNNING', 'another dpr join is still running on this host', { remedy })
-  }
-
-  /** Accepts an existing configuration if it has the token's key and agrees with the flags. */
-  #keep(configFile: string, wanted: ConfigFile, answers: FlagValues, secret: Buffer): Files {
+  /** Accepts an existing configuration if it has the key of the token's cluster and agrees with the flags. */
+  async #keep(configFile: string, token: Token, answers: FlagValues): Promise<Files> {
+    const { env } = process
     const remedy = 'edit the file, or run dpr node remove and then dpr join again'
-    const config = sameAnswers(configFile, answers, wanted, { env: process.env, remedy })
-    const keyFiles = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
-    if (!keyFiles.some((file) => secret.equals(readClusterKeyFile(linuxFiles, file).secret))) {
+    const config = existingConfig(configFile, env, remedy)
+    if (![config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles].some((file) => hasKeyOf(token, file))) {
       const why = 'this node belongs to another cluster, or the key was rotated after the token was created'
-      throw new NodeError('E_JOIN_OTHER_CLUSTER', `${configFile} uses another key than the token: ${why}`, {
+      throw new NodeError('E_JOIN_OTHER_CLUSTER', `${configFile} uses another key than the token names: ${why}`, {
         remedy: LEAVE,
       })
     }
+    sameAnswers(configFile, answers, withFlags(configFile, config, answers, env), { env, remedy })
     this.log(`${configFile} kept: it already has the key of this cluster`)
-    return { config, written: [] }
+    // The grant only names what the file still lacks.
+    const grant = await this.#redeem(token, answers, 0).catch((error: unknown) => {
+      if (!(error instanceof NodeError)) throw error
+      this.log(`note: this host does not need the token any more, which is unusable: ${problemsOf(error)[0]!.message}`)
+    })
+    return { config, written: [], omitted: grant?.omitted ?? [] }
   }
 
-  async #write(
-    file: string,
-    wanted: ConfigFile,
-    answers: FlagValues,
-    secret: Buffer,
-    timeoutMs: number,
-  ): Promise<Files> {
-    const keyFile = wanted.clusterKeyFile
+  async #redeem(token: Token, answers: FlagValues, timeoutMs: number): Promise<Grant> {
+    return redeem(token, {
+      offer: (await joining()).offerToken,
+      seeds: answers['seeds'] ?? process.env['DPR_SEEDS'],
+      endMs: performance.now() + timeoutMs,
+      onWait: (why) => this.log(`${why}; trying for ${duration(timeoutMs)}`),
+    })
+  }
+
+  async #write(file: string, token: Token, answers: FlagValues, timeoutMs: number): Promise<Files> {
+    const keyFile = join(dirname(file), 'cluster.key')
     const hasKey = existsSync(keyFile)
-    if (hasKey && !secret.equals(readClusterKeyFile(linuxFiles, keyFile).secret)) {
-      throw new NodeError('E_JOIN_OTHER_CLUSTER', `${keyFile} has another key than the token`, {
+    if (hasKey && !hasKeyOf(token, keyFile)) {
+      throw new NodeError('E_JOIN_OTHER_CLUSTER', `${keyFile} has another key than the token names`, {
         remedy: 'nothing was changed; if that key is no longer needed, move the file away and run dpr join again',
       })
     }
@@ -175,12 +171,17 @@ export default class Join extends Command {
       const message = `a daemon already runs on this host, with another configuration than ${file}`
       throw new NodeError('E_JOIN_OTHER_CLUSTER', message, { remedy: LEAVE })
     }
-    const { refuseUnsupportedInterface } = await vpnSetup()
+    const endMs = performance.now() + timeoutMs
+    const grant = await this.#redeem(token, answers, timeoutMs)
+    const secret = Buffer.from(grant.key, 'hex')
+    const { readVpnAddresses, refuseUnsupportedInterface } = await vpnSetup()
+    const network = { ...readHostNetwork(), vpns: readVpnAddresses(grant.seeds) }
+    const wanted = joinedConfig(grant, keyFile, answers, process.env, network)
     refuseUnsupportedInterface(wanted)
     refuseBroadcastVips(wanted, networkInterfaces())
-    const reached = await this.#reachSeeds(wanted.gossip.seeds, secret, timeoutMs)
+    const reached = await this.#reachSeeds(wanted.gossip.seeds, secret, Math.max(0, endMs - performance.now()))
     const { ensureNodeId, writeNodeFiles } = await joining()
-    // A token may name nodes that are gone, and addresses that this host cannot reach.
+    // The issuer may name nodes that are gone, and addresses that this host cannot reach.
     const seeds = answers['seeds'] === undefined ? reached : wanted.gossip.seeds
     const allow = wanted.gossip.allow && [...new Set([...wanted.gossip.allow, await ensureNodeId(wanted)])]
     const text = renderJoinedConfig({ ...wanted, gossip: { ...wanted.gossip, seeds, allow } })
@@ -189,7 +190,7 @@ export default class Join extends Command {
       this.log(`deleted the members, policy and bans of an earlier installation from ${config.stateDirectory}`)
     }
     await writeNodeFiles({ path: keyFile, secret }, { path: file, text })
-    return { config, written: hasKey ? [file] : [file, keyFile] }
+    return { config, written: hasKey ? [file] : [file, keyFile], omitted: grant.omitted }
   }
 
   /** Retries, because the seeds may be booting at the same time. @returns the seeds that accept the key */
@@ -204,9 +205,13 @@ export default class Join extends Command {
       if (reached !== undefined) return reached
       if (refusing !== undefined) {
         const why = 'the key was rotated, or the address now belongs to another cluster'
-        throw new NodeError('E_CLUSTER_KEY_REFUSED', `${someOf(refusing)} rejected the key in the token: ${why}`, {
-          remedy: 'nothing was written; create a new token with dpr token',
-        })
+        throw new NodeError(
+          'E_CLUSTER_KEY_REFUSED',
+          `${someOf(refusing)} rejected the key of the token's cluster: ${why}`,
+          {
+            remedy: 'nothing was written; create a new token with dpr token',
+          },
+        )
       }
       const message = `no seed responds (${seeds.join(', ')})`
       if (performance.now() >= endMs) throw new NodeError('E_JOIN_UNREACHABLE', `${message}, so nothing was written`)
@@ -216,7 +221,7 @@ export default class Join extends Command {
   }
 
   /** Runs the doctor's checks. After a problem, removes the files of this run, so that other flags can be tried. */
-  async #examine(configFile: string, { config, written }: Files): Promise<void> {
+  async #examine(configFile: string, { config, written }: Omit<Files, 'omitted'>): Promise<void> {
     const { examineHost } = await import('../../node/interfaces/doctor/doctor.ts')
     const findings = await examineHost(configFile, process.env)
     const notable = findings.filter(({ status }) => status !== 'ok')
@@ -231,13 +236,12 @@ export default class Join extends Command {
 
   async #listAdditions(config: ConfigFile, additions: readonly string[], configFile: string): Promise<void> {
     if (additions.length > 0) {
-      this.log(`A token has no programs, credentials or settings of one host. Add these to ${configFile}:`)
+      this.log(`Programs, credentials and settings of one host are not copied. Add these to ${configFile}:`)
       for (const text of additions) this.log(`  - ${text}`)
     }
     if (config.gossip.allow === undefined) return
     const id = await (await joining()).ensureNodeId(config)
     this.log(`The cluster has an allow list. On every other node, add this id to gossip.allow and reload:\n  ${id}`)
-    this.log("If nodes were added after the token was created, add their ids to this node's list.")
   }
 
   async #waitUntilServing(config: ConfigFile, daemon: StartedDaemon | undefined, timeoutMs: number): Promise<void> {
@@ -246,7 +250,7 @@ export default class Join extends Command {
     const printAtMs = new Map<string, number>()
     for (;;) {
       const view = await viewOf(socket)
-      // The daemon may have fetched services that are newer than those of the token.
+      // The daemon may have fetched services that are newer than those of the file.
       const { all } = serviceTableOf(withStoredDocument(linuxFiles, config))
       const unchecked = all.flatMap(({ name, check }) => (check?.type === 'missing' ? name : []))
       const expected = { hasSeeds: config.gossip.seeds.length > 0, unchecked }
@@ -268,7 +272,6 @@ export default class Join extends Command {
       const { status, peers } = view
       const { source, document } = status.configuration ?? {}
       if (source === 'document') this.log(`the services come from version ${document!.version} of the shared document`)
-      // These include settings that have changed in the cluster since the token was created.
       for (const warning of status.warnings) this.logToStderr(escapeInvisible(`warning: ${warning}`))
       const others = peers.flatMap(({ self, status, name }) => (!self && status === 'alive' ? name : []))
       const place = others.length === 0 ? 'has no peers' : `is in the cluster with ${someOf(others)}`
@@ -288,6 +291,12 @@ interface Files {
   config: ConfigFile
   /** The files that this run has created, the configuration first. */
   written: string[]
+  /** The keys that the issuer sets, but has not sent. */
+  omitted: string[]
+}
+
+function hasKeyOf({ cluster }: Token, keyFile: string): boolean {
+  return digestOf(readClusterKeyFile(linuxFiles, keyFile).secret) === cluster
 }
 
 interface View {

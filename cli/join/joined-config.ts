@@ -1,7 +1,7 @@
-/** Builds the configuration of a joining node from a token, the flags and what `dpr init` detects on this host. */
+/** Builds the configuration of a joining node from the issuer's grant, the flags and what `dpr init` detects on this host. */
 import { existsSync } from 'node:fs'
 import { isScalar, parseDocument } from 'yaml'
-import { parseConfig, valueAt, type Environment, type FlagValues } from '../../node/base/config/config.ts'
+import { loadConfig, parseConfig, valueAt, type Environment, type FlagValues } from '../../node/base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../node/base/config/keys.ts'
 import { NodeError, problemsOf } from '../../node/base/errors.ts'
 import { runsOn } from '../../node/state/services/service.ts'
@@ -18,28 +18,28 @@ import { guessLocalAddress, guessPrivateAddress, guessRoutedAddress, readHostNet
 import { hostKeys } from '../node-config.ts'
 import { flowTableEntriesFor } from '../table-size.ts'
 import { additionText, sharedSettings } from '../../node/features/members/join/shared-settings.ts'
-import type { TokenContent } from './token.ts'
+import type { Grant } from '../../node/features/members/join/messages.ts'
 
 const COMMENT = /^ *#.*$/gmu
 
 /** @throws NodeError E_CONFIG_INVALID if the cluster's settings do not fit this host, its flags or this version */
 export function joinedConfig(
-  token: TokenContent,
+  grant: Grant,
   keyFile: string,
   flags: FlagValues,
   env: Environment,
   host = readHostNetwork(),
 ): ConfigFile {
-  const { publishNodeAddress, publishedRanges } = token.settings
+  const { publishNodeAddress, publishedRanges } = grant.settings
   const isNodeIpMode = publishNodeAddress === true
-  const floating = floatingIpsOf(token, flags)
+  const floating = floatingIpsOf(grant, flags)
   const network = floating === undefined ? host : ownNetwork(floating, host)
   const vips = [isNodeIpMode ? [] : publishedRanges, floating?.addresses ?? []].flat()
   const needsIpv4 = vips.some((range) => !String(range).includes(':'))
   // VIPs move within the subnet of the seeds, which need not be that of the default route.
   const local =
-    guessLocalAddress(token.seeds, network.interfaces) ??
-    (floating && guessRoutedAddress(token.seeds, network.interfaces))
+    guessLocalAddress(grant.seeds, network.interfaces) ??
+    (floating && guessRoutedAddress(grant.seeds, network.interfaces))
   const onVpn = host.vpns?.find(({ hasSeed }) => hasSeed)?.address
   const nodeAddress = flags['node-address'] ?? (env['DPR_NODE_ADDRESS'] || (isNodeIpMode ? onVpn : local))
   const own = {
@@ -50,29 +50,29 @@ export function joinedConfig(
   const ranges = [publishedRanges ?? []].flat().map(String)
   const detected = floating && floatingIpHostKeys(floating, { ...own, publishedRanges: ranges }, flags, network)
   const parse = (settings: Record<string, unknown>): ConfigFile => {
-    const gossip = { ...(settings['gossip'] as object | undefined), seeds: token.seeds }
+    const gossip = { ...(settings['gossip'] as object | undefined), seeds: grant.seeds }
     const floatingIps = detected && { ...(settings['floatingIps'] as object), ...detected.keys.floatingIps }
     const datapath = { ...(settings['datapath'] as object | undefined), flowTableEntries: flowTableEntriesFor() }
     const whole = { ...settings, ...own, ...detected?.keys, floatingIps, gossip, datapath }
     return parseConfig(JSON.stringify(whole), 'token', env, detected?.flags ?? flags)
   }
   try {
-    return parse(sharedSettings(parse(token.settings), existsSync).settings)
+    return parse(sharedSettings(parse(grant.settings), existsSync).settings)
   } catch (error) {
     const problems = problemsOf(error).map(({ message, remedy }) => ({
-      message: message.replace(/^token:\S+ /u, `with the settings of ${token.from}, `),
-      remedy: message.endsWith('is not a known key') ? `install the DPR version of ${token.from}` : remedy,
+      message: message.replace(/^token:\S+ /u, `with the settings of ${grant.from}, `),
+      remedy: message.endsWith('is not a known key') ? `install the DPR version of ${grant.from}` : remedy,
     }))
-    throw new NodeError('E_CONFIG_INVALID', 'the settings in the token do not fit this host', { problems })
+    throw new NodeError('E_CONFIG_INVALID', `the settings of ${grant.from} do not fit this host`, { problems })
   }
 }
 
 /**
- * Reads the cluster's floating IPs from a token. The token has neither the hook nor the URL that receives the
+ * Reads the cluster's floating IPs from a grant. The grant has neither the hook nor the URL that receives the
  * credentials, and only the user knows the anchors of a hook.
  * @throws NodeError E_USAGE if the node would lack one of these
  */
-function floatingIpsOf({ from, settings, omitted }: TokenContent, flags: FlagValues): WantedFloatingIps | undefined {
+function floatingIpsOf({ from, settings, omitted }: Grant, flags: FlagValues): WantedFloatingIps | undefined {
   const [provider, addresses] = ['provider', 'addresses'].map((key) => valueAt(settings, ['floatingIps', key]))
   if (typeof provider !== 'string' || !Array.isArray(addresses)) {
     refuseProviderFlags(flags, `because ${from} has no floating IPs`, 'remove the flag')
@@ -87,11 +87,24 @@ function floatingIpsOf({ from, settings, omitted }: TokenContent, flags: FlagVal
   const problems = Object.entries(needed)
     .filter(([key, flag]) => omitted.includes(`floatingIps.${key}`) && flags[flag] === undefined)
     .map(([key, flag]) => ({
-      message: `${from} sets floatingIps.${key}, which a token does not contain`,
+      message: `${from} sets floatingIps.${key}, which dpr join does not copy`,
       remedy: `add --${flag} with the value for this host`,
     }))
   if (problems.length > 0) throw new NodeError('E_USAGE', 'flags are missing', { problems })
   return { provider, addresses: addresses.map(String) }
+}
+
+/** Applies the flags to the file of an earlier run, so that the two can be compared without the issuer. */
+export function withFlags(file: string, present: ConfigFile, flags: FlagValues, env: Environment): ConfigFile {
+  const { floatingIps, nodeAddress, clusterKeyFile } = present
+  if (floatingIps === undefined) refuseProviderFlags(flags, `because ${file} has no floating IPs`, 'remove the flag')
+  if (floatingIps === undefined || flags['anchor'] === undefined) return loadConfig({ file, env, flags })
+  const network = ownNetwork(floatingIps, readHostNetwork())
+  return loadConfig({
+    file,
+    env,
+    flags: floatingIpHostKeys(floatingIps, { nodeAddress, clusterKeyFile }, flags, network).flags,
+  })
 }
 
 /** Renders the commented file of `dpr init`, with the cluster's services and the keys that the template lacks. */
@@ -116,7 +129,7 @@ export function renderJoinedConfig(config: ConfigFile): string {
 }
 
 /** Lists what the user must still add to a node's configuration. */
-export function additionsFor(config: ConfigFile, { from, omitted }: TokenContent): string[] {
+export function additionsFor(config: ConfigFile, { from, omitted }: Pick<Grant, 'from' | 'omitted'>): string[] {
   const present = sharedSettings(config).omitted
   const isPresent = (key: string): boolean =>
     present.includes(key) ||

@@ -4,8 +4,10 @@ import { createInterface } from 'node:readline'
 import { Writable, type Readable } from 'node:stream'
 import { NodeError, errnoOf } from '../../node/base/errors.ts'
 import { decodeText } from '../../node/base/text.ts'
-import { hasWholeToken, TOKEN_BYTES_MAX } from './token.ts'
+import { hasWholeToken } from '../../node/features/members/join/token.ts'
 
+/** Limit of the input, which may have other text around the token. */
+const INPUT_BYTES_MAX = 2_097_152
 const VARIABLE = 'DPR_TOKEN'
 const SOURCES = `run dpr token on a node of the cluster, and pass its output on stdin, with --token-file or in ${VARIABLE}`
 
@@ -42,7 +44,7 @@ async function readAll(stream: Readable, what: string): Promise<string> {
     for await (const chunk of stream as AsyncIterable<Buffer>) {
       chunks.push(chunk)
       bytes += chunk.length
-      if (bytes > TOKEN_BYTES_MAX) break
+      if (bytes > INPUT_BYTES_MAX) break
     }
   } catch (error) {
     throw new NodeError('E_USAGE', `cannot read ${what} (${errnoOf(error) ?? 'error'})`, { remedy: SOURCES })

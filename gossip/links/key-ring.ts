@@ -13,7 +13,7 @@
  */
 import { timingSafeEqual } from 'node:crypto'
 import type { ConnectionProtector, Logger, MessageStream, MultiaddrConnection } from '@libp2p/interface'
-import { AbstractMultiaddrConnection, byteStream, type SendResult } from '@libp2p/utils'
+import { AbstractMultiaddrConnection, byteStream, type ByteStream, type SendResult } from '@libp2p/utils'
 import { Socket } from 'node:net'
 import xsalsa20 from 'xsalsa20'
 import { KEYS_MAX, parseClusterKey } from './cluster-key.ts'
@@ -23,7 +23,7 @@ import { GossipError } from '../errors.ts'
 import type { DialStage } from '../network.ts'
 
 /** Nonce length, fixed by the specification. */
-const NONCE_BYTES = 24
+export const NONCE_BYTES = 24
 /** The multistream-select 1.0 header that both ends send first: a length byte and the protocol line. */
 const MULTISTREAM_HEADER = Buffer.from('\x13/multistream/1.0.0\n', 'latin1')
 /** Default handshake timeout, used if the caller passes no abort signal. */
@@ -51,9 +51,26 @@ export interface ProtectOptions {
   attempt?: KeyAttempt
 }
 
-/** The dialer's key matches none of this node's keys. */
+/** The beginning of an inbound connection. */
+export interface Opening {
+  /** The nonce that this node has sent. */
+  readonly nonce: Uint8Array
+  /** What the dialer has sent in place of its nonce and header. */
+  readonly received: Buffer
+  readonly bytes: ByteStream<MessageStream>
+  /** Fires when the time of an unauthenticated dialer is up. */
+  readonly signal: AbortSignal
+}
+
+/** The dialer's key matches none of this node's keys. The dialer may have a join token instead (join-exchange.ts). */
 export class UnknownKeyError extends Error {
   override readonly name = 'UnknownKeyError'
+  readonly opening: Opening
+
+  constructor(opening: Opening) {
+    super('the dialer uses a different cluster key')
+    this.opening = opening
+  }
 }
 
 /** The dialer replayed an earlier handshake. An attacker can do this without having the key. */
@@ -122,7 +139,15 @@ export class KeyRing implements ConnectionProtector {
     let firstBytes: Uint8Array | undefined
     if (!isDialler) {
       firstBytes = (await bytes.read({ bytes: MULTISTREAM_HEADER.length, signal })).subarray()
-      key = this.#recognise(firstBytes, remoteNonce)
+      const found = this.#recognise(firstBytes, remoteNonce)
+      if (found === undefined)
+        throw new UnknownKeyError({
+          nonce: localNonce,
+          received: Buffer.concat([remoteNonce, firstBytes]),
+          bytes,
+          signal,
+        })
+      key = found
     } else if (attempt !== undefined) attempt.greeted = true
     this.#keyOf.set(connection.timeline, key)
     const log = connection.log.newScope('key-ring')
@@ -141,15 +166,14 @@ export class KeyRing implements ConnectionProtector {
    * Finds the key that decrypts the dialer's header. Always tries all keys, so that timing does not reveal which one
    * matched.
    */
-  #recognise(enciphered: Uint8Array, nonce: Uint8Array): Uint8Array {
+  #recognise(enciphered: Uint8Array, nonce: Uint8Array): Uint8Array | undefined {
     let found: Uint8Array | undefined
     for (const key of this.#keys) {
       const cipher = xsalsa20(nonce, key)
       if (timingSafeEqual(cipher.update(enciphered), MULTISTREAM_HEADER)) found = key
       cipher.finalize()
     }
-    if (found === undefined) throw new UnknownKeyError('the dialer uses a different cluster key')
-    this.#spend(Buffer.from(nonce).toString('latin1'))
+    if (found !== undefined) this.#spend(Buffer.from(nonce).toString('latin1'))
     return found
   }
 

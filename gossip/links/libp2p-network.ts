@@ -10,6 +10,7 @@ import type { Connection, PrivateKey, Stream, StreamMessageEvent } from '@libp2p
 import { enableFastPath } from './direct-streams.ts'
 import { bytesOf, shortcutYamuxStream, u32 } from './small-messages.ts'
 import { hostOf, type Endpoint } from '../endpoint.ts'
+import type { JoinIssuer } from '../join.ts'
 import { KeyRing } from './key-ring.ts'
 import { addressOfPeer, createNode, startNode, type ClusterNode } from './libp2p-node.ts'
 import type { DialOutcome, DialStage, Channel, Network, NetworkHandlers, PeerConnection } from '../network.ts'
@@ -45,6 +46,8 @@ interface Libp2pNetworkOptions {
   frameBytesMax: number
   /** Channels offered in addition to the probe channel. Older versions offer fewer. */
   channels?: readonly StreamChannel[]
+  /** Redeems the join tokens that are presented on the gossip port. */
+  issuer?: JoinIssuer | undefined
 }
 
 export class Libp2pNetwork implements Network {
@@ -68,6 +71,7 @@ export class Libp2pNetwork implements Network {
       handshakeMs: options.handshakeMs,
       admits: (id) => shared.allowed === undefined || shared.allowed.has(id),
       onUnknownPeer: (address, reason) => shared.handlers?.unknownPeer(address, reason),
+      issuer: options.issuer,
     })
     return new Libp2pNetwork(options, keys, node, shared)
   }

@@ -22,9 +22,18 @@ import { tcp } from '@libp2p/tcp'
 import { multiaddr } from '@multiformats/multiaddr'
 import { createLibp2p, type Libp2p } from 'libp2p'
 import { GossipError } from '../errors.ts'
-import { type Endpoint, endpointText, hostOf } from '../endpoint.ts'
+import { type Endpoint, endpointText, hostOf, multiaddrOf } from '../endpoint.ts'
+import type { JoinIssuer } from '../join.ts'
 import { CONNECTS_PER_SECOND, guardListeners, InboundGate } from './inbound-gate.ts'
-import { type KeyAttempt, type KeyRing, type ProtectOptions, RepeatedKeyError, UnknownKeyError } from './key-ring.ts'
+import { recogniseToken } from './join-exchange.ts'
+import {
+  type KeyAttempt,
+  type KeyRing,
+  type Opening,
+  type ProtectOptions,
+  RepeatedKeyError,
+  UnknownKeyError,
+} from './key-ring.ts'
 import type { DialFailure, DialStage } from '../network.ts'
 import { INCOMPLETE_REASON, DUPLICATE_ID_REASON } from '../rate-limit.ts'
 
@@ -40,6 +49,7 @@ interface NodeOptions {
   admits: (id: string) => boolean
   /** Called when an inbound connection is rejected, or closes before it has authenticated. */
   onUnknownPeer: (address: string, reason: string) => void
+  issuer?: JoinIssuer | undefined
 }
 
 /** libp2p components that its public API does not expose. */
@@ -52,7 +62,7 @@ interface Internals {
 export async function createNode(options: NodeOptions): Promise<ClusterNode> {
   const { listen, keys, connectionsMax, handshakeMs } = options
   const gate = new InboundGate(() => performance.now())
-  const watch = new HandshakeWatch(keys, options.onUnknownPeer, (host) => gate.isPeer(host))
+  const watch = new HandshakeWatch(keys, options.onUnknownPeer, (host) => gate.isPeer(host), options.issuer)
   const internals: Partial<Internals> = {}
   const libp2p = await createLibp2p({
     start: false,
@@ -297,6 +307,8 @@ interface Pending {
  *
  * A stalled handshake uses almost no CPU but occupies a slot, so each host gets only a share of the slots. This limit
  * also applies after authentication with the cluster key, because an attacker can record and replay that step.
+ *
+ * The holder of a join token is served within its handshake, which then fails. It counts as unauthenticated throughout.
  */
 export class HandshakeWatch implements ConnectionProtector {
   readonly #keys: KeyRing
@@ -310,15 +322,18 @@ export class HandshakeWatch implements ConnectionProtector {
   /** Total unauthenticated connections from unknown hosts. */
   #strange = 0
   readonly #wasPeer: (host: string) => boolean
+  readonly #issuer: JoinIssuer | undefined
 
   constructor(
     keys: KeyRing,
     onUnknownPeer: (address: string, reason: string) => void,
     wasPeer: (host: string) => boolean = () => false,
+    issuer?: JoinIssuer,
   ) {
     this.#keys = keys
     this.#onUnknownPeer = onUnknownPeer
     this.#wasPeer = wasPeer
+    this.#issuer = issuer
   }
 
   async protect(stream: MessageStream, options?: ProtectOptions): Promise<MessageStream> {
@@ -352,9 +367,23 @@ export class HandshakeWatch implements ConnectionProtector {
       const reason = reasonOf(pending.hasKey, error)
       if (reason !== undefined) this.#onUnknownPeer(pending.host, reason)
     })
-    const enciphered = await this.#keys.protect(connection, options)
-    pending.hasKey = true
-    return enciphered
+    try {
+      const enciphered = await this.#keys.protect(connection, options)
+      pending.hasKey = true
+      return enciphered
+    } catch (error) {
+      if (error instanceof UnknownKeyError) await this.#redeem(connection, error.opening, options?.signal)
+      throw error
+    }
+  }
+
+  async #redeem(connection: MultiaddrConnection, opening: Opening, signal = opening.signal): Promise<void> {
+    const applicant = this.#issuer && recogniseToken(this.#issuer, opening)
+    if (applicant === undefined) return
+    const { verdict } = applicant
+    if (verdict === 'valid' || verdict === 'starting') this.#end(connection.timeline)
+    else this.refused(connection, `the peer's join token is no longer valid (${verdict})`)
+    await applicant.serve(farHostOf(connection), signal)
   }
 
   /** Removes a handshake. Returns whether it was in progress. */
@@ -366,7 +395,7 @@ export class HandshakeWatch implements ConnectionProtector {
     return true
   }
 
-  /** Reports a connection that was rejected despite a valid cluster key. */
+  /** Reports a connection that was rejected despite a valid cluster key, or for its join token. */
   refused(connection: MultiaddrConnection, reason: string): void {
     if (this.#end(connection.timeline)) this.#onUnknownPeer(farHostOf(connection), reason)
   }
@@ -387,10 +416,6 @@ function reasonOf(hasKey: boolean, error: Error | undefined): string | undefined
   if (error instanceof RepeatedKeyError) return 'the peer replayed an earlier handshake'
   if (!hasKey) return INCOMPLETE_REASON
   return error?.message.includes('dial self') === true ? DUPLICATE_ID_REASON : undefined
-}
-
-function multiaddrOf({ address, port }: Endpoint): string {
-  return `/${address.includes(':') ? 'ip6' : 'ip4'}/${address}/tcp/${port}`
 }
 
 /** Converts a libp2p multiaddr to `endpointText` format. */

@@ -446,17 +446,27 @@ export const ERROR_GROUPS = {
   members: {
     E_TOKEN_INVALID: {
       exitCode: 115,
-      meaning: 'The join token is truncated, damaged or from a newer version.',
+      meaning: 'The join token is truncated, damaged or from another version.',
       remedy: 'copy the whole output of dpr token again',
+    },
+    E_TOKEN_REFUSED: {
+      exitCode: 56,
+      meaning: 'The join token has expired, was revoked, or is unknown at the address of its issuer.',
+      remedy: 'nothing was written; create a new token with dpr token',
+    },
+    E_TOKEN_NOT_REVOKED: {
+      exitCode: 57,
+      meaning: 'No node has confirmed the revocation of the join token: its issuer is away, or the id is unknown.',
+      remedy: 'repeat the command on the issuer, which needs no daemon for it, or rotate the cluster key',
     },
     E_JOIN_UNREACHABLE: {
       exitCode: 116,
-      meaning: 'No seed in the join token responded in time. Nothing was written.',
+      meaning: 'The issuer of the join token, or every seed, did not respond in time. Nothing was written.',
       remedy: 'check that the daemon runs there and that the gossip port is open, or name another address with --seeds',
     },
     E_JOIN_OTHER_CLUSTER: {
       exitCode: 117,
-      meaning: 'This host already has another cluster key than the join token, or runs another daemon.',
+      meaning: 'This host already has the key of another cluster than the join token names, or runs another daemon.',
       remedy: 'to leave that cluster, run dpr node remove, then dpr join again',
     },
     E_JOIN_START: {

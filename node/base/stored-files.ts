@@ -16,6 +16,7 @@ export const STORED_FILES = {
     'document.json',
     'encryption.json',
     'hash-key.json',
+    'join-tokens.json',
     'joined.json',
     'key-rotation.json',
     'lost-services.yaml',

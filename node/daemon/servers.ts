@@ -14,6 +14,7 @@ import type { StatusJson } from '../base/schema/control-api.ts'
 import { banRoutes } from '../interfaces/api/ban-routes.ts'
 import { healthRoutes } from '../interfaces/api/health-routes.ts'
 import { rotationRoutes } from '../interfaces/api/rotation-routes.ts'
+import { serveTokens } from '../interfaces/configuration/token-routes.ts'
 import { MemberDirectory } from '../state/member-directory.ts'
 import { pathsJson } from '../interfaces/status/path-report.ts'
 import { isNodeOverloaded } from '../interfaces/status/request-status.ts'
@@ -89,6 +90,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
     ...convergenceOf(sources),
     ...pathTestOf(sources),
     ...rotationRoutes(sources.cluster, reloader.config),
+    ...tokensOf(sources),
     ...actionsOf(sources),
     ...healthRoutes(sources.cluster.membership, sources.parts.control),
     ...vipRoutes(sources.parts.keptVips),
@@ -312,6 +314,14 @@ function pathTestOf({ host, parts, cluster: { membership }, steering, startedMs,
   })
   undo.add('path test responder', () => responder.close())
   return pathTestRoutes({ membership, peers: () => peersJson(control.now()), newRun: () => randomInt(2 ** 32) })
+}
+
+/** Starts to redeem join tokens, and creates their routes. */
+function tokensOf({ host, parts, cluster, reloader, undo }: ServerSources): Routes {
+  const peers = () => peersJson(parts.control.now())
+  const { routes, close } = serveTokens({ cluster, config: () => reloader.active, peers, nowMs: host.clock.boottimeMs })
+  undo.add('join tokens', close)
+  return routes
 }
 
 function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Routes {

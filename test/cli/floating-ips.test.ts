@@ -7,7 +7,7 @@ import { floatingIpNotes } from '../../cli/floating-ip-setup.ts'
 import { guessRoutedAddress, type HostNetwork } from '../../cli/host-guesses.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
 import { sharedSettings } from '../../node/features/members/join/shared-settings.ts'
-import type { TokenContent } from '../../cli/join/token.ts'
+import type { Grant } from '../../node/features/members/join/messages.ts'
 import { loadConfig, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import { errorLines } from '../../node/base/errors.ts'
 import { scratchDirectory } from '../scratch.ts'
@@ -88,11 +88,11 @@ function hostWith(addresses: Record<string, string[]>): HostNetwork {
 }
 
 describe('dpr join', () => {
-  function tokenOf(section: string): TokenContent {
+  function tokenOf(section: string): Grant {
     const text = `{ name: h1, nodeAddress: 10.1.0.1, services: [{ protocol: tcp, port: 80 }], floatingIps: { ${section} } }`
     return { from: 'h1', key: '', seeds: ['10.1.0.1:7600'], ...sharedSettings(parseConfig(text, 'h1')) }
   }
-  const joined = (token: TokenContent, host: Record<string, string[]>, flags: FlagValues = {}) =>
+  const joined = (token: Grant, host: Record<string, string[]>, flags: FlagValues = {}) =>
     parseConfig(renderJoinedConfig(joinedConfig(token, '/srv/dpr/cluster.key', flags, {}, hostWith(host))), 'h2')
   const HETZNER = `provider: hetzner, addresses: [${IP}]`
   const OCEAN = `provider: digitalocean, addresses: [${IP}], anchors: { ${IP}: 10.19.0.5 }`

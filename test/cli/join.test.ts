@@ -1,4 +1,5 @@
 /** The token, the configuration that `dpr join` derives from it, and its verdicts. Daemons: test/integration. */
+import { hash } from 'node:crypto'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import type { NetworkInterfaceInfo } from 'node:os'
 import { join } from 'node:path'
@@ -9,7 +10,8 @@ import { guessLocalAddress } from '../../cli/host-guesses.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
 import { obstaclesOf, servedServices, type NodeView } from '../../cli/join/serving.ts'
 import { sharedSettings } from '../../node/features/members/join/shared-settings.ts'
-import { decodeToken, encodeToken, type TokenContent } from '../../cli/join/token.ts'
+import { readGrant, type Grant } from '../../node/features/members/join/messages.ts'
+import { decodeToken, encodeToken, type Token } from '../../node/features/members/join/token.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { problemsOf } from '../../node/base/errors.ts'
@@ -23,29 +25,39 @@ const WEB = 'services: [{ protocol: tcp, port: 80, check: { type: web } }]\n'
 const FLAGS = { name: 'h2', 'node-address': '10.1.0.2' }
 const ID = '12D3KooWHhZf133APDaXsjUW9zzcYizPNFj3CyboQfYKfqu95eW1'
 
-function contentOf(text: string): TokenContent {
+function contentOf(text: string): Grant {
   const shared = sharedSettings(parseConfig(HOST + text, 'h1'))
   return { from: 'h1', key: 'ab'.repeat(32), seeds: ['10.1.0.1:7600'], ...shared }
 }
 
-/** Passes the content through a token and a configuration file. */
-function configFrom(content: TokenContent): ConfigFile {
-  const wanted = joinedConfig(decodeToken(encodeToken(content)), '/etc/dpr/cluster.key', FLAGS, {})
+/** Passes the content through the wire format and a configuration file. */
+function configFrom(content: Grant): ConfigFile {
+  const wanted = joinedConfig(readGrant(Buffer.from(JSON.stringify(content)))!, '/etc/dpr/cluster.key', FLAGS, {})
   return parseConfig(renderJoinedConfig(wanted), 'h2')
 }
 
-const TOKEN = encodeToken(contentOf(RANGES + WEB))
+const CONTENT: Token = {
+  from: 'h1',
+  addresses: ['10.1.0.1', '2001:db8::1'],
+  port: 7600,
+  holderSeed: hash('sha256', 'holder'),
+  issuerKey: hash('sha256', 'issuer'),
+  cluster: hash('sha256', 'cluster'),
+  expiresAtMs: null,
+}
+const TOKEN = encodeToken(CONTENT)
 
 describe('a token', () => {
   test.each([
     ['line breaks', TOKEN.replaceAll(/.{40}/gu, '$&\r\n  ')],
-    ['text around it', `Welcome to Debian\n${TOKEN}\na token is as secret as the key\n`],
+    ['text around it', `Welcome to Debian\n${TOKEN}\nThis token is secret\n`],
+    ['quotes', `\uFEFF“${TOKEN}”\r\n`],
   ])('survives %s', (_name, text) => {
-    expect(decodeToken(text)).toEqual(contentOf(RANGES + WEB))
+    expect(decodeToken(text)).toEqual(CONTENT)
   })
 
   test('is rejected if it is truncated anywhere, or if any character is changed', () => {
-    for (let at = 'dpr1.'.length; at < TOKEN.length; at++) {
+    for (let at = 'dpr2.'.length; at < TOKEN.length; at++) {
       expect(() => decodeToken(TOKEN.slice(0, at))).toThrow('the token is truncated')
       const changed = TOKEN.slice(0, at) + (TOKEN[at] === 'a' ? 'b' : 'a') + TOKEN.slice(at + 1)
       expect(() => decodeToken(changed)).toThrow('damaged')
@@ -54,8 +66,9 @@ describe('a token', () => {
 
   test.each([
     ['a key file', '/key/swarm/psk/1.0.0/', 'this is no token'],
-    ['a later format', TOKEN.replace('dpr1', 'dpr2'), 'from a newer version'],
-    ['a short key', encodeToken({ ...contentOf(RANGES + WEB), key: 'ab' }), 'the content of the token is invalid'],
+    ['the format that contains the key', TOKEN.replace('dpr2', 'dpr1'), 'from DPR 0.4.0 or older'],
+    ['a later format', TOKEN.replace('dpr2', 'dpr3'), 'from a newer version'],
+    ['a short secret', encodeToken({ ...CONTENT, holderSeed: 'ab' }), 'the content of the token is invalid'],
   ])('is not %s', (_name, text, message) => {
     expect(() => decodeToken(text)).toThrow(message)
   })
@@ -161,12 +174,12 @@ services:
     ])
   })
 
-  test('has none of them even if a token contains them', () => {
+  test('has none of them even if the issuer sends them', () => {
     const settings = { ...parseConfig(HOST + PRIVATE, 'h1'), stateDirectory: '/secret' }
     expect(JSON.stringify(configFrom({ ...contentOf(PRIVATE), settings }))).not.toContain('secret')
   })
 
-  test('is refused if the token has a key of a newer version', async () => {
+  test('is refused if the issuer sends a key of a newer version', async () => {
     const content = contentOf(RANGES + WEB)
     const newer = { ...content, settings: { ...content.settings, later: true } }
     expect(await Promise.resolve(newer).then(configFrom).catch(problemsOf)).toEqual([
@@ -185,7 +198,7 @@ services:
 })
 
 describe('dpr join', () => {
-  /** A directory with the key of another cluster. The command reads the token, and ends before it contacts a seed. */
+  /** A directory with the key of another cluster. The command reads the token, and ends before it contacts the issuer. */
   async function occupied(): Promise<Record<string, string>> {
     const DIR = scratchDirectory('join')
     await runDpr(['init', '--dir', DIR, '--key-only'])

@@ -3,7 +3,7 @@ import { chmodSync, copyFileSync, existsSync, readFileSync, rmSync, statSync, wr
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
-import { decodeToken } from '../../cli/join/token.ts'
+import { sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import { ensureOperatorKey, readOperatorKey } from '../../cli/operator-key.ts'
 import { loadConfig, parseConfig } from '../../node/base/config/config.ts'
 import { readDocument, saveDocument } from '../../node/features/configuration/document-file.ts'
@@ -72,14 +72,14 @@ describe('dpr init', () => {
   })
 })
 
-test('a token gives a joining node the public key, and not the private one', async () => {
-  const { init, dir, file, key } = host()
+test('a joining node gets the public key, and not the private one', async () => {
+  const { init, file, key } = host()
   const trusted = await init()
-  writeFileSync(file, readFileSync(file, 'utf8').replace('/var/lib/dpr', dir))
-  const token = decodeToken((await runDpr(['token', '--config', file, '--socket', join(dir, 'none')])).stdout)
-  const joined = joinedConfig(token, '/etc/dpr/cluster.key', { name: 'h2', 'node-address': '10.1.0.2' }, {})
+  const shared = sharedSettings(parseConfig(readFileSync(file, 'utf8'), file))
+  const grant = { from: 'h1', key: '', seeds: ['10.1.0.1:7600'], ...shared }
+  const joined = joinedConfig(grant, '/etc/dpr/cluster.key', { name: 'h2', 'node-address': '10.1.0.2' }, {})
   expect(parseConfig(renderJoinedConfig(joined), 'h2').operatorKeys).toEqual(trusted)
-  expect(JSON.stringify(token)).not.toContain(readFileSync(key, 'utf8').split('\n')[1])
+  expect(JSON.stringify(grant)).not.toContain(readFileSync(key, 'utf8').split('\n')[1])
 })
 
 test.each(['', 'services:', 'services: []'])('explains why a file with operatorKeys needs services: %j', (line) => {

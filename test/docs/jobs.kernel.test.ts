@@ -84,7 +84,7 @@ function typed(machine: Machine, lines: string): Promise<string> {
 
 /** Pastes the token from the first node's output into the command on the other nodes, and waits for a settled cluster. */
 async function joinOthers(printed: string, command: string): Promise<void> {
-  writeFileSync(join(files, 'token'), /^dpr1\..*\n/mu.exec(printed)![0])
+  writeFileSync(join(files, 'token'), /^dpr2\..*\n/mu.exec(printed)![0])
   for (const host of OTHERS) await typed(host, `${command.trim()} --timeout 5min <token`)
   await typed(FIRST, `dpr status --wait --nodes ${HOSTS.length} --timeout 5min`)
 }

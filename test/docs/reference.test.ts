@@ -17,6 +17,7 @@ import { checkedServices } from '../../node/features/health/checks/checked-servi
 import { valueFullAt } from '../../node/features/health/load/own-load.ts'
 import { configSchema, LOAD_SOURCES, flowsFullAt } from '../../node/base/config/keys.ts'
 import { serveConfig } from '../../node/interfaces/configuration/routes.ts'
+import { serveTokens } from '../../node/interfaces/configuration/token-routes.ts'
 import { convergenceRoutes } from '../../node/interfaces/convergence/convergence.ts'
 import { clusterQueryRoutes } from '../../node/interfaces/cluster-query/routes.ts'
 import { pathTestRoutes } from '../../node/interfaces/doctor/path-test.ts'
@@ -172,6 +173,8 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
     ...clusterQueryRoutes(stub, stub),
     ...convergenceRoutes(stub),
     ...serveConfig({ host: stub, file: () => ({}), membership: { onAsk: () => undefined } } as never).routes,
+    ...serveTokens({ cluster: { tokens: { open: () => undefined }, membership: { onAsk: () => undefined } } } as never)
+      .routes,
     ...pathTestRoutes(stub),
     ...rotationRoutes(stub, stub),
     ...new DaemonConsole(stub).routes,

@@ -71,6 +71,21 @@ describe('floating-VIP mode', () => {
     expect(existsSync(filesOf(lab, 'h2').directory)).toBe(false)
   })
 
+  it('writes nothing for an expired or revoked token', async () => {
+    const { stdout: brief } = await dprOn(lab, 'h1', ['token', '--ttl', '1s'])
+    const revoked = await tokenOf(lab, 'h1')
+    expect(await dprOn(lab, 'h1', ['token', 'revoke', revoked])).toMatchObject({ code: 0 })
+    await untilPasses(async () =>
+      expect((await dprOn(lab, 'h1', ['token', 'list'])).stdout.match(/ h1 /gu)).toHaveLength(1),
+    )
+    for (const [given, why] of [
+      [brief, 'the token expired at'],
+      [revoked, 'the token was revoked on h1'],
+    ] as const)
+      expect(await joinAt('h2', PATIENT, given)).toMatchObject({ code: 56, stderr: expect.stringContaining(why) })
+    expect(existsSync(filesOf(lab, 'h2').directory)).toBe(false)
+  })
+
   it('refuses the token of a rotated key', async () => {
     const old = token
     writeFileSync(filesOf(lab, 'h1').key, generateClusterKey())
@@ -104,7 +119,7 @@ describe('floating-VIP mode', () => {
     expect(statSync(key).mode & 0o777).toBe(0o600)
     const files = [`/proc/${pid}/environ`, `/proc/${pid}/cmdline`, config, join(lab.paths('h2').state, 'daemon.log')]
     for (const text of [...outputs, ...files.map((file) => readFileSync(file, 'utf8'))])
-      expect(text).not.toContain('dpr1.')
+      expect(text).not.toContain('dpr2.')
   })
 
   it('a second run keeps an edited configuration, and refuses other flags', async () => {
@@ -113,6 +128,22 @@ describe('floating-VIP mode', () => {
     expect(await joined(lab, 'h2', token)).toContain('the daemon is already running')
     expect(await joinAt('h2', ['--name', 'other'])).toMatchObject({ code: 23 })
     expect(readFileSync(filesOf(lab, 'h2').config, 'utf8')).toBe(before)
+  })
+
+  it('writes nothing while the issuer is down, and waits for it', async () => {
+    const ofH2 = await tokenOf(lab, 'h2')
+    expect(await dprOn(lab, 'h2', ['node', 'stop', '--no-drain'])).toMatchObject({ code: 0 })
+    const { code, stderr } = await joinAt('h3', HASTY, ofH2)
+    expect([code, stderr]).toEqual([116, expect.stringContaining('h2, which issued the token, does not respond')])
+    expect(existsSync(filesOf(lab, 'h3').directory)).toBe(false)
+    expect(await dprOn(lab, 'h1', ['token', 'revoke', ofH2])).toMatchObject({ code: 57, stdout: '' })
+    const waiting = joined(lab, 'h3', ofH2, ['--no-start'])
+    // A host that has its files needs no issuer, which here is the host itself.
+    await joined(lab, 'h2', ofH2)
+    await waiting
+    expect(await dprOn(lab, 'h1', ['token', 'revoke', ofH2])).toMatchObject({ code: 0 })
+    expect(await joined(lab, 'h3', ofH2, ['--no-start'])).toContain('the token was revoked on h2')
+    rmSync(filesOf(lab, 'h3').directory, { recursive: true })
   })
 
   it('changes nothing on a node of another cluster, until that node is removed', async () => {
@@ -140,7 +171,7 @@ describe('floating-VIP mode', () => {
     let printed = ''
     killed.stdout!.on('data', (chunk) => (printed += String(chunk)))
     await untilPasses(() => expect(printed).toContain('started the daemon'))
-    expect(readFileSync(`/proc/${killed.pid}/cmdline`, 'utf8')).not.toContain('dpr1.')
+    expect(readFileSync(`/proc/${killed.pid}/cmdline`, 'utf8')).not.toContain('dpr2.')
     killed.kill('SIGKILL')
     await once(killed, 'exit')
     expect(readdirSync(directory).filter((file) => file.endsWith('.tmp'))).toEqual([])
@@ -179,7 +210,6 @@ describe('floating-VIP mode', () => {
     edit(lab, 'h1', /check: \{ type: "web".*?\}/u, check)
     edit(lab, 'h1', /^log:/mu, 'hooks: { release: /bin/true }\nlog:')
     await reload(lab, 'h1')
-    token = await tokenOf(lab, 'h1')
     const { code, stdout, stderr } = await joinAt('h3', PATIENT)
     expect([code, stderr]).toEqual([119, expect.stringContaining('tcp/80 is not served, because its health check')])
     expect(stdout).toMatch(/- the check of tcp\/80: .*\n {2}- hooks\.release: /u)

@@ -21,6 +21,8 @@ import { PROBE_INTERVAL_MS, SUSPICION_MIN_MS } from '../../base/constants.ts'
 import type { ClusterKeys } from './cluster-keys.ts'
 import { ClusterPolicy } from './cluster-policy.ts'
 import { keepIncarnation, nextIncarnation } from './incarnation-file.ts'
+import { TokenIssuer } from './join/issuer.ts'
+import { TokenStore } from './join/token-store.ts'
 import type { MdnsCounters } from '../../host/mdns/mdns.ts'
 import { eventLogEntry, logMembershipEvent, MemberCounts } from './member-events.ts'
 import { MembersFile } from './members-file.ts'
@@ -68,6 +70,7 @@ export class Cluster {
   /** Ids of the members that were known before this start. */
   readonly knownBefore: readonly string[]
   readonly policy: ClusterPolicy
+  readonly tokens: TokenIssuer
   /** The hash key in force. Only hash-key.ts changes it. */
   hashKey: ClusterKeys['hashKey']
   readonly #host: ClusterOptions['host']
@@ -113,8 +116,16 @@ export class Cluster {
     if (unread !== undefined)
       log.warn({ event: 'settings-file', reason: unread }, 'cannot load the saved cluster settings')
     const saved = known.records(keys.fingerprints)
+    const store = new TokenStore({
+      files,
+      stateDirectory: config.stateDirectory,
+      secret: () => cluster.keys.secret,
+      onProblem: (reason) => log.warn({ event: 'tokens-file', reason }, 'cannot load the saved join tokens'),
+    })
+    const tokens = new TokenIssuer(store, log)
     const membership = await createMembership(gossip.network, {
       incarnation,
+      issuer: tokens,
       privateKey: options.privateKey,
       clusterKeys: keys.contents,
       ...(config.gossip.allow === undefined ? {} : { allowList: config.gossip.allow }),
@@ -132,7 +143,8 @@ export class Cluster {
       now: clock.boottimeMs,
       processorMs: clock.threadCpuMs,
     })
-    return new Cluster(options, known, membership, file, incarnations)
+    const cluster: Cluster = new Cluster(options, known, membership, file, incarnations, tokens)
+    return cluster
   }
 
   private constructor(
@@ -141,7 +153,9 @@ export class Cluster {
     membership: Membership,
     file: SettingsFile,
     incarnations: Saver,
+    tokens: TokenIssuer,
   ) {
+    this.tokens = tokens
     this.#incarnations = incarnations
     const { host, config, keys } = options
     this.#host = host

@@ -23,12 +23,14 @@ export interface NodeQuery<Response> {
   read: (bytes: Uint8Array) => Response | undefined
   /** Names or ids of peers. */
   skip: readonly string[]
+  /** What it means that a member has no handler for the topic. */
+  unhandled?: string
 }
 
 export async function queryNodes<Response>(
   membership: Pick<Membership, 'ask' | 'members'>,
   nowMs: () => number,
-  { topic, requests, read, skip }: NodeQuery<Response>,
+  { topic, requests, read, skip, unhandled = 'starting or stopping' }: NodeQuery<Response>,
 ): Promise<NodeResult<Response>[]> {
   const endMs = nowMs() + CONFIG_QUERY_MS_MAX / 2
   const giveUps = new Map<string, () => void>()
@@ -60,7 +62,7 @@ export async function queryNodes<Response>(
       if (response === undefined) return without('failed', 'invalid response')
       return { name, id, self, state: 'responded', response }
     } catch (error) {
-      if (errnoOf(error) === 'E_ASK_NO_HANDLER') return without('away', 'starting or stopping')
+      if (errnoOf(error) === 'E_ASK_NO_HANDLER') return without('away', unhandled)
       if (errnoOf(error) === 'E_ASK_UNREACHABLE') return without('away', 'unreachable')
       return without('failed', printable(failureText(error, RESPONSE_MS)))
     } finally {

@@ -1,6 +1,7 @@
 /** Members over real libp2p on 127.0.0.1, several in one process. */
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import type { GossipConfig } from '../../../gossip/config.ts'
+import type { JoinIssuer } from '../../../gossip/join.ts'
 import { createMembership, createLibp2pNetwork } from '../../../gossip/shell.ts'
 import type { Membership, MembershipEvent } from '../../../gossip/types.ts'
 import { freePort } from '../../../lab/harness/free-port.ts'
@@ -25,6 +26,7 @@ export interface NodeOptions {
   /** Cluster keys; the host's address itself is not ours to choose in these tests. */
   keys?: readonly Uint8Array[]
   allowList?: readonly string[]
+  issuer?: JoinIssuer
   config?: Partial<GossipConfig>
   /** Earlier result of `saved()`. */
   saved?: { pages: Uint8Array[]; ageMs: number }
@@ -44,6 +46,7 @@ export async function createNode(index: number, options: NodeOptions = {}): Prom
     record: recordOf(index, { gossipAddress: HOST, gossipPort: options.advertised ?? port }),
     software: 'test',
     ...(options.allowList === undefined ? {} : { allowList: options.allowList }),
+    ...(options.issuer === undefined ? {} : { issuer: options.issuer }),
     ...(options.config === undefined ? {} : { config: options.config }),
     ...(options.saved === undefined ? {} : { saved: options.saved }),
   })

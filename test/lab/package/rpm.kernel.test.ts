@@ -63,7 +63,7 @@ describe('on a host with systemd', () => {
     expect(units('is-enabled')).toBe('enabled\nenabled\n')
     expect(await host.runAside(INIT)).toContain('systemctl start dpr')
     await host.runAside('systemctl start dpr')
-    expect(await host.runAside('dpr token')).toMatch(/^dpr1\./mu)
+    expect(await host.runAside('dpr token')).toMatch(/^dpr2\./mu)
     await service.connect()
     await untilPasses(() => expect(nonlocalBind()).toBe('1\n'))
     configured = identity()

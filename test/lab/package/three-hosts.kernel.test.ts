@@ -104,7 +104,7 @@ it('the five commands of the quick start create a cluster that balances the conn
   const printed = await typed(FIRST, ON_FIRST)
   expect(printed).toContain(`203.0.113.${FIRST}`)
   expect(await typed(FIRST, 'cat /etc/dpr/config.yaml')).toMatch(/^publishNodeAddress: true$/mu)
-  token = /^dpr1\..*$/mu.exec(printed)![0]
+  token = /^dpr2\..*$/mu.exec(printed)![0]
   writeFileSync(join(files, 'token'), `${token}\n`)
   const joining = `${ON_OTHERS.replace(/ *#.*/su, '')} --timeout 5min`
   // One host gets the token on stdin. The other runs the command as cloud-init does: in a unit, without a terminal.

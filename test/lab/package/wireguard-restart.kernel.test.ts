@@ -24,7 +24,7 @@ it('tunnels work between two daemons, a hung wireguard-go is replaced, and a sto
   }
   const [h1, h2] = hosts as [DebianHost, DebianHost]
   const printed = await h1.runAside('dpr init --services tcp/80; systemctl start dpr; dpr policy set ring; dpr token')
-  await h2.runAside(`echo ${/^dpr1\..*$/mu.exec(printed)![0]} | dpr join --timeout 5min`)
+  await h2.runAside(`echo ${/^dpr2\..*$/mu.exec(printed)![0]} | dpr join --timeout 5min`)
   // A slow restart must not count as a failure.
   await h2.runAside(`echo 'exits: { restartLeaseMs: 300000 }' >>/etc/dpr/config.yaml; dpr node reload`)
   await h1.runAside('dpr status --wait --nodes 2 --timeout 5min')

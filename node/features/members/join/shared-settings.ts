@@ -1,8 +1,8 @@
 /**
  * Selects the settings that a joining node takes from the cluster. Programs, credentials and everything that describes
- * one host stay behind. Both `dpr token` and `dpr join` apply this selection, so no token can install a program. Pure.
+ * one host stay behind. Both the issuer and `dpr join` apply this selection, so no issuer can install a program. Pure.
  */
-import { valueAt } from '../../../base/config/config.ts'
+import { valueAt } from '../../../base/config/tree.ts'
 import { KEYS, type ConfigFile } from '../../../base/config/keys.ts'
 import { isPrivateCheck } from '../../../base/config/named-checks.ts'
 
