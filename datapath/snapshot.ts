@@ -265,7 +265,7 @@ export interface Snapshot {
   addresses: SnapshotAddress[]
   services: SnapshotService[]
   access?: readonly SnapshotAccess[]
-  /** The nodes' addresses. `access` does not apply to the packets that a peer redirects from these sources. */
+  /** The nodes' addresses. `access` does not apply to the packets from these sources that arrive through WireGuard. */
   nodeSources?: readonly string[]
   /** Clients that may open no flow to any service, as IPv4 and IPv6 blocks in canonical CIDR form. */
   bans?: readonly string[]

@@ -35,6 +35,9 @@ for source in *.bpf.c; do
       generate delivery-layout.h ../../delivery/layout.generated.ts "$@"
       generate requests-layout.h ../../requests/layout.generated.ts "$@"
       files="$files ../layout.awk"
+    elif [ "$source" = fallback.bpf.c ]; then
+      generate fallback-layout.h ../fallback-layout.generated.ts "$@"
+      files="$files ../layout.awk"
     fi
     # $files is unquoted on purpose, so that it splits into file names.
     # shellcheck disable=SC2086

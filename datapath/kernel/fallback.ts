@@ -4,19 +4,16 @@
  * fallback decapsulator is a small tc classifier that runs after the steering filters, so it sees IPIP packets only
  * when those filters are gone. In NAT mode, a different classifier restores the VIP instead (fallback.bpf.c).
  *
- * After this process exits, the tc filter keeps the program and its maps loaded, with the last known peers and VIPs.
- * The filter stays until the next daemon replaces it or `tc filter del dev IF ingress prio 48120` removes it.
+ * After this process exits, the tc filter keeps the program and its maps loaded, with the last known peers, VIPs,
+ * services, access lists and bans. The filter stays until the next daemon replaces it or
+ * `tc filter del dev IF ingress prio 48120` removes it.
  */
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
-import { FALLBACK_SETTINGS, NAT_SERVICE } from './filters-layout.generated.ts'
+import { type Screening, ScreeningMap } from './fallback-screening.ts'
+import { FALLBACK_SETTINGS } from './filters-layout.generated.ts'
 import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './loader/address-map.ts'
-import { Entries, HashMap } from './loader/bpf-maps.ts'
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
-import { bpfError } from './loader/bpf-errors.ts'
 import { filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
 import { HostError } from '../../system/errors.ts'
-import { errno } from '../../system/linux/libc.ts'
-import type { NodePort } from '../linux/node-ports.ts'
 import { formatIpv4 } from '../../system/ip/bytes.ts'
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 
@@ -26,7 +23,7 @@ export const FALLBACK_DECAP_PRIORITY = 48_120
 const FILTER_NAME = 'dpr-decap'
 /** Names of the address maps in fallback.bpf.c. */
 const ADDRESS_MAPS = ['own', 'members', 'clear', 'published'] as const
-type MapName = (typeof ADDRESS_MAPS)[number] | 'services'
+type MapName = (typeof ADDRESS_MAPS)[number] | 'prefixes'
 type ProgramName = 'dpr_decap' | 'dpr_decap_inlet' | 'dpr_restore'
 const ENOENT = 2
 const ENODEV = 19
@@ -47,11 +44,12 @@ export interface FallbackInterface {
 export interface FallbackDecap {
   /**
    * Loads the program, attaches it to these interfaces and detaches it from all others. The interfaces must have a
-   * clsact qdisc. Set the peers and VIPs first, because the new filter takes over from an earlier daemon's filter at
+   * clsact qdisc. Call the setters first, because the new filter takes over from an earlier daemon's filter at
    * once.
+   * @param nodeIps this node's IPs in node-IP mode, which no inner packet may have as its source
    * @throws HostError E_NO_BPF, E_INTERFACE_GONE or E_HOST_PLAN, in which case nothing is attached
    */
-  attach(interfaces: FallbackInterface[]): void
+  attach(interfaces: FallbackInterface[], nodeIps?: readonly string[]): void
   /**
    * Sets the peer addresses that may send tunneled packets. They also apply to later `attach` calls.
    * @param clear the peers that may send unencrypted packets. Default: all peers.
@@ -60,6 +58,11 @@ export interface FallbackDecap {
   setMembers(addresses: string[], clear?: string[]): void
   /** Sets the VIPs. Otherwise behaves like `setMembers`. */
   setVips(addresses: string[]): void
+  /**
+   * Sets the services, and the clients that may use them. Costs nothing for the parts that keep their identity.
+   * @throws HostError E_NO_BPF
+   */
+  setScreening(screening: Screening): void
   /** True if the filter is missing from any of these interfaces. */
   isMissing(interfaces: readonly Pick<FallbackInterface, 'ifindex'>[]): boolean
   /**
@@ -69,23 +72,19 @@ export interface FallbackDecap {
   detach(): void
 }
 
-/** Options for NAT mode, in which the fallback program restores the VIP instead of decapsulating. */
-export interface FallbackRestoring {
-  vip: string
-  services: readonly NodePort[]
-}
-
 /**
+ * @param restored the VIP in NAT mode, which the fallback program then restores instead of decapsulating
  * @param hasDelivery true if the tc filters of delivery.bpf.c run next and pass the decapsulated packets to the local
  * stack
  */
-export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery = false): FallbackDecap {
+export function createFallbackDecap(restored?: string, hasDelivery = false): FallbackDecap {
   const addresses = {
     own: new AddressMap('own'),
     members: new AddressMap('members'),
     clear: new AddressMap('clear'),
     published: new AddressMap('published'),
   }
+  const screening = new ScreeningMap()
   let object: ReturnType<typeof load> | undefined
   /** Indices of the interfaces that may have the filter. */
   let attached = new Set<number>()
@@ -93,7 +92,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
   /** Removes the filters and closes the programs. Returns the interfaces that still have the filter. */
   function release(): Set<number> {
     attached = new Set([...attached].filter((ifindex) => !takeOff(ifindex)))
-    for (const map of Object.values(addresses)) map.release()
+    for (const map of [...Object.values(addresses), screening]) map.release()
     object?.close()
     object = undefined
     return attached
@@ -109,19 +108,19 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
     )
   }
 
-  function attach(interfaces: FallbackInterface[]): void {
+  function attach(interfaces: FallbackInterface[], nodeIps: readonly string[] = []): void {
     if (interfaces.length === 0) return detach()
     const wanted = new Set(interfaces.map(({ ifindex }) => ifindex))
     const before = object
     try {
-      addresses.own.replace(interfaces.map(({ address }) => address))
-      object = load(restoring, hasDelivery)
+      addresses.own.replace([...interfaces.map(({ address }) => address), ...nodeIps.map(asIpv4)])
+      object = load(restored, hasDelivery)
       const { programs, maps } = object
       for (const name of ADDRESS_MAPS) addresses[name].fill(maps[name])
-      putServices(maps.services, restoring?.services ?? [])
+      screening.fill(maps.prefixes)
       for (const at of interfaces) {
         const program = at.isWgIngress === true ? 'dpr_decap_inlet' : 'dpr_decap'
-        putOn(at, programs[restoring === undefined ? program : 'dpr_restore'])
+        putOn(at, programs[restored === undefined ? program : 'dpr_restore'])
         attached.add(at.ifindex)
       }
     } catch (error) {
@@ -142,45 +141,30 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
       addresses.members.replace(all)
       addresses.clear.replace(inClear)
     },
-    setVips: (all) =>
-      // The eBPF programs identify an IPv6 address by a 32-bit hash of the address.
-      addresses.published.replace(
-        all.map((address) => (isIpv6Text(address) ? formatIpv4(ipNumber(address)) : address)),
-      ),
+    setVips: (all) => addresses.published.replace(all.map(asIpv4)),
+    setScreening: (wanted) => screening.replace(wanted),
     detach,
   }
 }
 
+/** The eBPF programs identify an IPv6 address by a 32-bit hash of the address. */
+function asIpv4(address: string): string {
+  return isIpv6Text(address) ? formatIpv4(ipNumber(address)) : address
+}
+
 /** Loads the programs with new, empty maps. */
-function load(restoring: FallbackRestoring | undefined, hasDelivery: boolean): KernelObject<ProgramName, MapName> {
+function load(restored: string | undefined, hasDelivery: boolean): KernelObject<ProgramName, MapName> {
   const sizes = ADDRESS_MAPS.map((name) => [name, ADDRESS_MAP_ENTRIES_MAX] as const)
   const constants = Buffer.alloc(FALLBACK_SETTINGS.bytes)
-  constants.set(addressBytes(restoring?.vip ?? '0.0.0.0'), FALLBACK_SETTINGS.restored)
+  constants.set(addressBytes(restored ?? '0.0.0.0'), FALLBACK_SETTINGS.restored)
   constants.writeUInt32LE(Number(hasDelivery), FALLBACK_SETTINGS.hasDelivery)
   return loadObject({
     path: 'fallback.bpf.o',
-    programs: restoring === undefined ? ['dpr_decap', 'dpr_decap_inlet'] : ['dpr_restore'],
-    maps: [...ADDRESS_MAPS, 'services'],
-    entries: { ...Object.fromEntries(sizes), services: Math.max(1, restoring?.services.length ?? 0) },
+    programs: restored === undefined ? ['dpr_decap', 'dpr_decap_inlet'] : ['dpr_restore'],
+    maps: [...ADDRESS_MAPS, 'prefixes'],
+    entries: Object.fromEntries(sizes),
     constants,
   })
-}
-
-const serviceMap = new HashMap(-1)
-const service = new Entries(1, NAT_SERVICE.bytes, 4)
-
-/**
- * Adds services to an eBPF map.
- * @throws HostError E_NO_BPF
- */
-export function putServices(fd: number, services: readonly NodePort[]): void {
-  serviceMap.use(fd)
-  for (const { protocol, port } of services) {
-    service.keys.view.setUint16(NAT_SERVICE.port, port)
-    service.keys.view.setUint16(NAT_SERVICE.protocol, protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP, true)
-    if (!serviceMap.addOne(service, 0))
-      throw bpfError({ what: 'cannot add an entry to eBPF map services', errno: errno() })
-  }
 }
 
 function putOn({ name, ifindex }: FallbackInterface, programFd: number): void {

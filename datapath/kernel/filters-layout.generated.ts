@@ -16,11 +16,6 @@ export const BYPASSED = {
   ended: 8,
   bytes: 12,
 } as const
-export const NAT_SERVICE = {
-  port: 0,
-  protocol: 2,
-  bytes: 4,
-} as const
 export const FALLBACK_SETTINGS = {
   restored: 0,
   hasDelivery: 4,

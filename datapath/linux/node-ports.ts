@@ -11,7 +11,7 @@ const PORTS = 65_536
 
 /** Splits a range into aligned blocks of at most `sizeMax` ports, a power of two. A mask can match each block. */
 export function portPrefixes(
-  { port: first, last = first }: NodePort,
+  { port: first, last = first }: Pick<NodePort, 'port' | 'last'>,
   sizeMax = PORTS,
 ): { port: number; mask: number }[] {
   const prefixes = []

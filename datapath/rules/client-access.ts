@@ -6,13 +6,14 @@ import type { Routing } from './routing.ts'
 
 /**
  * True if the packet's client is banned or may not use the service. The packet then has its drop reason.
- * @param isRedirected whether a peer has redirected the packet, which exempts the nodes' own clients from the list
+ * @param isAuthenticated whether a peer has redirected the packet through WireGuard, which exempts the nodes' own
+ * clients from the list. Anybody can forge a peer's MAC or the outer source of a cleartext tunnel.
  */
 export function isDenied(
   routing: Routing,
   packet: Packet,
   { access }: SnapshotService,
-  isRedirected: boolean,
+  isAuthenticated: boolean,
   nowMs: number,
 ): boolean {
   const { filters } = routing
@@ -24,7 +25,7 @@ export function isDenied(
     return true
   }
   if (access === undefined || !filters.access[access + 1]!.blocks(address, isIpv6)) return false
-  if (isRedirected) {
+  if (isAuthenticated) {
     const isPeer = !isIpv6 && routing.isMemberAddress(source, nowMs)
     if (isPeer || !filters.access[0]!.blocks(address, isIpv6)) return false
   }

@@ -20,6 +20,7 @@ import {
   PROTOCOL_IPIP,
   PROTOCOL_IPV6,
   PROTOCOL_PROBE,
+  PROTOCOL_UDP,
 } from '../../system/ip/protocols.ts'
 import { DROP } from '../counters.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
@@ -88,6 +89,10 @@ export class Decapsulation {
     // The client may be a peer. It may even be this host, if it has connected to a peer's node IP.
     const isBack = this.#own.has(packet.source) && routing.takesBackFrom(packet.destination)
     if (!packet.isOfClient || (this.#isFromHere() && !isBack)) return DROP['ipip-inner-source']
+    // Such a packet arrives on `lo`, so it needs proof of its origin: WireGuard, or the TCP handshake.
+    const isUnproven = packet.protocol === PROTOCOL_UDP && !packet.isDecrypted
+    if (isUnproven && (isBack || routing.localAliasByNodeIp(packet.source) !== undefined))
+      return DROP['ipip-inner-source']
     const carried =
       packet.fragmentOffset > 0 ||
       routing.tableOf(packet.protocol, packet.destinationPort, packet.destination) !== NO_TABLE ||

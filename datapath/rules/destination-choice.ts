@@ -242,6 +242,7 @@ export class DestinationChoice {
   #mayRedirectBack(table: SnapshotTable, member: number): boolean {
     const { hasLoopbackHook, existing } = this.#routing
     if (member !== this.#packet.clientMember || hasLoopbackHook[member] !== 1) return false
+    if (this.#packet.protocol === PROTOCOL_UDP && !this.#routing.isAuthenticated(member)) return false
     return existing[member] === EXISTING_FORWARD && !this.isRefusing(table, member)
   }
 

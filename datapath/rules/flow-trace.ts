@@ -167,7 +167,11 @@ export class FlowTracer {
     packet.ttl = TTL
     packet.member = NO_MEMBER
     const service = routing.services.find(flow.protocol, flow.servicePort, flow.vip)!
-    if ((flow.protocol !== PROTOCOL_TCP || packet.isSyn) && isDenied(routing, packet, service, sentByMember, nowMs)) {
+    const isAuthenticated = sentByMember && this.#takesWireguard(flow.clientAddress)
+    if (
+      (flow.protocol !== PROTOCOL_TCP || packet.isSyn) &&
+      isDenied(routing, packet, service, isAuthenticated, nowMs)
+    ) {
       return { verdict: 'drop', reason: reasonName(packet.why) }
     }
     const verdict =
@@ -180,6 +184,14 @@ export class FlowTracer {
       reason: isLeft ? 'entry-gone' : reasonName(packet.why),
       ...(verdict !== VERDICT_LOCAL && packet.member !== NO_MEMBER && { member: packet.member }),
     }
+  }
+
+  /** True if the client's node reaches this node through WireGuard. If its node is unknown, any peer counts. */
+  #takesWireguard(client: number): boolean {
+    const { routing } = this.#parts
+    const peer = routing.peerAt(client) ?? routing.address.indexOf(client)
+    if (peer >= 0) return routing.isAuthenticated(peer)
+    return routing.present.some((isPresent, member) => isPresent === 1 && routing.isAuthenticated(member))
   }
 
   #entry(entry: number): TracedEntry {

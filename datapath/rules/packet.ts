@@ -82,6 +82,12 @@ export class Packet extends IpView {
   destinationMac = 0
   /** True if the frame arrived through WireGuard. Set by the datapath before each packet. */
   isDecrypted = false
+
+  /** True if the packet came through a tunnel whose sender WireGuard has authenticated. */
+  get isAuthenticated(): boolean {
+    return this.isDecrypted && this.stripped > 0
+  }
+
   /** True while the datapath replays buffered flow misses. */
   isReplayed = false
   /** Length of the stripped outer header, or 0 if the packet was not encapsulated. */

@@ -490,6 +490,11 @@ export class Routing {
     return alias === undefined ? this.peerByAddress.get(address) : this.#aliasOwners.get(alias)
   }
 
+  /** True if the packets between this node and a peer take WireGuard. */
+  isAuthenticated(member: number): boolean {
+    return this.encrypted[member] === 1 && this.mode[member] === MODE_IPIP
+  }
+
   isAlias(address: number): boolean {
     return this.#ownByAlias.has(address) || this.#aliasOwners.has(address)
   }

@@ -129,7 +129,7 @@ export class TcpFlows {
     if (service === undefined) return packet.local(REASON['no-service'])
     packet.isAddressProbe = isAddressProbe(packet)
     const isToNodeIp = packet.own !== undefined
-    if (packet.isSyn && isDenied(this.#routing, packet, service, isFromPeer && !isToNodeIp, nowMs)) return VERDICT_DROP
+    if (packet.isSyn && isDenied(this.#routing, packet, service, packet.isAuthenticated, nowMs)) return VERDICT_DROP
     const tableIndex = tableIndexOf(service, packet.destination)
     // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     const changesState = (packet.flags & (ip.TCP_SYN | ip.TCP_FIN | ip.TCP_RST)) !== 0

@@ -80,7 +80,7 @@ export class UdpFlows {
     const service = this.#routing.services.find(PROTOCOL_UDP, packet.destinationPort, packet.destination)
     if (service === undefined) return packet.local(REASON['no-service'])
     const isToNodeIp = packet.own !== undefined
-    if (isDenied(this.#routing, packet, service, isFromPeer && !isToNodeIp, nowMs)) return VERDICT_DROP
+    if (isDenied(this.#routing, packet, service, packet.isAuthenticated, nowMs)) return VERDICT_DROP
     const tableIndex = tableIndexOf(service, packet.destination)
     const { source, destination, ports } = packet
     const hash = flows.hashOf(source, destination, ports, PROTOCOL_UDP)

@@ -15,6 +15,7 @@ import { HostError } from '../../system/errors.ts'
 import type { HostSetup } from '../../datapath/host/host-setup.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { FallbackDecap } from '../../datapath/kernel/fallback.ts'
+import type { Screening } from '../../datapath/kernel/fallback-screening.ts'
 import type { FloatingFilter } from '../../datapath/kernel/floating-filter.ts'
 import type { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
 import type { MemberRecord, Membership } from '../../gossip/types.ts'
@@ -46,9 +47,10 @@ export interface HostFollowerOptions {
   datapath: Pick<Datapath, 'setLinks'>
   control: Pick<ControlPlane, 'setAccepted'> & {
     readonly clusterState: Pick<ClusterState, 'plan' | 'wanted' | 'announced' | 'addresses'>
+    readonly published: { readonly snapshot: Screening | undefined }
   }
   membership: Pick<Membership, 'members' | 'version'>
-  decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setVips'>
+  decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setVips' | 'setScreening'>
   /** UDP tunnels; absent if tunnels use IPIP. */
   udp?: Pick<UdpTunnels, 'attach' | 'isMissing' | 'setMembers'> | undefined
   routed?: Pick<RoutedFollower, 'follow' | 'isUpdated'>
@@ -80,10 +82,9 @@ export class HostFollower {
   #applied: HostPlan
   #attachments: readonly HostAttachment[]
   /**
-   * Host plan and membership version with which the fallback decapsulator was last updated; undefined if an update is
-   * due.
+   * The inputs with which the fallback decapsulator was last updated; undefined if an update is due.
    */
-  #fallbackFor: { plan: HostPlan; version: number } | undefined
+  #fallbackFor: readonly unknown[] | undefined
   /** Whether the fallback decapsulator still has to be attached. A failure raises a warning until a retry succeeds. */
   #isUnattached = false
   /** This node's gossip address when the fallback decapsulator was attached. The address can change at runtime. */
@@ -145,10 +146,11 @@ export class HostFollower {
    */
   follow(changeCount: number, nowMs: number): void {
     const { plan, wanted: attachments } = this.#control.clusterState
-    const version = this.#membership.version()
-    if (this.#fallbackFor?.plan !== plan || this.#fallbackFor.version !== version) {
+    const { services, access, nodeSources, bans } = this.#control.published.snapshot ?? {}
+    const inputs = [plan, this.#membership.version(), services, access, nodeSources, bans]
+    if (this.#fallbackFor?.every((input, at) => input === inputs[at]) !== true) {
       this.#fallback(plan)
-      this.#fallbackFor = { plan, version }
+      this.#fallbackFor = inputs
     }
     this.#noteAnnounced(attachments)
     if (!this.#stopping) void this.#routed?.follow()
@@ -210,7 +212,7 @@ export class HostFollower {
    * Updates the fallback decapsulator, the UDP tunnels and the floating IP filter with the host plan and the peers. On a
    * host without eBPF, the daemon runs without the first two.
    */
-  #fallback({ interfaces, vips }: HostPlan): void {
+  #fallback({ interfaces, vips, ownAddresses }: HostPlan): void {
     const peers = this.#peers()
     const address = knownAs(this.#membership)
     if (address !== this.#knownAs) this.#isUnattached = true
@@ -218,11 +220,12 @@ export class HostFollower {
     try {
       this.#decap.setMembers(addressesOf(peers), addressesOf(clear))
       this.#decap.setVips([...vips])
+      this.#decap.setScreening(this.#control.published.snapshot ?? { services: [] })
       this.#udp?.setMembers(tunnelPortsOf(clear))
       if (this.#isUnattached) {
         const links = interfaces.filter(({ isWgIngress }) => isWgIngress !== true)
         this.#udp?.attach(links, address)
-        this.#decap.attach([...interfaces])
+        this.#decap.attach([...interfaces], ownAddresses)
         this.#floating?.attach(links)
         this.#isUnattached = false
         this.#knownAs = address

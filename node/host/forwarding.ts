@@ -4,7 +4,7 @@ import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import type { FlowAccess } from '../../datapath/flows/access.ts'
 import type { HostSetup } from '../../datapath/host/host-setup.ts'
 import type { KernelArpFallback } from '../../datapath/host/interfaces.ts'
-import type { FallbackRestoring, FallbackDecap } from '../../datapath/kernel/fallback.ts'
+import type { FallbackDecap } from '../../datapath/kernel/fallback.ts'
 import type { FloatingFilter } from '../../datapath/kernel/floating-filter.ts'
 import type { ClassifierStatus } from '../../datapath/kernel/loader/classifier.ts'
 import type { Programs } from '../../datapath/kernel/programs.ts'
@@ -97,7 +97,7 @@ export interface Forwarding {
   /** Lets the kernel answer ARP for VIPs during a restart. */
   arpFallback(): KernelArpFallback
   /** Decapsulates tunnel packets while no daemon runs. */
-  fallbackDecap(restoring: FallbackRestoring | undefined, hasDelivery: boolean): FallbackDecap
+  fallbackDecap(restored: string | undefined, hasDelivery: boolean): FallbackDecap
   /** Enforces the access lists while no datapath does. Absent on a host without nftables. */
   accessTable?(runtimeDirectory: string): AccessTable
   /** Wraps tunnel packets in UDP. */

@@ -160,15 +160,19 @@ function testMode([mode, shape, others]: (typeof MODES)[number]): void {
   }
   test("the local server's ICMP errors arrive", expectPortUnreachable)
 
-  test("a backend node's access list admits the programs of its peers", async () => {
-    const configure = (lists: object) => {
-      writeConfig(lab, 'h1', lab.paths('h1').config, { services: services.map((one) => ({ ...one, ...lists })) })
-      return post('h1', '/v1/reload')
+  test("a program stays on its drained node while the peers' access lists would drop it", async () => {
+    const configure = async (lists: object) => {
+      for (const host of hosts) {
+        writeConfig(lab, host, lab.paths(host).config, { services: services.map((one) => ({ ...one, ...lists })) })
+        await post(host, '/v1/reload')
+      }
     }
-    await configure({ allow: ['192.0.2.1'] })
+    await configure({ allow: others.flatMap(nodeIpsOf) })
     for (const host of others) await post(host, '/v1/drain')
     await untilServed('h1')
     await expectServed('exchange', { port: SERVICE }, 'h1', 4_001)
+    await configure({ allow: ['192.0.2.1'] })
+    await untilServed()
     for (const host of others) await post(host, '/v1/undrain')
     await configure({})
     await untilServed()

@@ -183,7 +183,8 @@ describe('node-IP mode', { tags: 'long' }, () => {
       ...SECTIONS,
       services: [PRIMARY, ...ON_H2, { protocol: 'tcp', port: 7001 }],
     })
-    lab = await labUp({ name, ...options, servers: false, daemons: false, overrides })
+    // Datagrams are redirected back only through WireGuard.
+    lab = await labUp({ name, ...options, encryption: 'all', servers: false, daemons: false, overrides })
     startServers()
     for (const host of HOSTS) {
       await sh(lab, host, 'sysctl -qw net.ipv4.conf.all.rp_filter=1')

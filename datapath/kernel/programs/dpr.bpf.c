@@ -45,6 +45,8 @@ inline_always enum verdict parse(struct __sk_buff *skb, const struct config *con
 		packet->findings = 0;
 		if (!is_valid_tunnel(config, outer, skb->ifindex))
 			return punt(per_cpu, PASS_TUNNEL);
+		if (skb->ifindex == config->wg_ingress)
+			packet->is_tunnelled |= CAME_DECRYPTED;
 		packet->sender = outer->saddr;
 		packet->outer_ecn = outer->tos & ECN_MASK;
 		is_ipv6 = outer->protocol == IPPROTO_IPV6;

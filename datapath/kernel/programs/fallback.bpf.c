@@ -8,6 +8,9 @@
  *   frame    IPv4, addressed to this interface
  *   outer    protocol 4 or 41, from an allowed peer to a node IP, valid checksum, no options, not a fragment
  *   inner    fits in the outer packet, to a VIP, from a valid client address that is not this node's IP or a VIP
+ *   payload  TCP or UDP to a service, a related ICMP error, or a non-first fragment
+ *
+ * Both programs drop the SYNs and datagrams of clients that an access list or a ban excludes (fallback-screening.h).
  *
  * ECN follows RFC 6040: an outer CE mark is copied to the inner packet, or drops it if it is not ECN-capable. An outer
  * ECT(1) does not override an inner ECT(0), because only experimental uses distinguish the two.
@@ -19,9 +22,7 @@
  *   target   a service port on a node IP
  *   source   a valid client address that is not a node IP or the VIP
  */
-#include <stddef.h>
-#include <linux/udp.h>
-#include "include/frame.h"
+#include "include/fallback-screening.h"
 
 /* A set of addresses; the values are unused. The loader sets the size, and memory is allocated on demand. */
 struct addresses {
@@ -32,21 +33,13 @@ struct addresses {
 	__type(value, __u32);
 };
 
-/* This node's IP addresses, to which peers redirect traffic. */
+/* This node's IP addresses, to which peers redirect traffic, and the `ipv6_number` of its IPv6 node IP. */
 struct addresses own SEC(".maps");
 struct addresses members SEC(".maps");
 /* Peers that may send unencrypted tunnel packets. All peers may send through WireGuard. */
 struct addresses clear SEC(".maps");
 /* VIPs. IPv6 VIPs are stored as their `ipv6_number` (frame.h). */
 struct addresses published SEC(".maps");
-
-struct {
-	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__uint(max_entries, 1);
-	__type(key, struct nat_service);
-	__type(value, __u32);
-} services SEC(".maps");
 
 const volatile struct fallback_settings settings;
 
@@ -62,7 +55,7 @@ inline_always int is_from(void *senders, const struct iphdr *outer)
 	       header_sum(outer) == 0xffff;
 }
 
-inline_always int decapsulate(struct __sk_buff *skb, void *senders)
+inline_always int decapsulate(struct __sk_buff *skb, int is_decrypted)
 {
 	const struct iphdr *linear = linear_at(skb, TC, ETH_HLEN, sizeof(*linear));
 	struct iphdr outer;
@@ -82,7 +75,7 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 		return TC_ACT_UNSPEC;
 	is_ipv6 = outer.protocol == IPPROTO_IPV6;
 	/* Validate the outer header here, because the network stack never sees it. */
-	if ((!is_ipv6 && outer.protocol != IPPROTO_IPIP) || !is_from(senders, &outer))
+	if ((!is_ipv6 && outer.protocol != IPPROTO_IPIP) || !is_from(is_decrypted ? &members : &clear, &outer))
 		return TC_ACT_UNSPEC;
 	carried = carried_bytes(&outer, skb->len - ETH_HLEN);
 	if (is_ipv6) {
@@ -97,16 +90,18 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 	} else {
 		const struct iphdr *ip = &inner.ipv4;
 
-		if (copy_inner(skb, &inner.ipv4, sizeof(inner.ipv4)) != 0 || ip->version != 4 || is_no_client(ip->saddr) ||
-		    is_in(&own, &ip->saddr))
+		if (copy_inner(skb, &inner.ipv4, sizeof(inner.ipv4)) != 0 || ip->version != 4 || is_no_client(ip->saddr))
 			return TC_ACT_UNSPEC;
 		source = ip->saddr;
 		destination = ip->daddr;
 		bytes = bpf_ntohs(ip->tot_len);
 		tos = ip->tos;
 	}
-	if (bytes < sizeof(struct iphdr) || bytes > carried || !is_in(&published, &destination) || is_in(&published, &source))
+	if (bytes < sizeof(struct iphdr) || bytes > carried || !is_in(&published, &destination) || is_in(&published, &source) ||
+	    is_in(&own, &source))
 		return TC_ACT_UNSPEC;
+	if ((verdict = screen(skb, ETH_HLEN + sizeof(outer), is_ipv6, destination, is_decrypted)) != TC_ACT_OK)
+		return verdict;
 	is_congested = (outer.tos & 3) == 3;
 	if (is_congested && (tos & 3) == 0)
 		return TC_ACT_SHOT;
@@ -122,40 +117,36 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 SEC("tc")
 int dpr_decap(struct __sk_buff *skb)
 {
-	return decapsulate(skb, &clear);
+	return decapsulate(skb, 0);
 }
 
 /* Variant for the WireGuard ingress device, which accepts all peers. */
 SEC("tc")
 int dpr_decap_inlet(struct __sk_buff *skb)
 {
-	return decapsulate(skb, &members);
+	return decapsulate(skb, 1);
 }
 
 SEC("tc")
 int dpr_restore(struct __sk_buff *skb)
 {
-	struct {
-		struct iphdr ip;
-		__be16 source_port;
-		__be16 port;
-	} packet;
-	const struct iphdr *ip = &packet.ip;
+	struct iphdr header;
+	const struct iphdr *ip = &header;
 	__be32 address = settings.restored;
-	struct nat_service service = {};
 	__u64 flags = BPF_F_PSEUDO_HDR | sizeof(address);
 	__u32 checksum = ETH_HLEN + sizeof(*ip);
+	int verdict;
 
-	if (!is_ipv4_for_us(skb) || copy_packet(skb, &packet, sizeof(packet)) != 0)
+	if (!is_ipv4_for_us(skb) || copy_packet(skb, &header, sizeof(header)) != 0)
 		return TC_ACT_UNSPEC;
 	if (!is_plain(ip) || is_fragment(ip) || !is_in(&own, &ip->daddr))
 		return TC_ACT_UNSPEC;
 	if (is_no_client(ip->saddr) || ip->saddr == address || is_in(&own, &ip->saddr) || is_in(&members, &ip->saddr))
 		return TC_ACT_UNSPEC;
-	service.port = packet.port;
-	service.protocol = ip->protocol;
-	if (!bpf_map_lookup_elem(&services, &service))
+	if (ip->protocol != IPPROTO_TCP && ip->protocol != IPPROTO_UDP)
 		return TC_ACT_UNSPEC;
+	if ((verdict = screen(skb, ETH_HLEN, 0, address, 0)) != TC_ACT_OK)
+		return verdict;
 	/* The checksum helpers handle partial (offloaded) checksums and a zero UDP checksum. */
 	if (ip->protocol == IPPROTO_UDP) {
 		checksum += offsetof(struct udphdr, check);

@@ -160,6 +160,7 @@ export class ConfigWriter {
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue
       }
+      if (routing.isAuthenticated(index)) bytes[slot + at.MEMBER.flags]! |= at.MEMBER_AUTHENTICATED
       // Do not forward to a dead node. Its packets are punted, and the worker answers them with a RST.
       const mode = routing.existing[index] === EXISTING_RESET ? undefined : routing.mode[index]
       const ownMac = macOfInterface.get(member.ifindex)

@@ -87,6 +87,7 @@ export const MEMBER_DOWN = 4
 export const MEMBER_LOCAL_CLIENTS = 8
 export const MEMBER_LEARNING = 16
 export const MEMBER_PLACES_ALL = 32
+export const MEMBER_AUTHENTICATED = 64
 export const MEMBER_STARTING = 128
 export const MEMBER = {
   generation: 0,

@@ -70,6 +70,7 @@ function fallbackDecap(filters: SimulatedFilters): FallbackDecap {
     attach: () => void (filters.fallback = maps),
     setMembers: (addresses) => void (maps.members = new Set(addresses.map(parseIpv4))),
     setVips: (addresses) => void (maps.vips = new Set(addresses.map(parseIpv4))),
+    setScreening: nothing,
     isMissing: () => filters.fallback === undefined,
     detach: () => void (filters.fallback = undefined),
   }

@@ -183,11 +183,7 @@ export class BringUp {
     const { tunnels, nodeAddress: own, gossip } = reloader.config
     const { forwarding } = this.#options.host
     const udp = tunnels === 'udp' ? forwarding.udpTunnels({ own, port: gossip.port }) : undefined
-    const restored = restoredAddress(reloader.config)
-    const decap = forwarding.fallbackDecap(
-      restored === undefined ? undefined : { vip: restored, services: reloader.services.current.table.all },
-      parts.delivery !== undefined,
-    )
+    const decap = forwarding.fallbackDecap(restoredAddress(reloader.config), parts.delivery !== undefined)
     const encrypts = (): boolean => mesh !== undefined && !isBeforeSwitch(encryption.stage)
     const follower = new HostFollower({
       host: setup,

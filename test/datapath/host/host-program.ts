@@ -94,6 +94,7 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
       const decap = createFallbackDecap()
       decap.setMembers(['10.77.0.2'])
       decap.setVips([...request.plan.vips])
+      decap.setScreening({ services: [{ protocol: 6, port: 1, lastPort: 65_535, table: 0 }] })
       decap.attach([...request.plan.interfaces])
       return undefined
     }

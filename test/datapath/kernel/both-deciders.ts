@@ -83,6 +83,8 @@ const PLAIN_OR_FLOATING = [
   { isFloatingIp: true, entryNode: C },
 ] as const
 /** Blocks that contain some of the clients in random-packets.ts. */
+/** The ingress device has the index of the interface in the kernel's test runs. */
+const WIREGUARD = { ifindex: 5, mtu: 1_420, wgIngress: { ifindex: 1, mac: Uint8Array.of(2, 0, 0, 0, 0, 0x77) } }
 const BLOCKS = ['10.9.0.1/32', '10.9.0.2/31', '10.0.0.0/8', '2001:db8::a09:3/128', '2001:db8::a09:0/127', '::/0']
 /**
  * Step in which time goes by, ms: no multiple is near a limit of the rules, 2 s and 5 s, since the kernel's clock is not exact.
@@ -215,6 +217,10 @@ export class BothDeciders {
     this.#pass(STEP_MS)
   }
 
+  get #isDecrypted(): boolean {
+    return this.seed % 3 === 0
+  }
+
   #snapshot(): Partial<Snapshot> {
     const random = this.#random
     const health = (): Partial<SnapshotMember> => ({
@@ -233,6 +239,7 @@ export class BothDeciders {
     const blocks = (chance: number) => BLOCKS.filter(() => random.chance(chance))
     return {
       ...(this.seed % 2 === 0 && { placesAllLocalClients: true }),
+      ...(this.#isDecrypted && { wireguard: WIREGUARD }),
       members: [
         member('a', '10.1.0.1', { mode: 'self', eligible: random.chance(0.8) }),
         member('b', '10.1.0.2', health()),
@@ -325,6 +332,7 @@ export class BothDeciders {
   #compare({ packet, fromMember, isLeaving }: RandomPacket): void {
     const behind = this.#behind
     behind.keepUp()
+    for (const one of [behind, this.#alone]) one.core.packet.isDecrypted = this.#isDecrypted
     const keys = this.#keysOf(packet)
     for (const key of keys) this.#copy(key)
     this.#alone.core.routing.cursors.set(behind.core.routing.cursors.subarray(0, 2 * TABLES))

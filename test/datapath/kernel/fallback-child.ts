@@ -25,8 +25,9 @@ const readInterface = (name: string) => readFileSync(`/sys/class/net/${name}/ifi
 
 function decap(): void {
   const fallback = createFallbackDecap()
+  fallback.setScreening({ services: [{ protocol: 6, port: 80, table: 0 }] })
   createInterface(process.stdin).on('line', (line) => {
-    const [command, list] = JSON.parse(line) as [Exclude<keyof typeof fallback, 'isMissing'>, string[]]
+    const [command, list] = JSON.parse(line) as [Exclude<keyof typeof fallback, 'isMissing' | 'setScreening'>, string[]]
     try {
       if (command === 'attach') {
         const address = options['address']!

@@ -86,6 +86,9 @@ export function ipv6Packet({
   return Buffer.concat([header, payload(20)])
 }
 
+/** The destination port in the payload of all these packets. */
+export const PAYLOAD_PORT = 0x0203
+
 function payload(bytes: number): Buffer {
   return Buffer.from(Array.from({ length: bytes }, (_, i) => i & 0xff))
 }

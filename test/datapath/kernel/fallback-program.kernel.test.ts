@@ -3,12 +3,15 @@
  * cases, then random frames against a reference model.
  */
 import * as fc from 'fast-check'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
+import { type Screening, ScreeningMap } from '../../../datapath/kernel/fallback-screening.ts'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { runBpfProgram as run } from '../../../lab/harness/bpf-calls.ts'
+import { icmpError, ipPacket, ipv6Of, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
 import { formatIpv4 } from '../../../system/ip/bytes.ts'
-import { ipNumber } from '../../../system/ip/ip-text.ts'
-import { frame, GOOD, ipv6Packet, stripped, tunnel, type FrameFields } from './fallback-frames.ts'
+import { formatIpv6, ipNumber } from '../../../system/ip/ip-text.ts'
+import { frame, GOOD, ipv6Packet, PAYLOAD_PORT, stripped, tunnel, type FrameFields } from './fallback-frames.ts'
+import { block } from '../rules/client-filters.ts'
 import { AddressMap } from '../../../datapath/kernel/loader/address-map.ts'
 
 const OWN = ['10.1.0.2', '172.16.0.2', '200.0.0.2']
@@ -25,16 +28,21 @@ const SETS = {
   own: OWN,
   members: [...MEMBERS, SILENT],
   clear: MEMBERS,
-  published: [...VIPS, formatIpv4(ipNumber(VIP_IPV6))],
+  published: [
+    ...VIPS,
+    ...[VIP_IPV6, ...VIPS.map((one) => formatIpv6(ipv6Of(one)))].map((one) => formatIpv4(ipNumber(one))),
+  ],
 }
 const NAMES = ['own', 'members', 'clear', 'published'] as const
 const load = () =>
   loadObject({
     path: 'fallback.bpf.o',
     programs: ['dpr_decap', 'dpr_decap_inlet'],
-    maps: NAMES,
+    maps: [...NAMES, 'prefixes'],
     entries: Object.fromEntries(NAMES.map((name) => [name, 16])),
   })
+const OPEN: Screening = { services: [{ protocol: 6, port: PAYLOAD_PORT, table: 0 }] }
+const screening = new ScreeningMap()
 const senders = new AddressMap('clear')
 let object: ReturnType<typeof load>
 let program = -1
@@ -47,7 +55,9 @@ beforeAll(() => {
     addresses.replace(SETS[name])
     addresses.fill(object.maps[name])
   }
+  screening.fill(object.maps.prefixes)
 })
+beforeEach(() => screening.replace(OPEN))
 afterAll(() => object.close())
 
 describe('decapsulated and delivered', () => {
@@ -64,8 +74,6 @@ describe('decapsulated and delivered', () => {
     ['from a client on a peer', { innerSource: '10.1.0.3' }],
     ["from the tunnel's source address", { innerSource: '10.1.0.1' }],
     ['outer DF clear', { outerFragment: 0 }],
-    ['inner header with options', { innerVersionIhl: 0x46 }],
-    ['no payload after the inner header', { payloadBytes: 0 }],
     ['a full frame', { payloadBytes: 1_440 }],
     ['outer ECT(0), inner ECT(0)', { outerTos: 2, innerTos: 2 }],
     ['outer DSCP differs from the inner one', { outerTos: 0xb8, innerTos: 0x28 }],
@@ -138,6 +146,7 @@ describe('left unchanged', () => {
     ['an unencrypted tunnel packet from a peer that uses WireGuard', { outerSource: SILENT }],
     ['a tunnel packet to another host', { outerDestination: '10.1.0.3' }],
     ['a tunnel packet to a VIP', { outerDestination: '10.1.0.101' }],
+    ['no ports after the inner header', { payloadBytes: 3 }],
     ['inner version 6', { innerVersionIhl: 0x65 }],
     ['to an address that is not a VIP', { innerDestination: '10.1.0.102' }],
     ['to the node IP', { innerDestination: '10.1.0.2' }],
@@ -186,6 +195,101 @@ describe('on the WireGuard ingress device', () => {
   })
 })
 
+describe.each([4, 6] as const)('services, access lists and bans in IPv%i', (family) => {
+  const [VIP, OTHER_VIP] = VIPS as [string, string]
+  const [ADMITTED, DENIED, BANNED, UNLISTED, NODE] = ['10.9.0.1', '10.9.0.9', '10.9.0.2', '10.9.1.1', '10.1.0.3']
+  const verdictOn = (packet: Uint8Array, fd = program) =>
+    run(fd, tunnel({ ...GOOD, outerProtocol: family === 4 ? 4 : 41 }, packet)).verdict
+  const syn = (source: string, destinationPort = 80, destination = VIP) =>
+    tcpPacket({ source, destination, destinationPort })
+  const datagram = (source: string, destinationPort = 5_000) => udpPacket({ source, destination: VIP, destinationPort })
+  const fragment = { destination: VIP, dontFragment: false, id: 7 }
+  const error = (sourcePort: number) =>
+    icmpError(
+      { source: UNLISTED, destination: VIP },
+      3,
+      4,
+      tcpPacket({ source: VIP, destination: ADMITTED, sourcePort }),
+    )
+  let wanted: Screening
+
+  beforeEach(() => {
+    useFamily(family)
+    const address = ipNumber(family === 4 ? OTHER_VIP : formatIpv6(ipv6Of(OTHER_VIP)))
+    wanted = {
+      services: [
+        { protocol: 6, port: 80, table: 0, access: 1 },
+        { protocol: 6, port: 80, address, table: 0 },
+        { protocol: 6, port: 81, address, table: 0, access: 0 },
+        { protocol: 17, port: 4_999, lastPort: 5_100, table: 0, access: 1 },
+      ],
+      access: [
+        { deny: [block(`${ADMITTED}/32`)] },
+        { allow: [block('10.9.0.0/24'), block(`${DENIED}/32`)], deny: [block('10.9.0.8/30')] },
+      ],
+      nodeSources: [block(`${NODE}/32`).split('/')[0]!],
+      bans: [block(`${BANNED}/32`)],
+    }
+    screening.replace(wanted)
+  })
+  afterAll(() => useFamily(4))
+
+  test.each<[string, () => Uint8Array, number]>([
+    ['an admitted client', () => syn(ADMITTED), DELIVERED],
+    ['an unlisted client', () => syn(UNLISTED), DROPPED],
+    ['a denied client that a longer block allows', () => syn(DENIED), DROPPED],
+    ['a banned client', () => syn(BANNED), DROPPED],
+    ["a node's address", () => syn(NODE), DROPPED],
+    [
+      "an excluded client's open connection",
+      () => tcpPacket({ source: BANNED, destination: VIP, flags: 'A' }),
+      DELIVERED,
+    ],
+    ["a VIP's own service without a list", () => syn(UNLISTED, 80, OTHER_VIP), DELIVERED],
+    ['a banned client of that service', () => syn(BANNED, 80, OTHER_VIP), DROPPED],
+    ['a client that a deny list lacks', () => syn(UNLISTED, 81, OTHER_VIP), DELIVERED],
+    ['a client on that list', () => syn(ADMITTED, 81, OTHER_VIP), DROPPED],
+    ["another VIP's port", () => syn(ADMITTED, 81), PASSED],
+    ['a port that is no service', () => syn(ADMITTED, 22), PASSED],
+    ['a port of the other protocol', () => datagram(ADMITTED, 80), PASSED],
+    ['the first port of a range', () => datagram(ADMITTED, 4_999), DELIVERED],
+    ['the last port of a range', () => datagram(ADMITTED, 5_100), DELIVERED],
+    ['the port after a range', () => datagram(ADMITTED, 5_101), PASSED],
+    ["an unlisted client's datagram", () => datagram(UNLISTED), DROPPED],
+    ['SCTP', () => ipPacket({ source: ADMITTED, destination: VIP, protocol: 132 }, Uint8Array.of(0, 1, 0, 80)), PASSED],
+    ['an ICMP error about a service', () => error(80), DELIVERED],
+    ['an ICMP error about another port', () => error(22), PASSED],
+    ['a later fragment', () => ipPacket({ ...fragment, protocol: 17, fragmentOffset: 64 }, pattern(8)), DELIVERED],
+    [
+      "an unlisted client's first fragment that ends before the TCP flags",
+      () =>
+        ipPacket(
+          { ...fragment, source: UNLISTED, protocol: 6, moreFragments: true },
+          Uint8Array.of(0, 1, 0, 80, 0, 0, 0, 0),
+        ),
+      DROPPED,
+    ],
+    [
+      "an unlisted client's SYN with IP options",
+      () => tcpPacket({ source: UNLISTED, destination: VIP, options: new Uint8Array(4).fill(1) }),
+      DROPPED,
+    ],
+  ])('%s', (_name, packet, verdict) => {
+    expect(verdictOn(packet())).toBe(verdict)
+  })
+
+  test("WireGuard exempts only the nodes' addresses", () => {
+    const verdicts = [NODE, UNLISTED, BANNED].map((source) => verdictOn(syn(source), object.programs.dpr_decap_inlet))
+    expect(verdicts).toEqual([DELIVERED, DROPPED, DROPPED])
+  })
+
+  test('changes apply to the next packet', () => {
+    screening.replace({ ...wanted, access: wanted.access!.toReversed(), bans: [block(`${DENIED}/32`)] })
+    const verdicts = [ADMITTED, DENIED, BANNED, UNLISTED].map((source) => verdictOn(syn(source)))
+    expect(verdicts).toEqual([DROPPED, DROPPED, DELIVERED, DELIVERED])
+  })
+})
+
 describe('random frames against a reference model', () => {
   const addresses = [...OWN, ...MEMBERS, ...VIPS, '0.1.2.3', '127.9.9.9', '192.0.2.9', '239.1.1.1', '240.0.0.1']
   // Good values are drawn often, so that many frames reach the last rules.
@@ -214,7 +318,8 @@ describe('random frames against a reference model', () => {
     if (f.outerVersionIhl !== 0x45 || f.outerProtocol !== 4 || (f.outerFragment & 0x3fff) !== 0) return untouched
     if (!OWN.includes(f.outerDestination) || !MEMBERS.includes(f.outerSource)) return untouched
     if (f.outerChecksumError !== 0 || f.innerVersionIhl >> 4 !== 4) return untouched
-    if (!VIPS.includes(f.innerDestination)) return untouched
+    // Options move the ports.
+    if (!VIPS.includes(f.innerDestination) || f.payloadBytes < 4 || f.innerVersionIhl !== 0x45) return untouched
     const first = Number(f.innerSource.split('.')[0])
     if (first === 0 || first === 127 || (first >= 224 && first < 240)) return untouched
     if ([...OWN, ...VIPS].includes(f.innerSource)) return untouched

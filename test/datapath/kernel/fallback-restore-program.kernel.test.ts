@@ -12,11 +12,12 @@ import { replaceDestination } from '../../../datapath/packet/nat.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { icmpError, ipPacket, pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { AddressMap, addressBytes } from '../../../datapath/kernel/loader/address-map.ts'
-import { putServices } from '../../../datapath/kernel/fallback.ts'
+import { ScreeningMap } from '../../../datapath/kernel/fallback-screening.ts'
 
 const P = '10.1.0.101'
 const HERE = '10.1.0.2'
 const OTHER = '200.0.0.2'
+const [DENIED, BANNED] = ['198.51.100.1', '198.51.100.2']
 const SERVICES: readonly NodePort[] = [
   { protocol: 'tcp', port: 80 },
   { protocol: 'tcp', port: 0x1234 },
@@ -24,6 +25,7 @@ const SERVICES: readonly NodePort[] = [
 ]
 const PASSED = 0xffffffff // TC_ACT_UNSPEC
 const DELIVERED = 0 // TC_ACT_OK
+const DROPPED = 2 // TC_ACT_SHOT
 
 const OWN = new AddressMap('own')
 const MEMBERS = new AddressMap('members')
@@ -31,13 +33,24 @@ const load = (services: readonly NodePort[]) => {
   const object = loadObject({
     path: 'fallback.bpf.o',
     programs: ['dpr_restore'],
-    maps: ['own', 'members', 'services'],
-    entries: { own: 4, members: 4, services: services.length },
+    maps: ['own', 'members', 'prefixes'],
+    entries: { own: 4, members: 4 },
     constants: Uint8Array.of(...addressBytes(P), 0, 0, 0, 0),
   })
   OWN.fill(object.maps.own)
   MEMBERS.fill(object.maps.members)
-  putServices(object.maps.services, services)
+  const screening = new ScreeningMap()
+  screening.replace({
+    services: services.map(({ protocol, port }) => ({
+      protocol: protocol === 'tcp' ? 6 : 17,
+      port,
+      table: 0,
+      access: 0,
+    })),
+    access: [{ deny: [`${DENIED}/32`] }],
+    bans: [`${BANNED}/32`],
+  })
+  screening.fill(object.maps.prefixes)
   objects.set(services, object)
   return object
 }
@@ -66,6 +79,11 @@ function restored(packet: Uint8Array): Uint8Array {
 }
 
 const to = { destination: HERE }
+
+test.each([DENIED, BANNED])('the excluded client %s is dropped', (source) => {
+  for (const packet of [tcpPacket({ ...to, source }), udpPacket({ ...to, source })])
+    expect(run(framed(packet)).verdict).toBe(DROPPED)
+})
 
 describe('VIP restored and packet delivered', () => {
   test.each<[string, Uint8Array]>([

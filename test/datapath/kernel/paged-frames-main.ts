@@ -43,6 +43,7 @@ const link = { name: NAME, ifindex }
 const fallback = createFallbackDecap()
 fallback.setMembers([MEMBER])
 fallback.setVips([VIP])
+fallback.setScreening({ services: [{ protocol: 17, port: SERVICE_PORT, table: 0 }] })
 fallback.attach([{ ...link, address: HOST }])
 const tunnels = new UdpTunnels({ own: HOST, port: GOSSIP_PORT })
 tunnels.setMembers(new Map([[MEMBER, GOSSIP_PORT]]))

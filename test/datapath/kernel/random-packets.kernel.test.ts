@@ -4,6 +4,7 @@
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { AddressMap } from '../../../datapath/kernel/loader/address-map.ts'
+import { ScreeningMap } from '../../../datapath/kernel/fallback-screening.ts'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { parseIpv4, put16, put32, u16, u32 } from '../../../system/ip/bytes.ts'
 import { ipv4HeaderValid, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
@@ -12,6 +13,7 @@ import { Harness, P1, P2 } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'
 import { BothDeciders } from './both-deciders.ts'
+import { restrict } from '../rules/client-filters.ts'
 import { NODES, OWN, RandomPackets } from './random-packets.ts'
 
 const PACKETS_EACH = 10_000
@@ -129,7 +131,7 @@ describe('without a daemon', () => {
     loadObject({
       path: 'fallback.bpf.o',
       programs: ['dpr_decap'],
-      maps: NAMES,
+      maps: [...NAMES, 'prefixes'],
       entries: Object.fromEntries(NAMES.map((name) => [name, 16])),
     })
   let object: ReturnType<typeof load>
@@ -144,14 +146,21 @@ describe('without a daemon', () => {
   afterAll(() => object.close())
 
   /** Verdicts of the core on tunnels that no member would send, whatever they carry. */
-  const REFUSED = /^drop (ipip-(stranger|fragment|ecn|inner-(source|destination))|ip-checksum)/
+  const REFUSED = /^drop (ipip-(stranger|fragment|ecn|inner-(source|destination|protocol))|ip-checksum|denied|banned)/
 
   it('decapsulates the same packets as the core and leaves all others unchanged', () => {
-    const h = new Harness({ localLimit: Infinity })
-    let delivered = 0
+    const h = restrict(new Harness({ localLimit: Infinity }), { deny: ['10.9.0.2/31'] }, ['10.9.0.5/32'])
+    const screening = new ScreeningMap()
+    screening.replace(h.snapshot)
+    screening.fill(object.maps.prefixes)
+    let [delivered, excluded] = [0, 0]
     for (const [packet, name] of packets()) {
       const before = Buffer.from(frameOf(packet))
       const { verdict, frame } = runBpfProgram(object.programs.dpr_decap, before)
+      if (verdict === TC_ACT_SHOT) {
+        excluded++
+        expect(h.send(packet.slice(), { checksumKnown: true }), name).toMatch(/^drop /u)
+      }
       if (verdict !== TC_ACT_OK) {
         expect(frame.equals(before), name).toBe(true)
         continue
@@ -169,7 +178,8 @@ describe('without a daemon', () => {
       const changed = [...left].filter((byte, at) => byte !== packet[OUTER_BYTES + at])
       expect([left.length, changed.length <= 3], name).toEqual([packet.length - OUTER_BYTES, true])
     }
-    expect(delivered).toBeGreaterThan(500)
+    expect(delivered).toBeGreaterThan(400)
+    expect(excluded).toBeGreaterThan(20)
   })
 })
 

@@ -1,9 +1,10 @@
 /** Tests access lists and bans. */
 import { BlockList } from 'node:net'
 import { expect, it } from 'vitest'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { SnapshotAccess } from '../../../datapath/snapshot.ts'
-import { type Harness, P1, vip } from '../../../lab/harness/core-harness.ts'
+import { C, type Harness, P1, vip } from '../../../lab/harness/core-harness.ts'
 import {
   familyInUse,
   ipipPacket,
@@ -24,6 +25,13 @@ export function block(text: string): string {
 /** Gives all services of a harness one access list. */
 export function restrict<Kind extends Harness>(h: Kind, access: SnapshotAccess, bans: string[] = []): Kind {
   h.change({ services: h.snapshot.services.map((service) => ({ ...service, access: 0 })), access: [access], bans })
+  return h
+}
+
+/** Lets all further packets arrive on the WireGuard ingress device, which has the index of the kernel's test runs. */
+export function throughWireguard<Kind extends Harness>(h: Kind): Kind {
+  h.change({ wireguard: { ifindex: 5, mtu: 1_420, wgIngress: { ifindex: 1, mac: parseMac('02:00:00:00:00:77') } } })
+  h.core.packet.isDecrypted = true
   return h
 }
 
@@ -106,7 +114,8 @@ export function clientFilterRules(Kind: typeof Harness): void {
     ['an excluded client', '10.9.0.9', 'drop denied'],
     ['a banned client', '10.9.0.2', 'drop banned'],
     ['an admitted client', '10.9.0.1', 'local'],
-    ['a client on a node', '10.9.0.8', 'local'],
+    ["a client with a node's address", '10.9.0.8', 'drop denied'],
+    ["a client with the sending peer's address", '10.1.0.2', 'drop denied'],
   ])('a backend node checks the redirected packets of %s', (_name, source, verdict) => {
     const h = filtered({ allow: [block('10.9.0.0/30')] }, [block('10.9.0.2/32')])
     h.change({ nodeSources: [block('10.9.0.8/32')] })
@@ -117,6 +126,15 @@ export function clientFilterRules(Kind: typeof Harness): void {
     ]
     for (const packet of packets(1)) expect(h.send(packet, { fromMember: true })).toBe(verdict)
     for (const packet of packets(2)) expect(h.send(ipipPacket({}, packet))).toBe(verdict)
+  })
+
+  it('only the clients on the nodes are exempt from a list, and only through WireGuard', () => {
+    const h = throughWireguard(filtered({ allow: [] }))
+    h.change({ nodeSources: [block('10.9.0.8/32')] })
+    const verdicts = (source: string) =>
+      [tcpPacket({ source }), udpPacket({ source, payload: pattern(20) })].map((one) => h.send(ipipPacket({}, one)))
+    expect(verdicts('10.9.0.8')).toEqual(['local', 'local'])
+    expect(verdicts('10.9.0.9')).toEqual(['drop denied', 'drop denied'])
   })
 
   it("an entry node applies an access list to a node's address", () => {
@@ -159,6 +177,16 @@ export function clientFilterRules(Kind: typeof Harness): void {
       for (const fromMember of [false, true]) expect(h.send(packet, { fromMember })).toBe('drop denied')
       // The eBPF programs apply the filters before they punt a tunneled packet. The core validates the packet first.
       expect(h.send(ipipPacket({}, packet))).toBe(Kind.isAlone ? 'drop ipip-inner-protocol' : 'drop denied')
+    })
+
+  if (familyInUse() === 4)
+    it("a trace exempts a peer's own datagrams only if they take WireGuard", () => {
+      const h = throughWireguard(filtered({ allow: [] }))
+      const flow = { clientAddress: h.clientNumber('10.2.0.1'), clientPort: 1, vip: vip(P1).address, servicePort: 53 }
+      const verdict = () => h.core.trace({ ...flow, protocol: 17 }, h.nowMs).packetFromMember.verdict
+      expect(verdict()).toBe('drop')
+      h.changeMember(C, { encrypted: true })
+      expect(verdict()).toBe('local')
     })
 
   it('a trace names the list that drops a client', () => {

@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, type Harness, SELF, tableOf, vip } from '../../../lab/harness/core-harness.ts'
 import { familyInUse, ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
+import { throughWireguard } from './client-filters.ts'
 
 const [OWN, ALIAS, HOST_B, ALIAS_OF_B] = ['10.1.0.1', '250.1.0.1', '10.1.0.2', '250.1.0.2']
 const BEHIND = { isBehindPeer: true }
@@ -81,7 +82,13 @@ export function peerClientRules(Kind: typeof Harness): void {
       h.change({ placesAllLocalClients: true })
       if (hasHook) h.changeMember(B, { hasLoopbackHook: true })
       expect(h.send(tcpPacket(ends), BEHIND)).toBe(verdict)
-      expect(h.send(udpPacket(ends), BEHIND)).toBe(hasHook ? verdict : 'drop no-backend')
+      expect(h.send(udpPacket(ends), BEHIND)).toBe(hasHook && verdict !== 'ipip b' ? verdict : 'drop no-backend')
+    })
+
+    it('gets its datagrams back through WireGuard', () => {
+      const h = throughWireguard(withNodeIps({ ...only(B), isRemote: true }))
+      h.changeMember(B, { hasLoopbackHook: true, encrypted: true, mode: 'ipip' })
+      expect(h.send(udpPacket(ends), BEHIND)).toMatch(/^ipip /u)
     })
   })
 
@@ -96,6 +103,14 @@ export function peerClientRules(Kind: typeof Harness): void {
       expect([ALIAS_OF_B, ALIAS, '10.1.0.101'].map(send)).toEqual(['local', DROPPED, DROPPED])
     })
   }
+
+  it('a node accepts a datagram from its own IP only through WireGuard', () => {
+    const h = withNodeIps({})
+    h.changeMember(SELF, { hasLoopbackHook: true })
+    const packet = () => ipipPacket({ source: HOST_B }, udpPacket({ source: OWN, destination: ALIAS_OF_B }))
+    expect(h.send(packet())).toBe('drop ipip-inner-source')
+    expect(throughWireguard(h).send(packet())).toBe('local')
+  })
 
   it('a starting node lets a client retransmit until it knows the healthy nodes', () => {
     const h = new Kind({ ring: Uint16Array.of(), hashTable: Uint16Array.of(), isRemote: true })

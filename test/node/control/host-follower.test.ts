@@ -2,6 +2,7 @@
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import type { HostAttachment } from '../../../node/host/links/host-facts.ts'
+import type { Screening } from '../../../datapath/kernel/fallback-screening.ts'
 import { HostFollower } from '../../../node/control/host-follower.ts'
 import { createLogger } from '../../../node/base/log.ts'
 import { Warnings } from '../../../node/base/warnings.ts'
@@ -31,6 +32,8 @@ let isTouched = false
 let lacksZone = false
 let failure: Error | undefined
 let told: string[]
+let snapshot: Screening = { services: [] }
+let screening: Screening | undefined
 let follower: HostFollower
 
 beforeEach(() => {
@@ -64,10 +67,16 @@ beforeEach(() => {
       get clusterState() {
         return { plan, wanted: attachments, announced: [], addresses: [] }
       },
+      published: {
+        get snapshot() {
+          return snapshot
+        },
+      },
       setAccepted: (addresses) => tell('accepts', addresses),
     },
     membership: { members, version: () => version },
     decap: {
+      setScreening: (wanted) => void (screening = wanted),
       attach: (interfaces) =>
         tell(
           'stand-in',
@@ -239,4 +248,11 @@ test('of the plans that wait for the host, only the latest is applied', async ()
     'host: 10.1.0.101 10.1.0.104',
     'accepts: 10.1.0.101 10.1.0.104',
   ])
+})
+
+test('gives the fallback decapsulator a new ban although the host plan is unchanged', () => {
+  follower.follow(0, 0)
+  snapshot = { ...snapshot, bans: ['192.0.2.1/32'] }
+  follower.follow(0, 0)
+  expect(screening?.bans).toEqual(['192.0.2.1/32'])
 })

@@ -118,16 +118,21 @@ inline_always int is_reachable(const struct config *config, const struct table *
 #define BEST_RANK 4
 #define CLIENT_RANK 2
 
-inline_always int may_redirect_back(const struct config *config, const struct table *table, __u32 client)
+/* True if the client's node can serve its own flow. See `is_tunnel_source`. */
+inline_always int may_redirect_back(const struct config *config, const struct table *table, const struct packet *packet)
 {
-	return !(~member_at(config, client)->flags & (MEMBER_LOCAL_CLIENTS | MEMBER_FORWARD)) && !is_refusing(config, table, client);
+	__u32 needed = MEMBER_LOCAL_CLIENTS | MEMBER_FORWARD | is_udp(packet) * MEMBER_AUTHENTICATED, client = packet->client_member;
+
+	return !(~member_at(config, client)->flags & needed) && !is_refusing(config, table, client);
 }
 
 /* Ranks a node as a backend: 0 if it is unusable, at most BEST_RANK. See `#rank` in destination-choice.ts. */
-inline_always __u32 rank_of(const struct config *config, const struct table *table, __u32 member, __u32 client)
+inline_always __u32 rank_of(const struct config *config, const struct table *table, __u32 member, const struct packet *packet)
 {
+	__u32 client = packet->client_member;
+
 	if (!is_reachable(config, table, member, client))
-		return member == client && client != HERE && may_redirect_back(config, table, client) ? CLIENT_RANK : 0;
+		return member == client && client != HERE && may_redirect_back(config, table, packet) ? CLIENT_RANK : 0;
 	return 1 + 2 * !is_refusing(config, table, member) +
 	       ((table->options & OPTION_AFFINITY) || (member_at(config, member)->flags & MEMBER_ELIGIBLE));
 }
@@ -145,7 +150,7 @@ verified_once __u32 ranked_slot(const struct list *slots, __u32 slot)
 	if (!packet)
 		return UNPLACED;
 	config = config_of(packet);
-	return rank_of(config, table_of(config, packet), member, packet->client_member) << 16 | member;
+	return rank_of(config, table_of(config, packet), member, packet) << 16 | member;
 }
 
 /* Returns the first node of the highest rank in the slots from `start` on, or UNPLACED if none is usable. */
@@ -214,9 +219,9 @@ verified_once __u32 maglev_slot(int is_settled)
 	if (!(table->options & OPTION_AFFINITY))
 		return slot_at(slots, maglev_hash(&packet->key));
 	destination = pinned_node(&table->pinned, affinity_hash(packet));
-	if (destination == UNPLACED || rank_of(config, table, destination, packet->client_member) != BEST_RANK)
+	if (destination == UNPLACED || rank_of(config, table, destination, packet) != BEST_RANK)
 		destination = slot_at(slots, affinity_hash(packet));
-	if (rank_of(config, table, destination, packet->client_member) != BEST_RANK)
+	if (rank_of(config, table, destination, packet) != BEST_RANK)
 		destination = best_from(slots, affinity_hash(packet));
 	return destination == UNPLACED ? HERE : destination;
 }

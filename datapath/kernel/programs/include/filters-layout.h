@@ -38,11 +38,6 @@ struct bypassed {
 };
 
 /* fallback.bpf.c */
-struct nat_service {
-	__be16 port;
-	__u16 protocol;
-};
-
 struct fallback_settings {
 	__be32 restored; /* the VIP that `dpr_restore` writes */
 	__u32 has_delivery; /* nonzero if the next filter delivers decapsulated packets (delivery.bpf.c) */

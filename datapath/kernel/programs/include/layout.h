@@ -133,6 +133,7 @@ enum mode {
 #define MEMBER_LOCAL_CLIENTS 8 /* see `SnapshotMember.hasLoopbackHook` */
 #define MEMBER_LEARNING 16 /* only for this node: see `Snapshot.isLearning` */
 #define MEMBER_PLACES_ALL 32 /* only for this node: see `Snapshot.placesAllLocalClients` */
+#define MEMBER_AUTHENTICATED 64 /* packets reach the peer through WireGuard */
 #define MEMBER_STARTING 128 /* only for this node: see `Snapshot.isStarting` */
 
 struct member {

@@ -68,6 +68,25 @@ inline_always int may_ignore_flow(const struct member *peer, const struct packet
 	return !(peer->flags & MEMBER_LOCAL_CLIENTS) && ((packet->address_flags & ADDRESS_FLOATING_IP) || (peer->mode == MODE_IPIP && !is_gated));
 }
 
+/* True if a peer would drop a program's flow, because the access list excludes the source and no tunnel proves it. */
+verified_once int would_be_denied(__u32 peer)
+{
+	const struct packet *packet = this_packet();
+	const struct local_route *route = packet ? local_route_to(packet->server) : NULL;
+	struct packet *wire = context_of(1);
+	const struct config *config;
+
+	if (!route || !wire || packet->service.access == NO_ACCESS_LIST)
+		return 0;
+	config = config_of(packet);
+	if (member_at(config, peer)->flags & MEMBER_AUTHENTICATED)
+		return 0;
+	wire->is_ipv6 = packet->is_ipv6;
+	wire->addresses[CLIENT] = is_from_vip(packet) ? route->node_ip : packet->addresses[CLIENT];
+	wire->key.client = wire->addresses[CLIENT].in6_u.u6_addr32[0];
+	return is_blocked(config->access + 2 * packet->service.access, wire);
+}
+
 /* Selects the destination of a new flow. UNPLACED refuses the flow. */
 verified_once __u32 choose_for_local_client(int must_leave)
 {
@@ -96,7 +115,10 @@ verified_once __u32 choose_for_local_client(int must_leave)
 		return owner;
 	if (!must_leave && !is_remote(table) && !(places_all && (table->options & OPTION_SENDS_LOCAL_CLIENTS)))
 		return HERE;
-	if ((peer = choose_peer()) != UNPLACED)
+	peer = choose_peer();
+	if (!must_leave && !is_remote(table) && would_be_denied(peer == UNPLACED ? config->self : peer))
+		return HERE;
+	if (peer != UNPLACED)
 		return owner != HERE && may_ignore_flow(member_at(config, peer), packet, is_gated) ? owner : peer;
 	/* The owner may reach a node that this one does not. The table of policy `local` has no peers at all. */
 	if (places_all && owner != HERE && (is_gated || !is_remote(table)))

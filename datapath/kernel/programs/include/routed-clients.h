@@ -33,8 +33,8 @@ inline_always int divert_routed_client(struct __sk_buff *skb, struct packet *pac
 }
 
 /*
- * True if a ban or an access list excludes a routed client. nftables has checked the clients that the host
- * masquerades, because only it knows their addresses.
+ * True if a ban or an access list excludes the source with which a routed client leaves. The table `dpr_access` has
+ * checked the client's own address.
  */
 verified_once int is_routed_client_denied(void)
 {
@@ -44,7 +44,6 @@ verified_once int is_routed_client_denied(void)
 	if (!route || !may_open_flow(packet) || packet->key.client == packet->server ||
 	    packet->key.client == number_of(packet, &route->node_ip) || packet->key.client == number_of(packet, &route->link_ip))
 		return 0;
-	packet->from_member = 0;
 	return is_denied(config_of(packet), packet);
 }
 

@@ -87,13 +87,19 @@ inline_always int is_from_client(const struct packet *packet)
 	return !(packet->from_member & 1) || is_to_node_ip(packet);
 }
 
-/* True if a peer has redirected the packet for a client on a node. The nodes' filter precedes the access lists. */
+/* A flag in `is_tunnelled`: WireGuard has authenticated the sender. */
+#define CAME_DECRYPTED 0x80
+
+/*
+ * True if a peer has provably redirected the packet for a client on a node. Anybody can forge a peer's MAC or the outer
+ * source of a cleartext tunnel. The nodes' filter precedes the access lists.
+ */
 verified_once int is_from_node(void)
 {
 	const struct packet *packet = this_packet();
 	const struct address *source;
 
-	if (!packet || is_from_client(packet))
+	if (!packet || !(packet->is_tunnelled & CAME_DECRYPTED) || is_to_node_ip(packet))
 		return 0;
 	/* Only the address table has the peers that a restarted daemon has not met yet. */
 	source = packet->is_ipv6 ? NULL : find_address(config_of(packet), packet->key.client);

@@ -58,7 +58,8 @@ inline_always int has_simple_ecn(struct __sk_buff *skb, struct packet *packet)
 
 /*
  * True if a tunneled packet may have this source: a client's or a peer's address. This host's own address is valid only
- * if a peer redirects a connection to its node IP back here (redirect-back.h).
+ * if a peer redirects a connection to its node IP back here (redirect-back.h). Such a packet arrives on `lo`, so it
+ * needs proof of its origin: WireGuard, or the TCP handshake.
  * @param source the inner source's entry, or NULL
  */
 inline_always int is_tunnel_source(const struct config *config, const struct address *source, const struct address *vip,
@@ -74,7 +75,8 @@ inline_always int is_tunnel_source(const struct config *config, const struct add
 	if (!(source->flags & (ADDRESS_OWN | ADDRESS_HAS_ALIAS)) && (source->flags || source->successor != HERE))
 		return 1;
 	if (!(vip->flags & ADDRESS_ALIAS) || vip->successor == HERE ||
-	    !(member_at(config, config->self)->flags & MEMBER_LOCAL_CLIENTS))
+	    !(member_at(config, config->self)->flags & MEMBER_LOCAL_CLIENTS) ||
+	    (is_udp(packet) && !(packet->is_tunnelled & CAME_DECRYPTED)))
 		return 0;
 	packet->is_tunnelled |= CAME_BACK;
 	return 1;
