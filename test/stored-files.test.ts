@@ -65,7 +65,9 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       nodeIps: ['10.1.0.1'],
       anchors: [{ vip: VIP, anchor: '10.2.0.1', isNodeIp: true }],
       elsewhere: [VIP],
-      members: ['10.1.0.2'],
+      device: 'dpr0',
+      clusterIps: ['10.1.0.2'],
+      bans: [['192.0.2.0/24', 4e12]],
       lists: [{ allow: ['10.0.0.0/8'], deny: ['2001:db8::/32'] }],
       services: [{ protocol: 'udp', ports: [{ first: 53, last: 54 }], vips: VIPS, list: 0 }],
     },
@@ -76,7 +78,7 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
         expect(script).not.toMatch(/undefined|[^\n -~]/u)
         expect(script.split('{')).toHaveLength(script.split('}').length)
         const undeclared = script
-          .replace(/^iifname \{(?: "[^"\n]+",?)+ \}/mu, '')
+          .replace(/^(?:iifname|meta iifkind) (?:!= )?(?:"[^"\n]+"|\{(?: "[^"\n]+",?)+ \})/gmu, '')
           .match(/(?<=goto |@)[^\s,]+|"/gu)!
           .filter((name) => !script.includes(` ${name} {`))
         expect(undeclared, 'undeclared chains and sets, and stray quotes').toEqual([])

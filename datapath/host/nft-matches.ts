@@ -36,3 +36,6 @@ export function mayBeToPort(ports: readonly string[], set: string): string[] {
 function anyOf(field: string, values: readonly string[], set: string): string[] {
   return (values.length > INLINE_RULES_MAX ? [set] : values).map((value) => `${field} ${value}`)
 }
+
+/** Name patterns of the TUN devices through which the daemon probes its own servers. */
+export const PROBE_INTERFACES = ['dprcheck*', 'probe-dpr*']

@@ -11,6 +11,7 @@
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { CLIENT_LABELS } from '../../system/sockets/routed-connections.ts'
 import { CHECK_PRIORITY } from '../kernel/filters-layout.generated.ts'
+import { PROBE_INTERFACES } from './nft-matches.ts'
 
 /** What happens to new connections to some ports. The first matching rule applies; without one, a connection stays. */
 export interface RoutedRule {
@@ -27,11 +28,8 @@ export interface RoutedRule {
   anchor?: string
   /** For clients that stay: whether a TCP server sees the source address that a peer's server would see. */
   isMasqueraded?: true
-  /** The access lists, as CIDR blocks. */
-  allow?: readonly string[]
-  deny?: readonly string[]
-  /** Whether `allow` admits the node IP, and thus the clients that the host masquerades. */
-  allowsNode?: true
+  /** With `try-peer`: a masqueraded client stays, because the peers' access lists would drop the node IP. */
+  keepsMasqueraded?: true
   /** UDP: the sessions that have lost their server, and must be decided again. */
   stale?: 'staying' | 'leaving'
 }
@@ -254,8 +252,7 @@ function skippedInterfaces({ interfaces }: RoutedPlan): string[] {
   return [
     'iif lo accept',
     `iifname ${list(interfaces.map((name) => `"${name}"`))} accept`,
-    'iifname "dprcheck*" accept',
-    'iifname "probe-dpr*" accept',
+    ...PROBE_INTERFACES.map((name) => `iifname "${name}" accept`),
     'meta iifkind "vrf" accept',
     // Bridge netfilter also shows the frames that a bridge only switches.
     'meta iifkind "bridge" fib saddr . iif oif missing accept',
@@ -309,10 +306,19 @@ function decisionChains(plan: RoutedPlan, family: Family): Chains {
       `ct label set ${isTrial} goto leave_${name}`,
     ],
     forwarded: [`ct label ${isTrial} ct state new delete @blocked_${name} { ${client} }`],
-    // A REJECT rule must not end the attempt. The other ports of a VIP do not justify a chain that all packets pass.
-    translated: rules.some((rule) => rule.isMasqueraded || (rule.action === 'try-peer' && !isEveryPort(rule)))
-      ? [`ct label ${isTrial} ct direction reply ct status & confirmed == 0 drop`]
-      : [],
+    translated: [
+      // A REJECT rule must not end the attempt. The other ports of a VIP do not justify a chain that all packets pass.
+      ...(rules.some((rule) => rule.isMasqueraded || (rule.action === 'try-peer' && !isEveryPort(rule)))
+        ? [`ct label ${isTrial} ct direction reply ct status & confirmed == 0 drop`]
+        : []),
+      ...rules
+        .filter((rule) => rule.keepsMasqueraded)
+        .map(
+          (rule) =>
+            `${matchOf(rule, family)} ct label ${isTrial} ct status & (confirmed | snat) == snat ` +
+            `add @blocked_${name} { ct original ${client} } drop`,
+        ),
+    ],
     ...Object.fromEntries(rules.map((rule, at) => [`rule_${at}_${name}`, actionRules(rule, plan, family)])),
     [`new_${name}`]: [
       'tcp flags & (syn | ack) != syn accept',
@@ -333,25 +339,13 @@ function decisionChains(plan: RoutedPlan, family: Family): Chains {
 function actionRules(rule: RoutedRule, { nodeIps: [nodeIp] }: RoutedPlan, family: Family): string[] {
   const { name } = family
   const { action, protocol, targetPort } = rule
-  // The eBPF datapath sees only the masqueraded address of a client that leaves.
-  if (action === 'leave') return [...accessRules(rule, family, 'drop'), `goto leave_${name}`]
-  if (action === 'try-peer')
-    return [
-      ...accessRules(rule, family, `goto stay_${name}`),
-      `goto ${hasUdpFallback(rule) ? 'try_udp' : 'try'}_${name}`,
-    ]
-  const admission = [
-    ...(rule.failsClosed ? [...accessRules(rule, family, `${EXPIRED} drop`), `${EXPIRED} goto leave_${name}`] : []),
-    ...(rule.isMasqueraded ? [...accessRules(rule, family, `goto stay_${name}`), `jump source_${name}`] : []),
-  ]
+  if (action === 'leave') return [`goto leave_${name}`]
+  if (action === 'try-peer') return [`goto ${hasUdpFallback(rule) ? 'try_udp' : 'try'}_${name}`]
   const server = targetPort === undefined ? rule.anchor : nodeIp
-  if (server === undefined) return [...admission, `goto stay_${name}`]
-  const { allowsNode, ...unmasqueraded } = rule
   return [
-    ...accessRules(rule, family, 'drop'),
-    ...admission,
-    ...(allowsNode ? accessRules(unmasqueraded, family, `${name} saddr != @sources_${name} drop`) : []),
-    targetRule(protocol, server, targetPort, family),
+    ...(rule.failsClosed ? [`${EXPIRED} goto leave_${name}`] : []),
+    ...(rule.isMasqueraded ? [`jump source_${name}`] : []),
+    server === undefined ? `goto stay_${name}` : targetRule(protocol, server, targetPort, family),
   ]
 }
 
@@ -362,13 +356,6 @@ function targetRule(protocol: string, server: string, port: number | undefined, 
   // That stateless rewrite leaves a reassembled IPv6 datagram with a wrong checksum.
   const target = port === undefined ? server : `${name === 'ip' ? server : `[${server}]`}:${port}`
   return `meta l4proto udp ct label set ${stays} dnat ${name} to ${target}`
-}
-
-/** Returns the rules that apply a verdict to the clients that are excluded even if the host masquerades them. */
-function accessRules({ allow, deny = [], allowsNode }: RoutedRule, { name, has }: Family, verdict: string): string[] {
-  const denied = deny.some(has) ? [`${name} saddr ${list(deny.filter(has))} ${verdict}`] : []
-  if (allow === undefined || allowsNode) return denied
-  return [...denied, allow.some(has) ? `${name} saddr != ${list(allow.filter(has))} ${verdict}` : verdict]
 }
 
 /** The chains that make the kernel forward the packets of a connection that leaves. */

@@ -10,7 +10,7 @@
  * process removes the steering filters, and the kernel serves connections locally.
  */
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
-import { AccessFollower } from '../features/access/access-follower.ts'
+import { AccessFollower, type AccessFollowerOptions } from '../features/access/access-follower.ts'
 import type { Host } from '../host/host.ts'
 import type { ConfigSource, DaemonContext } from './context.ts'
 import { chooseDatapath } from './start/datapath-settings.ts'
@@ -145,7 +145,7 @@ class Daemon {
     await parts.hashKey.start()
     parts.keptVips.tick()
     this.#follower = await bringUp.run()
-    this.#access = this.#createAccessFollower()
+    this.#access = this.#createAccessFollower(parts.bans)
     const followers = { follower: this.#follower, access: this.#access, owners: this.#owners }
     const datapathFailed = (error: unknown) => this.die('engine-failed', error)
     startTasks(this.#rounds, { ...this.#context, ...followers, joined, parts, metrics, clients, datapathFailed })
@@ -237,12 +237,12 @@ class Daemon {
     return { bringUp, parts, metrics, clients }
   }
 
-  #createAccessFollower(): AccessFollower | undefined {
+  #createAccessFollower(bans: AccessFollowerOptions['bans']): AccessFollower | undefined {
     const { host, reloader, warnings, log } = this.#context
     const { config } = reloader
     const lists = config.kubernetes ? undefined : host.forwarding.accessTable?.(config.runtimeDirectory)
     const { stateDirectory } = config
-    return lists && new AccessFollower({ table: lists, files: host.files, stateDirectory, log, warnings })
+    return lists && new AccessFollower({ table: lists, bans, files: host.files, stateDirectory, log, warnings })
   }
 
   reload(): void {

@@ -2,8 +2,7 @@
 import type { Member } from '../../gossip/types.ts'
 import { formatIp, parseIp } from '../base/config/ip.ts'
 
-/** @param kept the previous daemon's list, while its peers may not have been rediscovered */
-export function nodeSourcesOf(members: readonly Member[], kept: readonly string[] = []): string[] {
+export function nodeSourcesOf(members: readonly Member[]): string[] {
   const advertised = members.flatMap(
     ({ record: { gossipAddress, gossipIpv6 = [], attachments, sourceAddresses = [] } }) =>
       [
@@ -15,5 +14,5 @@ export function nodeSourcesOf(members: readonly Member[], kept: readonly string[
   )
   // Gossip does not validate `subnets`.
   const valid = advertised.flatMap((text) => parseIp(text) ?? []).map((ip) => formatIp(ip))
-  return [...new Set([...valid, ...kept])].toSorted()
+  return [...new Set(valid)].toSorted()
 }

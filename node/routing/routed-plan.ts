@@ -34,7 +34,7 @@ interface Address extends RoutedAddress {
   awaitsStart: boolean
 }
 
-type Decision = Omit<RoutedRule, 'addresses' | 'protocol' | 'ports' | 'allow' | 'deny'>
+type Decision = Omit<RoutedRule, 'addresses' | 'protocol' | 'ports'>
 
 /** @returns undefined if no service places local clients */
 export function routedPlan(inputs: RoutedInputs): RoutedPlan | undefined {
@@ -42,14 +42,21 @@ export function routedPlan(inputs: RoutedInputs): RoutedPlan | undefined {
   if (!plan.hasLocalClients || config.kubernetes !== undefined || wanted.length === 0) return undefined
   const addresses = addressesOf(inputs)
   const nodeIps = [config.nodeAddress, inputs.nodeIpv6 ?? []].flat().filter((one) => !isPlaceholder(one))
+  const hasCleartextPath = () =>
+    inputs.cluster.known.some(
+      ({ mode, allowedPaths }) =>
+        mode === 'mac' || mode === 'nat' || (mode === 'ipip' && allowedPaths.encryption === 'none'),
+    )
   // A service that lists a VIP takes precedence over one without `vips`.
   const ordered = services.states.toSorted((a, b) => Number(!a.service.vips) - Number(!b.service.vips))
   const ofServices = ordered.flatMap((state) => {
-    const { protocol, ports, vips, allow, deny } = state.service
+    const { protocol, ports, vips } = state.service
     const own = addresses.filter(({ address }) => vips?.includes(address) !== false)
-    return rulesOf({ protocol, ports, ...(allow && { allow }), ...(deny && { deny }) }, own, (at) => {
+    return rulesOf({ protocol, ports }, own, (at) => {
       const nodeIp = nodeIps.find((one) => isIpv6Text(one) === isIpv6Text(at.address))
-      return { ...decide(state, at, inputs), ...(allows(state.service, nodeIp) && { allowsNode: true }) }
+      const decision = decide(state, at, inputs)
+      const isDropped = decision.action === 'try-peer' && excludes(state.service, nodeIp) && hasCleartextPath()
+      return isDropped ? { ...decision, keepsMasqueraded: true } : decision
     })
   })
   const vips = plan.placesAllLocalClients ? addresses.filter(({ owner }) => owner !== 'node-ip') : []
@@ -96,7 +103,7 @@ function addressesOf({ cluster, isStarting }: RoutedInputs): Address[] {
 
 /** Returns one rule for each group of addresses with the same decision. */
 function rulesOf(
-  shared: Pick<RoutedRule, 'protocol' | 'ports' | 'allow' | 'deny'>,
+  shared: Pick<RoutedRule, 'protocol' | 'ports'>,
   addresses: readonly Address[],
   decisionAt: (address: Address) => Decision,
 ): RoutedRule[] {
@@ -132,7 +139,7 @@ function decide(state: ServiceState, { vip, awaitsStart }: Address, inputs: Rout
       (one) => one !== cluster.self && one.existing === 'forward' && backends.get(one.index)?.health === 'healthy',
     )
   // The probe for the source address costs a packet, which a UDP client may not repeat.
-  const needsSource = protocol === 'tcp' || (targetPort !== undefined && service.allow !== undefined)
+  const needsSource = protocol === 'tcp'
   const isAnchored = inputs.anchored.some(({ name, address }) => name === service.name && address === vip)
   return {
     action: 'stay',
@@ -144,8 +151,8 @@ function decide(state: ServiceState, { vip, awaitsStart }: Address, inputs: Rout
   }
 }
 
-function allows({ allow, deny = [] }: Service, address: string | undefined): boolean {
-  if (allow === undefined || address === undefined) return false
+function excludes({ allow, deny = [] }: Service, address: string | undefined): boolean {
+  if (address === undefined) return false
   const contains = (block: string) => isIn(parseIpBlock(block)!, parseIp(address)!)
-  return allow.some(contains) && !deny.some(contains)
+  return allow?.some(contains) === false || deny.some(contains)
 }

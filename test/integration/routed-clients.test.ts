@@ -120,7 +120,12 @@ describe.each(MODES)('$mode', { tags: 'long' }, ({ mode, create }) => {
       { protocol: 'tcp', port: PORTS.plain },
       { protocol: 'udp', port: PORTS.plain },
       { ...primary, port: PORTS.database, targetPort: PORTS.target },
-      { ...primary, port: PORTS.restricted, targetPort: PORTS.target, allow: ['10.1.0.0/24', '2001:db8:0:1::/64'] },
+      {
+        ...primary,
+        port: PORTS.restricted,
+        targetPort: PORTS.target,
+        allow: [...NODE_IPS, '172.17.0.0/16', 'fd17::/64'],
+      },
     ]
     for (const name of HOSTS) {
       const server = echoPeer(lab.spawn(name, ECHO_PEER))
@@ -147,8 +152,18 @@ describe.each(MODES)('$mode', { tags: 'long' }, ({ mode, create }) => {
   it('clients of a standby reach the primary, unless an access list excludes them', async () => {
     await untilServed(PORTS.database, servedBy('h1'))
     expect(await ask(PORTS.database, { bytes: 2_000_000 })).toEqual(servedBy('h1'))
-    const wanted = masqueradesVpn ? servedBy('h1') : servedBy('h1').fill('timeout', 2)
-    await untilServed(PORTS.restricted, wanted)
+    await untilServed(PORTS.restricted, servedBy('h1').fill('timeout', 2))
+  })
+
+  it('a ban drops new connections and all datagrams of a client that stays', async () => {
+    const banned = servedBy('h2', false).fill('timeout', 2)
+    expect(await ask(PORTS.plain, { session: 'banned' })).toEqual(servedBy('h2', false))
+    await sh(site.lab, 'h1', `dpr ban ${VPN_CLIENT.join(' ')} --for 1h`)
+    await untilServed(PORTS.plain, banned)
+    await untilServed(PORTS.plain, banned, { protocol: 'udp' })
+    expect(await ask(PORTS.plain, { session: 'banned' })).toEqual(servedBy('h2', false))
+    await sh(site.lab, 'h1', 'dpr unban --all')
+    await untilServed(PORTS.plain, servedBy('h2', false))
   })
 
   it('clients leave while the local server is down, and connections keep their node', async () => {
@@ -192,7 +207,7 @@ describe.each(MODES)('$mode', { tags: 'long' }, ({ mode, create }) => {
     await site.start('h2')
     await untilConverged(lab, HOSTS)
     expect([await ask(PORTS.database, pool), await ask(PORTS.database)]).toEqual([servedBy('h1'), servedBy('h1')])
-    await dprJson(lab, 'h2', 'node', 'stop', '--no-drain')
+    await dprJson(lab, 'h2', 'node', 'stop', '--no-drain', '--lift-access-lists')
     await lab.terminateDaemon('h2')
     expect(await sh(lab, 'h2', 'nft list tables; ip route show table all; ip neighbour')).not.toMatch(
       /dpr|0\.78\.|4450/u,

@@ -47,18 +47,20 @@ export async function installAccessLists(
 }
 
 async function install(runtimeDirectory: string, plan: AccessPlan): Promise<void> {
-  const table = accessTable(runtimeDirectory)
-  // The kernel may lack nft_fib_inet, which only the early rule needs. The daemon reports an unsaved script.
-  await table
+  await accessTable(runtimeDirectory)
     .install(plan, true)
-    .catch((error) => (error instanceof NodeError ? undefined : table.install(plan, false)))
+    .catch((error: unknown) => {
+      // The daemon reports an unsaved script.
+      if (!(error instanceof NodeError)) throw error
+    })
   await setBpfListsLifted(false)
 }
 
 function planOf(config: Partial<ConfigFile>, saved: AccessPlan | undefined): AccessPlan | undefined {
   const { services = [], publishedRanges = [], nodeAddress } = config
-  if (!services.some(({ allow, deny }) => allow ?? deny)) return undefined
-  const plan = accessPlanOf(config, serviceTableOf({ services }), () => {
+  const bans = saved?.bans?.filter(([, untilMs]) => untilMs > Date.now()) ?? []
+  if (bans.length === 0 && !services.some(({ allow, deny }) => allow ?? deny)) return undefined
+  const plan = accessPlanOf(config, serviceTableOf({ services }), bans, () => {
     const nodeIp = nodeAddress && hostAddress({ ...config, nodeAddress })
     const present = Object.entries(networkInterfaces()).flatMap(([name, addresses = []]) =>
       name !== 'lo' && isInterfaceName(name) && addresses.some(({ address }) => address === nodeIp) ? name : [],
@@ -67,7 +69,8 @@ function planOf(config: Partial<ConfigFile>, saved: AccessPlan | undefined): Acc
       interfaces: [...present, ...(saved?.interfaces ?? [])],
       vips: saved?.vips.filter((vip) => publishedRanges.some((range) => blockContains(range, vip))) ?? [],
       elsewhere: saved?.elsewhere ?? [],
-      members: saved?.members ?? [],
+      device: saved?.device,
+      clusterIps: saved?.clusterIps,
     }
   })
   return plan && plan.vips.length + plan.nodeIps.length > 0 ? plan : undefined

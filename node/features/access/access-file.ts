@@ -14,23 +14,24 @@ const FILE = 'access.json'
 /** Several times the size of the largest configuration. */
 const FILE_BYTES_MAX = 16 * 1_048_576
 
-type Observed = Pick<AccessPlan, 'interfaces' | 'vips' | 'members' | 'elsewhere'>
+type Observed = Pick<AccessPlan, 'interfaces' | 'vips' | 'elsewhere' | 'device' | 'clusterIps'>
 
 const sorted = (...texts: (readonly string[])[]): string[] => [...new Set(texts.flat())].toSorted()
 
 /**
  * @param observe returns the facts that the configuration lacks
- * @returns undefined if no service has a list
+ * @returns undefined if there is no list and no ban
  */
 export function accessPlanOf(
   config: Partial<Config>,
   table: ServiceTable,
+  bans: NonNullable<AccessPlan['bans']>,
   observe: () => Observed,
 ): AccessPlan | undefined {
   const { lists, listOf } = accessOf(table)
-  if (lists.length === 0) return undefined
+  if (lists.length + bans.length === 0) return undefined
   const { nodeAddress, floatingIps, published = [], anycast = [], attachments = [] } = config
-  const { interfaces, vips, members, elsewhere } = observe()
+  const { interfaces, vips, elsewhere, device, clusterIps = [] } = observe()
   const nodeIps = nodeAddress === undefined ? [] : arrivingNodeIps({ ...config, nodeAddress })
   return {
     interfaces: sorted([...interfaces, ...attachments.map((one) => one.interface)]),
@@ -43,7 +44,9 @@ export function accessPlanOf(
       return isShared && elsewhere.includes(vip) ? [] : { vip, anchor, isNodeIp }
     }),
     elsewhere,
-    members,
+    ...(device !== undefined && { device }),
+    clusterIps: sorted(clusterIps),
+    bans,
     lists,
     services: table.all.map(({ protocol, ports, vips: at }, place) => ({
       protocol,
@@ -63,6 +66,7 @@ export async function saveAccessPlan(files: Files, stateDirectory: string, plan:
   const path = join(stateDirectory, FILE)
   if (plan !== undefined) {
     files.makeDirectory(stateDirectory, 0o700)
-    await files.replace(path, `${JSON.stringify(plan)}\n`, 0o600)
+    // Release 0.4.0 rejects a file without `members`.
+    await files.replace(path, `${JSON.stringify({ ...plan, members: [] })}\n`, 0o600)
   } else if (files.exists(path)) files.remove(path)
 }

@@ -1,4 +1,4 @@
-/** Keeps the nftables copy of the access lists and `access.json` current, because the daemon may die at any time. */
+/** Keeps the nftables copy of the access lists and bans, and `access.json`, current. See docs/design/boot.md. */
 import { isDeepStrictEqual } from 'node:util'
 import { isAliasAddress } from '../../../system/ip/alias-address.ts'
 import type { Logger } from '../../base/log.ts'
@@ -7,16 +7,19 @@ import type { Warnings } from '../../base/warnings.ts'
 import type { AccessPlan, AccessTable } from '../../host/boot/access-plan.ts'
 import type { Files } from '../../host/files.ts'
 import { Saver } from '../../host/files/saver.ts'
-import { nodeSourcesOf } from '../../routing/node-sources.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import { isAnnouncedElsewhere } from '../../state/successors.ts'
 import { accessPlanOf, readAccessPlan, saveAccessPlan } from './access-file.ts'
+import type { Bans } from './bans.ts'
 
 /** Interval between checks that the table is unchanged, and the delay after a failed update. */
 const [CHECK_MS, RETRY_MS] = [1_000, 10_000]
+/** Pause between two updates for changed bans, per ban. Each update rewrites the table, and other programs reread it. */
+const PAUSE_MS_PER_BAN = 0.5
 
 export interface AccessFollowerOptions {
   table: AccessTable
+  bans: Pick<Bans, 'enforced'>
   files: Files
   stateDirectory: string
   log: Logger
@@ -26,32 +29,40 @@ export interface AccessFollowerOptions {
 export class AccessFollower {
   readonly #options: AccessFollowerOptions
   readonly #saver: Saver
-  readonly #savedMembers: string[] | undefined
+  readonly #savedIps: string[]
   readonly #planned = new Memo<void>()
-  /** Null until the first cluster state, and undefined without lists. */
+  /** Null until the first cluster state, and undefined without lists and bans. */
   #plan: AccessPlan | undefined | null = null
   /** Null while the table's content is unknown. */
   #installed: AccessPlan | undefined | null = null
   #updating = Promise.resolve()
   #dueMs = Infinity
+  #bans: Bans['enforced'] = []
+  #bansDueMs = -Infinity
 
   constructor(options: AccessFollowerOptions) {
     this.#options = options
-    this.#savedMembers = readAccessPlan(options.files, options.stateDirectory)?.members
+    this.#savedIps = readAccessPlan(options.files, options.stateDirectory)?.clusterIps ?? []
     const write = () => saveAccessPlan(options.files, options.stateDirectory, this.#plan ?? undefined)
     this.#saver = new Saver({ ...options, write, about: 'access-file', harm: 'the access lists are not saved' })
   }
 
   follow(state: ClusterState): void {
-    const { config, services, plan: hostPlan, addresses, members, version, nowMs } = state
-    this.#planned.get([config, services.table, hostPlan, addresses, version, state.isAwaiting], () => {
-      const plan = accessPlanOf(config, services.table, () => {
+    const { config, services, plan: hostPlan, addresses, version, nowMs } = state
+    const { enforced } = this.#options.bans
+    if (enforced !== this.#bans && nowMs >= this.#bansDueMs) {
+      this.#bans = enforced
+      this.#bansDueMs = nowMs + enforced.length * PAUSE_MS_PER_BAN
+    }
+    this.#planned.get([config, services.table, hostPlan, addresses, version, state.isAwaiting, this.#bans], () => {
+      const plan = accessPlanOf(config, services.table, this.#bans, () => {
         const names = hostPlan.interfaces.flatMap(({ name, isWgIngress }) => (isWgIngress ? [] : name))
         return {
           interfaces: names.length > 0 ? names : (this.#plan?.interfaces ?? []),
           vips: hostPlan.vips.filter((address) => !isAliasAddress(address)),
           elsewhere: Object.keys(config.floatingIps?.anchors ?? {}).filter((vip) => isAnnouncedElsewhere(state, vip)),
-          members: nodeSourcesOf(members, state.isAwaiting ? this.#savedMembers : []),
+          device: hostPlan.device,
+          clusterIps: [...addresses.flatMap(({ own }) => own ?? []), ...(state.isAwaiting ? this.#savedIps : [])],
         }
       })
       if (isDeepStrictEqual(plan, this.#plan)) return
@@ -66,7 +77,7 @@ export class AccessFollower {
 
   /** Brings the table and the file up to date for the last time, and leaves both in place. */
   async close(state: ClusterState): Promise<void> {
-    this.#dueMs = state.nowMs
+    this.#dueMs = this.#bansDueMs = state.nowMs
     this.follow(state)
     await this.#updating
     await this.#saver.stop({ once: true })

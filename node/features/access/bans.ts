@@ -61,7 +61,9 @@ export class Bans {
   #olderNodes: string[] = []
   /** For each banned block, the member that it covers. Caches the lookups until the member addresses change. */
   #covered = new Map<string, MemberAddress | null>()
-  #enforced: ReadonlySet<string> = new Set()
+  /** The end of each enforced block's longest ban, on the monotonic clock. */
+  #ends: ReadonlyMap<string, number> = new Map()
+  #enforced: readonly (readonly [block: string, untilWallMs: number])[] = []
   #evicted = 0
   readonly #overflowReports = new ReportLimiter(REPAIR_MS)
 
@@ -85,6 +87,11 @@ export class Bans {
     }, REPAIR_MS)
     this.#follow()
     this.#enforce()
+  }
+
+  /** The enforced blocks, each with the Unix time in ms at which its ban ends. Keeps its identity until a change. */
+  get enforced(): readonly (readonly [block: string, untilWallMs: number])[] {
+    return this.#enforced
   }
 
   async close(): Promise<void> {
@@ -213,18 +220,21 @@ export class Bans {
   }
 
   #enforce(): void {
-    const { enforce, log, warnings, now } = this.#options
+    const { enforce, log, warnings, now, wall } = this.#options
     const nowMs = now()
-    this.#covered = new Map(this.#list.active(nowMs).map(({ block }) => [block, this.#coveredBy(block)]))
-    const blocks: string[] = []
-    const suspended: string[] = []
-    for (const [block, covered] of this.#covered) {
-      if (covered === null) blocks.push(block)
-      else suspended.push(`${block} (${covered.member})`)
+    const active = this.#list.active(nowMs)
+    this.#covered = new Map(active.map(({ block }) => [block, this.#coveredBy(block)]))
+    const suspended = [...this.#covered].flatMap(([block, covered]) => (covered ? `${block} (${covered.member})` : []))
+    const ends = new Map<string, number>()
+    for (const { block, untilMs } of active) {
+      if (this.#covered.get(block) === null) ends.set(block, Math.max(untilMs, ends.get(block) ?? -Infinity))
     }
-    if (blocks.length !== this.#enforced.size || blocks.some((block) => !this.#enforced.has(block))) {
-      this.#enforced = new Set(blocks)
-      enforce(blocks)
+    const before = this.#ends
+    this.#ends = ends
+    if (ends.size !== before.size || ends.keys().some((block) => !before.has(block))) enforce([...ends.keys()])
+    if (ends.size !== before.size || ends.entries().some(([block, untilMs]) => before.get(block) !== untilMs)) {
+      const offsetMs = wall() - nowMs
+      this.#enforced = Array.from(ends, ([block, untilMs]) => [block, Math.ceil(untilMs + offsetMs)])
     }
     if (suspended.length === 0) warnings.clear('bans-suspended')
     else

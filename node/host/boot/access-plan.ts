@@ -1,11 +1,12 @@
-/** What a host needs in order to enforce the access lists without a daemon. See docs/design/boot.md. */
+/** What a host needs in order to enforce the access lists and bans where no datapath does. See docs/design/boot.md. */
 import { z } from 'zod'
 import { isInterfaceName } from '../../../datapath/host/plan.ts'
 import { parseIp, parseIpBlock } from '../../base/config/ip.ts'
 
 // The values become part of an nft script.
 const address = z.string().refine((text) => parseIp(text) !== undefined)
-const blocks = z.array(z.string().refine((text) => parseIpBlock(text) !== undefined)).readonly()
+const block = z.string().refine((text) => parseIpBlock(text) !== undefined)
+const blocks = z.array(block).readonly()
 const port = z.int().min(1).max(65_535)
 
 export const accessPlanSchema = z.object({
@@ -17,8 +18,15 @@ export const accessPlanSchema = z.object({
   anchors: z.array(z.object({ vip: address, anchor: address, isNodeIp: z.boolean() })),
   /** The floating IPs that were last seen on a peer. */
   elsewhere: z.array(address),
-  /** The source addresses of all nodes. */
-  members: z.array(address),
+  /** The TUN device, whose packets the datapath has filtered. */
+  device: z.string().refine(isInterfaceName).optional(),
+  /** Node-IP mode: the IPs at which routed clients reach the cluster's services through the network. */
+  clusterIps: z.array(address).optional(),
+  /** The banned blocks, each with the Unix time in ms at which its ban ends. */
+  bans: z
+    .array(z.tuple([block, z.int()]).readonly())
+    .readonly()
+    .optional(),
   lists: z.array(z.object({ allow: blocks.optional(), deny: blocks.optional() })),
   services: z.array(
     z.object({

@@ -1,7 +1,8 @@
 /**
- * Generates the nftables table that applies the access lists to packets which no datapath has seen. Pure.
+ * Generates the nftables table that applies the access lists and bans to packets which no datapath has seen: those of
+ * routed clients, and all packets while no datapath runs.
  *
- *   arriving ─▶ in_all: by address ─▶ in_at_N, in_any: by port ─▶ in_list_N: by client ─▶ in_excluded: drop
+ *   arriving ─▶ in_all: by address ─▶ in_at_N, in_any: by port ─▶ in_list_N, in_bans: by client ─▶ in_excluded: drop
  *
  * The `out_` chains match UDP in the other direction, and note the host's own requests so that their responses pass.
  * A conntrack match would turn on connection tracking for the whole host. In nft 0.9.8, a keyword such as `in` cannot
@@ -9,8 +10,11 @@
  */
 import { hash } from 'node:crypto'
 import { JUDGED_MARK } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { PROBE_INTERFACES } from '../../../datapath/host/nft-matches.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { formatIp, ipBlockOf, parseIp } from '../../base/config/ip.ts'
 import { formatPortRange } from '../../base/config/ports.ts'
+import { BAN_MS_MAX } from '../../base/schema/ban-api.ts'
 import type { AccessPlan } from '../boot/access-plan.ts'
 
 export const ACCESS_TABLE = 'dpr_access'
@@ -24,13 +28,14 @@ const REQUESTS = 'flags dynamic,timeout; timeout 120s; size 65536'
 const PRIVATE = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12', '192.168.0.0/16']
 
 const FAMILIES = [
-  { ip: 'ip', proto: 'ipv4', has: (text: string) => !isIpv6Text(text) },
-  { ip: 'ip6', proto: 'ipv6', has: isIpv6Text },
+  { ip: 'ip', proto: 'ipv4', has: (text: string) => !isIpv6Text(text), ones: '255.255.255.255' },
+  { ip: 'ip6', proto: 'ipv6', has: isIpv6Text, ones: 'ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff' },
 ]
 const IN = { name: 'in', server: 'd', client: 's' }
 const OUT = { name: 'out', server: 's', client: 'd' }
 
 const chain = (name: string, rules: readonly string[]): string => [`chain ${name} {`, ...rules, '}'].join('\n')
+const quote = (name: string): string => `"${name}"`
 
 /** nft rejects an empty set, so the result is empty without elements. */
 function withSet(before: string, elements: readonly string[], after = ''): string[] {
@@ -45,17 +50,21 @@ export function planChain(plan: AccessPlan): string {
   return planChains.get(plan)!
 }
 
-/** @param isEarly also match the interface that has the destination address, which may be unknown or renamed */
-export function accessScript(plan: AccessPlan, isEarly: boolean): string {
+/**
+ * @param isEarly whether the names of the datapath's interfaces may be unknown or outdated
+ * @param nowMs Unix time, from which the timeouts of the bans count
+ */
+export function accessScript(plan: AccessPlan, isEarly: boolean, nowMs = Date.now()): string {
   const udp = plan.services.filter(({ protocol }) => protocol === 'udp')
   const noted = udp.some(({ list }) => list !== undefined) ? FAMILIES : []
-  const quoted = plan.interfaces.map((name) => `"${name}"`)
+  const fromNetwork = isEarly ? '' : withSet('iifname', plan.interfaces.map(quote)).join('')
+  const bans = banSets(plan, nowMs)
   const leaving = () => [
     chain(
       'out_excluded',
       noted.map(({ ip }) => `update @requests_${ip} { ${ip} daddr . udp dport . udp sport }`),
     ),
-    ...matchingChains({ ...plan, services: udp }, OUT),
+    ...matchingChains({ ...plan, services: udp }, OUT, false),
     chain('leaving', [`type filter hook postrouting priority ${LEAVING};`, 'meta l4proto udp goto out_all']),
   ]
   return [
@@ -65,26 +74,61 @@ export function accessScript(plan: AccessPlan, isEarly: boolean): string {
     ),
     ...plan.lists.flatMap(listSets),
     chain('in_excluded', [
-      ...noted.map(({ ip }) => `${ip} saddr . udp sport . udp dport @requests_${ip} accept`),
-      // The lists do not apply to a program that a peer sends here.
-      ...FAMILIES.flatMap(({ ip, has }) => [
-        ...withSet(`${ip} daddr`, plan.nodeIps.filter(has), 'counter drop'),
-        ...withSet(`${ip} saddr`, plan.members.filter(has), 'accept'),
-      ]),
+      // A server's replies look like requests too, and must not keep a routed client's session open.
+      ...noted.map(({ ip }) => `${fromNetwork}${ip} saddr . udp sport . udp dport @requests_${ip} accept`),
       'counter drop',
     ]),
-    ...matchingChains(plan, IN),
+    ...(bans.length > 0
+      ? [
+          ...bans.map(({ set }) => set),
+          chain(
+            'in_bans',
+            bans.map(({ rule }) => rule),
+          ),
+        ]
+      : []),
+    ...matchingChains(plan, IN, bans.length > 0),
     chain('arriving', [
       `type filter hook prerouting priority ${ARRIVING};`,
       `meta mark & ${JUDGED_MARK} != 0 accept`,
       'tcp flags & (syn | ack) != syn accept',
-      ...withSet('iifname', quoted, 'goto in_all'),
-      ...(isEarly ? ['iif != lo fib daddr . iif type local goto in_all'] : []),
+      'iif lo accept',
+      ...[...PROBE_INTERFACES, ...(plan.device === undefined ? [] : [plan.device])].map(
+        (name) => `iifname "${name}" accept`,
+      ),
+      // The packet has passed this chain already, with its real interface.
+      'meta iifkind "vrf" accept',
+      'goto in_all',
     ]),
     ...(noted.length > 0 ? leaving() : []),
     ...(isEarly ? [] : [chain(planChain(plan), [])]),
     '}\n',
   ].join('\n')
+}
+
+/** One hash set per prefix length, because the elements of an interval set cannot overlap and expire separately. */
+function banSets({ bans = [] }: AccessPlan, nowMs: number): { set: string; rule: string }[] {
+  const active = bans.filter(([, untilMs]) => untilMs > nowMs)
+  return FAMILIES.flatMap(({ ip, proto, has, ones }) => {
+    const byLength = Map.groupBy(
+      active.filter(([block]) => has(block)),
+      ([block]) => Number(block.split('/')[1] ?? (ip === 'ip' ? 32 : 128)),
+    )
+    return Array.from(byLength, ([length, some]) => {
+      const name = `bans_${length}_${ip}`
+      const elements = some.map(([block, untilMs]) => `${block.split('/')[0]} timeout ${timeoutOf(untilMs - nowMs)}`)
+      const mask = formatIp(ipBlockOf(parseIp(ones)!, length).base)
+      return {
+        set: `set ${name} { type ${proto}_addr; flags timeout; elements = { ${elements.join(', ')} }; }`,
+        rule: `${ip} saddr & ${mask} @${name} counter drop`,
+      }
+    })
+  })
+}
+
+/** A clock that is far behind at boot must not make nft reject the table. */
+function timeoutOf(leftMs: number): string {
+  return `${Math.ceil(Math.min(leftMs, BAN_MS_MAX) / 1_000)}s`
 }
 
 function listSets(list: AccessPlan['lists'][number], index: number): string[] {
@@ -97,25 +141,34 @@ function listSets(list: AccessPlan['lists'][number], index: number): string[] {
 }
 
 /** Returns the chains that lead from `NAME_all` to `NAME_excluded`. */
-function matchingChains({ services, lists, vips, nodeIps, anchors }: AccessPlan, { name, server, client }: typeof IN) {
+function matchingChains(plan: AccessPlan, { name, server, client }: typeof IN, hasBans: boolean) {
+  const { services, lists, vips, nodeIps, anchors, interfaces, clusterIps = [] } = plan
+  const unlisted = hasBans ? 'goto in_bans' : 'accept'
   const byClient = (index: number): string[] =>
     FAMILIES.flatMap(({ ip, proto, has }) => {
       const { allow, deny } = lists[index] ?? {}
-      const unlisted = allow?.some(has) ? `${ip} ${client}addr != @allow_${index}_${ip}` : `meta nfproto ${proto}`
-      return [deny?.some(has) ? `${ip} ${client}addr @deny_${index}_${ip}` : [], allow ? unlisted : []].flat()
+      const outside = allow?.some(has) ? `${ip} ${client}addr != @allow_${index}_${ip}` : `meta nfproto ${proto}`
+      return [deny?.some(has) ? `${ip} ${client}addr @deny_${index}_${ip}` : [], allow ? outside : []].flat()
     }).map((match) => `${match} goto ${name}_excluded`)
   const byPort = (some: typeof services): string[] =>
     [...Map.groupBy(some, ({ protocol }) => protocol)].flatMap(([protocol, group]) => {
       const verdicts = group.flatMap(({ ports, list }) =>
-        ports.map((one) => `${formatPortRange(one)} : ${list === undefined ? 'accept' : `goto ${name}_list_${list}`}`),
+        ports.map((one) => `${formatPortRange(one)} : ${list === undefined ? unlisted : `goto ${name}_list_${list}`}`),
       )
       return withSet(`${protocol} ${server}port vmap`, verdicts)
     })
   const listed = [...new Set(services.flatMap((service) => service.vips ?? []))]
   const verdictAt = (vip: string) => `goto ${name}_${listed.includes(vip) ? `at_${listed.indexOf(vip)}` : 'any'}`
+  const byAddress = (addresses: readonly string[], match = ''): string[] =>
+    FAMILIES.flatMap(({ ip, has }) => {
+      const verdicts = [...new Set(addresses)].filter(has).map((one) => `${one} : ${verdictAt(one)}`)
+      return withSet(`${match}${ip} ${server}addr vmap`, verdicts)
+    })
   const used = new Set(services.flatMap(({ list }) => list ?? []))
   return [
-    ...[...used].map((index) => chain(`${name}_list_${index}`, byClient(index))),
+    ...[...used].map((index) =>
+      chain(`${name}_list_${index}`, [...(hasBans ? ['jump in_bans'] : []), ...byClient(index)]),
+    ),
     chain(`${name}_any`, byPort(services.filter((service) => service.vips === undefined))),
     ...listed.map((vip, index) =>
       chain(`${name}_at_${index}`, [...byPort(services.filter((one) => one.vips?.includes(vip))), `goto ${name}_any`]),
@@ -128,10 +181,9 @@ function matchingChains({ services, lists, vips, nodeIps, anchors }: AccessPlan,
         const clients = withSet(`ip ${client}addr !=`, isNodeIp ? PRIVATE : []).join('')
         return `ip ${server}addr ${anchor} ${clients}${verdictAt(vip)}`
       }),
-      ...FAMILIES.flatMap(({ ip, has }) => {
-        const verdicts = [...new Set([...vips, ...nodeIps])].filter(has).map((one) => `${one} : ${verdictAt(one)}`)
-        return withSet(`${ip} ${server}addr vmap`, verdicts)
-      }),
+      ...byAddress([...vips, ...nodeIps]),
+      // A peer sees only the node IP of a masqueraded client.
+      ...(name === IN.name ? byAddress(clusterIps, withSet('iifname !=', interfaces.map(quote)).join('')) : []),
     ]),
   ]
 }

@@ -255,18 +255,11 @@ describe.each([V4, V6])('a container that connects to $vip', { tags: 'long' }, (
     expect([await ask(), await ask({}, local)]).toEqual([LEFT, `local ${vip}`])
   })
 
-  it('is subject to the access lists', async () => {
-    const own = [`${family.box}/${family.bits}`]
-    const target = { action: 'stay', targetPort: 5432, isMasqueraded: true } as const
-    for (const [rule, outcome] of [
-      [{ action: 'leave', deny: own }, 'timeout'],
-      [{ action: 'leave', allow: own }, LEFT],
-      [{ ...target, allow: ['192.0.2.0/24'] }, 'timeout'],
-      [{ ...target, allow: [`${node}/${family.bits}`], allowsNode: true }, `target ${node}`],
-    ] as const) {
-      await route(rule)
-      expect(await ask(outcome === 'timeout' ? UNANSWERED : {})).toBe(outcome)
-    }
+  it.each([true, false])('stays only if a peer would drop its source (masqueraded: %s)', async (isMasqueraded) => {
+    if (!isMasqueraded) nft('flush chain inet site out')
+    host.runInClient(`ip route add default via ${node}`)
+    await route({ action: 'try-peer', keepsMasqueraded: true })
+    expect(await ask()).toBe(isMasqueraded ? STAYED : `peer ${family.box}`)
   })
 
   it('stops reaching a fail-closed server when the lease has expired', async () => {

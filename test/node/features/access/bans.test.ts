@@ -120,6 +120,16 @@ describe('propagation', () => {
     expect(pushes().map(({ question }) => TOPIC_BANS_PUSH.read(question)!.rows[0]![0])).toEqual([A, A, A])
   })
 
+  it('a longer ban changes the end for nftables, and leaves the datapath alone', async () => {
+    for (const forMs of [HOUR_MS, 2 * HOUR_MS]) {
+      const untilMs = Date.now() + forMs
+      await bans.ban([A], forMs, '')
+      await after(1_000)
+      expect(bans.enforced).toEqual([[A, untilMs]])
+    }
+    expect(enforced).toEqual([[A]])
+  })
+
   it('a restarted node enforces its saved bans before any timer runs', async () => {
     for (const block of [A, B]) await Promise.all([banOnPeer([block], ''), after(100)])
     await bans.close()
