@@ -475,6 +475,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     ],
     parse: (bytes) => configuration.readValidation(bytes) !== undefined,
   },
+  'a trial request': {
+    valid: [json({ permit: { ...SIGNED, text: 'a b false' } })],
+    parse: (bytes) => configuration.TOPIC_CONFIG_TRIAL.read(bytes) !== undefined,
+  },
+  'a trial result': {
+    valid: [json({ atRisk: 'a,b', passed: 'a', unknown: '', reasons: [{ why: 'x', services: 'b' }] })],
+    parse: (bytes) => configuration.readTrial(bytes) !== undefined,
+  },
   'a convergence report': {
     valid: [Buffer.from(JSON.stringify({ digests: { members: 'a' }, pending: [{ about: 'paths', why: 'probing' }] }))],
     parse: (bytes) => readNodeReport(bytes) !== undefined,
@@ -768,6 +776,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_PORTS: ['a port report'],
   TOPIC_PATH_TEST: ['a path test request', 'a list of sent test probes', 'a list of arrived test probes'],
   TOPIC_CONFIG_REPORT: ['a document report'],
+  TOPIC_CONFIG_TRIAL: ['a trial request', 'a trial result'],
   TOPIC_CONFIG_VALIDATE: ['a page of services to validate', 'a list of services', 'a validation result'],
   TOPIC_CONVERGENCE: ['a convergence report'],
   TRAFFIC_QUERY: ['a traffic query', 'a traffic report'],

@@ -14,6 +14,7 @@ import { ClientResets } from '../node/daemon/graceful-stop.ts'
 import { readAccessPlan } from '../node/features/access/access-file.ts'
 import { loadDocument } from '../node/features/configuration/document-file.ts'
 import { describeDocument } from '../node/features/configuration/document.ts'
+import { readReplaced } from '../node/features/configuration/replaced-services.ts'
 import { readSignedStep } from '../node/features/configuration/rotation/messages.ts'
 import { readLists } from '../node/features/flows/resets/list-file.ts'
 import { packConnections, unpackConnections } from '../node/features/flows/resets/list-messages.ts'
@@ -108,6 +109,14 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       if (stored) expect(stored.document.services).toEqual(DOCUMENT.services)
       if (stored?.lost) expect(describeDocument(stored.lost)).not.toMatch(/\p{Cc}/u)
       return stored !== undefined
+    },
+  },
+  'replaced-services.json': {
+    content: { node: 'h1', services: { web: { port: 'a', check: 'b' } } },
+    use: (files) => {
+      const replaced = readReplaced(files, directory)
+      for (const keys of Object.values(replaced?.services ?? {})) expect(keys).toBeTypeOf('object')
+      return replaced !== undefined
     },
   },
   'floating-ips.json': {

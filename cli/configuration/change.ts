@@ -1,10 +1,10 @@
 /**
  * The procedure of `dpr config apply`, `rollback` and `reset`. It does no I/O of its own, so the simulator runs it too.
  *
- *     catch up ─▶ plan ─▶ validate on every node ─▶ sign ─▶ publish ─▶ wait for every node
+ *     catch up ─▶ plan ─▶ validate and try on every node ─▶ sign ─▶ publish ─▶ wait for every node
  *
- * Only `publish` changes anything, and the nodes finish without the command. Nothing is signed before the validation has
- * passed, because any member could replay a signed document.
+ * Only `publish` changes anything, and the nodes finish without the command. No document is signed before the validation has
+ * passed, because any member could replay it.
  */
 import type { KeyObject } from 'node:crypto'
 import { diffLines, diffServices, type ServicesDiff } from '../../node/base/config/services-diff.ts'
@@ -12,7 +12,9 @@ import { NodeError, errnoOf } from '../../node/base/errors.ts'
 import { someOf } from '../../node/base/format.ts'
 import type { ConfigJson, ValidateJson } from '../../node/base/schema/config-api.ts'
 import { parseSignedDocument, signDocument, type SharedDocument } from '../../node/features/configuration/document.ts'
-import { publicKeyOf, verifyText } from '../../node/features/configuration/operator-key.ts'
+import { publicKeyOf, signText, verifyText } from '../../node/features/configuration/operator-key.ts'
+import { permitText } from '../../node/interfaces/configuration/messages.ts'
+import { outageError, outageText } from './outages.ts'
 import { originText, requireCurrent, type Origin } from './origin.ts'
 import {
   awayWarnings,
@@ -37,14 +39,14 @@ import {
 } from './progress.ts'
 
 export type Change =
-  | { kind: 'apply'; services: unknown[]; origin?: Origin | undefined }
-  | { kind: 'rollback' }
-  | { kind: 'reset'; force: boolean }
+  { kind: 'apply'; services: unknown[]; origin?: Origin | undefined } | { kind: 'rollback' } | { kind: 'reset' }
 
 export interface ChangeOptions extends Patience {
   /** Reads the operator key. Only for a dry run may there be none. */
   key: () => Promise<KeyObject | undefined>
   dryRun?: boolean
+  /** Accepts the loss of a working service, and for a reset also files that differ. */
+  force?: boolean
   skip?: readonly string[]
   /** Called before the validation. */
   onDiff?: (lines: string[]) => void
@@ -70,7 +72,7 @@ export interface ChangeResult {
  * @throws NodeError E_APPLY_UNCONFIRMED if the local daemon is lost; after any other error the change is not in force
  */
 export async function changeServices(daemon: Daemon, change: Change, options: ChangeOptions): Promise<ChangeResult> {
-  const { dryRun = false, skip = [] } = options
+  const { dryRun = false, force = false, skip = [] } = options
   const { config, current, reports } = await catchUp(daemon, skip, options)
   const before = current?.services ?? null
   const services = targetOf(change, config, current)
@@ -94,9 +96,12 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
 
   // Do not wait for the same node at every step.
   const absent = reports.nodes.filter(({ state }) => state !== 'responded')
+  const toFiles = services === null
   const validation = await daemon.post<ValidateJson>('/v1/config/validate', {
     services: services ?? [],
-    toFiles: services === null,
+    toFiles,
+    ...(key &&
+      config.id && { permit: signText(key, 'trial', permitText(config.id, JSON.stringify(services ?? []), toFiles)) }),
     skip: absent.map(({ id }) => id),
   })
   const nodes = validation.nodes.map((node) => {
@@ -105,10 +110,13 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
   })
   const problems = validationProblems(nodes)
   const obstacles = services === null && before !== null ? resetObstacles(nodes) : []
-  if (changed) refuse(change.kind === 'reset' && !change.force ? [...problems, ...obstacles] : problems)
+  if (changed) refuse(change.kind === 'reset' && !force ? [...problems, ...obstacles] : problems)
+  const { outages = [] } = validation
+  if (changed && !force && outages.length > 0) throw outageError(outages)
   const files = before === null && services !== null ? differingFiles(nodes) : []
   const warnings = [
     ...validation.warnings,
+    ...outages.map(outageText),
     ...warningsOf([...problems, ...obstacles, ...files]),
     ...awayWarnings(reports, current),
   ]

@@ -22,6 +22,7 @@ const AWAY_NAMES_MAX = 32
 
 export const changeFlags = {
   'dry-run': Flags.boolean({ summary: 'show the difference and validate it on every node, but change nothing' }),
+  force: Flags.boolean({ summary: 'proceed even if a working service would lose all its nodes' }),
   key: operatorKeyFlag,
   skip: Flags.string({
     summary: 'neither ask nor wait for this node',
@@ -58,6 +59,7 @@ export async function runChange(
   }
   const result = await changeServices(daemonOf(flags), change, {
     dryRun,
+    force: flags.force,
     skip: flags.skip ?? [],
     timeoutMs: milliseconds('timeout', flags.timeout),
     nowMs: () => performance.now(),

@@ -140,6 +140,12 @@ export const ERROR_GROUPS = {
       meaning: 'The configuration was reloaded, but some changed keys take effect only after a restart.',
       remedy: 'restart the daemon when convenient; under a supervisor such as systemd, connections survive a restart',
     },
+    E_SERVICES_SHARED: {
+      exitCode: 112,
+      meaning: 'Nothing was reloaded, because `services` was edited in the file while a shared document is in force.',
+      remedy:
+        'make the change with dpr config apply; then undo the edit, or replace services in the file by the output of dpr config show',
+    },
   },
   host: {
     E_NOT_ROOT: {
@@ -519,6 +525,11 @@ export const ERROR_GROUPS = {
       meaning: 'The services were not changed, because the file was made from other services than those in force.',
       remedy:
         'nothing was changed: repeat your edit in the output of dpr config show, or delete the version line (basedOn in JSON) to overwrite the services',
+    },
+    E_SERVICE_OUTAGE: {
+      exitCode: 99,
+      meaning: 'Nothing was changed, because a working service would lose all its nodes.',
+      remedy: 'nothing was changed: correct the service or start its server, or use --force to take it down',
     },
     E_BAN_REFUSED: {
       exitCode: 110,

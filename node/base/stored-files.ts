@@ -21,6 +21,7 @@ export const STORED_FILES = {
     'key-rotation.json',
     'lost-services.yaml',
     'members.json',
+    'replaced-services.json',
     'responses.json',
     'settings.json',
     'vips.json',

@@ -291,9 +291,12 @@ function convergenceOf(sources: ServerSources): Routes {
     health: parts.health,
     file: () => reloader.file,
     isFileEdited: () => stamp() !== loaded,
+    reloaded: () => reloader.preview().config,
     check: (services) => reloader.checkShared(services),
     clusterState: () => parts.control.latest(),
     isInstalled: () => reporter.isInstalled,
+    serves: (service) => parts.control.record.serves(service),
+    nowMs: host.clock.boottimeMs,
   })
   undo.add('configuration queries', config.close)
   return { ...convergenceRoutes({ membership, report: () => reporter.report() }), ...config.routes }

@@ -1,43 +1,20 @@
 /** The procedure of `dpr config apply`, `rollback` and `reset` against whole daemons in virtual time. */
 import { describe, expect, test } from 'vitest'
-import { changeServices, type Change, type ChangeOptions, type ChangeResult } from '../../cli/configuration/change.ts'
+import type { Change } from '../../cli/configuration/change.ts'
 import { findOrigin, originText } from '../../cli/configuration/origin.ts'
-import { readConfig, type Daemon } from '../../cli/configuration/progress.ts'
+import { readConfig } from '../../cli/configuration/progress.ts'
 import { parseServicesFile } from '../../node/base/config/services-file.ts'
-import { errorLines } from '../../node/base/errors.ts'
 import { someOf } from '../../node/base/format.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
+import { run, type Options } from './changes.ts'
 import { inCluster, type Cluster } from './cluster.ts'
 import { applyOn, keyOf, marked, markOn, OPERATOR, storedOn, TRUST, untilMark } from './documents.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
 
 const TWO = { nodes: 2, config: TRUST }
 const ROLLBACK = { kind: 'rollback' } as const
-const RESET = { kind: 'reset', force: false } as const
+const RESET = { kind: 'reset' } as const
 const OTHER = keyOf('other')
-
-type Options = Partial<ChangeOptions> & { on?: string; publish?: (send: () => Promise<unknown>) => Promise<unknown> }
-
-/** @param change a number stands for the services with that mark @returns the result, or the text of the error */
-function run(
-  c: Cluster,
-  change: Change | unknown[] | number,
-  { on = 'h1', publish, ...options }: Options = {},
-): Promise<ChangeResult | string> {
-  const given = typeof change === 'number' ? marked(change) : change
-  const daemon: Daemon = {
-    get: (path) => c.node(on).daemon!.get(path),
-    post<T>(path: string, body: Record<string, unknown>) {
-      const send = () => c.node(on).daemon!.post<T>(path, body)
-      return publish && path === '/v1/config' ? (publish(send) as Promise<T>) : send()
-    },
-  }
-  return changeServices(
-    daemon,
-    Array.isArray(given) ? { kind: 'apply', services: parseServicesFile(JSON.stringify(given), 'test') } : given,
-    { key: async () => OPERATOR, nowMs: () => c.nowMs, sleep: (ms) => c.pass(ms), timeoutMs: 15_000, ...options },
-  ).catch((error: unknown) => errorLines(error).join('\n'))
-}
 
 const canonical = (mark: number) => parseServicesFile(JSON.stringify(marked(mark)), 'test')
 const marks = (c: Cluster) => Promise.all(c.running.map((name) => markOn(c, name)))
@@ -54,7 +31,7 @@ test('a change is in force when the command returns, is idempotent, and can be r
     expect(await run(c, 1)).toMatchObject({ changed: true, version: 1, warnings: [] })
     expect(await marks(c)).toEqual([1, 1])
     expect(await run(c, 1, { on: 'h2' })).toMatchObject({ changed: false, version: 1 })
-    await c.reload('h2', { services: marked(9) })
+    await c.reload('h2', { services: marked(1) })
     for (const mark of [0, 1]) {
       await run(c, ROLLBACK, { on: 'h2' })
       expect(await marks(c)).toEqual([mark, mark])
@@ -265,7 +242,7 @@ describe('dpr config apply', { tags: 'long' }, () => {
       await run(c, 1)
       await c.reload('h1', { services: marked(1) })
       expect(await run(c, RESET)).toMatch(/E_APPLY_REFUSED: h2: .*web \(.*deny/u)
-      await run(c, { ...RESET, force: true })
+      await run(c, RESET, { force: true })
       expect(await marks(c)).toEqual([1, 0])
       await run(c, ROLLBACK)
       await c.reload('h2', { services: marked(1) })

@@ -71,7 +71,7 @@ describe('the files of a daemon', { tags: 'long' }, () => {
       expect(await c.warnings()).toBe('')
     }))
 
-  it('with a shared document, only edited services are reported, as not in force', () =>
+  it('with a shared document, only edited services are reported, as not in force, also after a restart', () =>
     inCluster({ nodes: 1, config: TRUST }, async (c) => {
       await applyOn(c, 'h1', services)
       await c.pass(6_000)
@@ -80,5 +80,11 @@ describe('the files of a daemon', { tags: 'long' }, () => {
       await c.pass(4_500)
       expect(await c.warnings()).toContain('not in force')
       expect(await c.warnings()).not.toContain('reload')
+      c.terminate('h1')()
+      await c.pass(15_000)
+      expect(await c.warnings()).toContain('not in force')
+      await expect(c.post('h1', 'reload')).rejects.toThrow('tcp/81 (added)')
+      await c.reload('h1', { services })
+      expect(await c.warnings()).toBe('')
     }))
 })

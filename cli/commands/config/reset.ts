@@ -9,12 +9,12 @@ export default class ConfigReset extends Command {
     "output of dpr config show into each node's file, and reload."
   static override examples = ['<%= config.bin %> config reset --dry-run', '<%= config.bin %> config reset']
   static override flags = {
-    force: Flags.boolean({ summary: 'reset even if a file differs or a node is away' }),
     ...changeFlags,
+    force: Flags.boolean({ summary: 'reset even if a file differs, a node is away or a service would lose its nodes' }),
   }
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(ConfigReset)
-    await runChange(this, { kind: 'reset', force: flags.force }, flags)
+    await runChange(this, { kind: 'reset' }, flags)
   }
 }

@@ -7,6 +7,8 @@ export const CONFIG_QUERY_MS_MAX = 60_000
 /** `GET /v1/config` */
 export interface ConfigJson {
   node: string
+  /** The node's id. Absent from a daemon that cannot try a change. */
+  id?: string
   operatorKeys: readonly string[]
   document: { header: { text: string; signer: string; signature: string }; body: string } | null
   /** What the next document must follow. */
@@ -49,8 +51,26 @@ export interface Validation {
   fileDifferences: string[]
 }
 
+/** How a node's servers fare with a change. The lists have comma-separated hashes of the services after the change. */
+export interface Trial {
+  /** The services that work now, and get other nodes, addresses or checks. */
+  atRisk: string
+  passed: string
+  /** The services that were not tried in time. The node would not serve any service that is in neither list. */
+  unknown: string
+  reasons: { why: string; services: string }[]
+}
+
+/** A working service that would lose all its nodes. */
+export interface Outage {
+  service: string
+  why: string
+}
+
 /** `POST /v1/config/validate` */
 export interface ValidateJson {
   nodes: NodeResult<Validation>[]
   warnings: string[]
+  /** Absent if a node has a problem. */
+  outages?: Outage[]
 }

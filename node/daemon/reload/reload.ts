@@ -6,6 +6,7 @@
  * The services of a shared document replace those of the file (docs/configuration.md).
  */
 import { NEEDS_RESTART, recordProblems, resolveOnHost } from '../../features/configuration/host-services.ts'
+import { editsError, ReplacedServices } from '../../features/configuration/replaced-services.ts'
 import type { ServiceSource } from '../../features/kubernetes/daemon-interface.ts'
 import { reachOf, withReach } from '../../features/members/reached-at.ts'
 import type { ConfigFile, Config } from '../../base/config/keys.ts'
@@ -66,8 +67,9 @@ export class Reloader {
   /** Has the services in force. */
   #config: ConfigFile
   #fileServices: ConfigFile['services']
-  /** The services of the shared document, and those that the file had when a document first replaced them. */
-  #shared: { services: readonly unknown[]; replaced: ConfigFile['services'] } | undefined
+  /** The services of the shared document. */
+  #shared: readonly unknown[] | undefined
+  readonly #replaced: ReplacedServices
   #problems: Problem[] = []
   #transition: Transition | undefined
   /** `#config` with the VIPs that are being withdrawn. */
@@ -88,6 +90,7 @@ export class Reloader {
     this.#fileServices = config.services
     this.#effective = this.#withdrawals.over(config)
     this.services = new ServiceStore(serviceTableOf(config).all)
+    this.#replaced = new ReplacedServices(host.files, config.stateDirectory, log)
     this.#host = host
     this.#read = read
     this.#log = log
@@ -134,8 +137,9 @@ export class Reloader {
     const parts = this.#parts
     const { services, problems } = this.#resolve(shared, this.file)
     const config = { ...this.#config, services }
-    const replaced = this.#shared?.replaced ?? this.#fileServices
-    this.#shared = shared === null ? undefined : { services: shared, replaced }
+    if (shared === null) this.#replaced.end()
+    else this.#replaced.begin(this.file)
+    this.#shared = shared ?? undefined
     this.#problems = problems
     if (this.#laterStatus !== undefined) parts?.supervisor.status(this.#laterStatus)
     if (problems.includes(NEEDS_RESTART)) return
@@ -242,11 +246,12 @@ export class Reloader {
   connect(parts: ReloaderParts): void {
     this.#parts = parts
     // The datapath is known only now.
-    if (this.#shared) this.#problems = this.#resolve(this.#shared.services, this.file).problems
+    if (this.#shared) this.#problems = this.#resolve(this.#shared, this.file).problems
+    else this.#replaced.end()
     if (this.#isPending) this.reloadQuietly()
   }
 
-  /** Rereads and applies the configuration file. @throws if it is invalid; the old configuration then stays active */
+  /** Rereads and applies the configuration file. @throws if it is refused; the old configuration then stays active */
   reload(): ReloadJson {
     const parts = this.#parts
     this.#isPending = parts === undefined
@@ -275,28 +280,31 @@ export class Reloader {
   }
 
   /**
-   * Returns what a reload would change, without changing anything. Unlike a reload, it reports `notInForce` only for
-   * services that were edited since a document replaced them in this daemon.
+   * Returns what a reload would change, without changing anything.
+   * @returns also the configuration after the reload, and the edits of `services` for which a reload would fail
    * @throws if the file is invalid
    */
-  preview(next = this.#read()): ReloadJson {
-    return this.#reread(next, this.#shared?.replaced).result
+  preview(next = this.#read()): ReloadJson & { config: ConfigFile; edits: string[] } {
+    const { result, config, edits } = this.#reread(next)
+    return { ...result, config, edits }
   }
 
-  #reread(next: ConfigFile, unreported: ConfigFile['services'] = []) {
+  #reread(next: ConfigFile) {
     const { keptVips } = this.config
     const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }) }
     const shared = this.#shared
     const { config, keys, ...result } = reread(this.#host.files, this.file, () => file)
-    if (shared === undefined) return { config, keys, problems: [], result }
-    const resolve = (on: ConfigFile) => this.#resolve(shared.services, on)
-    const document = { resolve, services: this.#config.services, problems: this.#problems, unreported }
-    return { keys, ...underDocument({ config, ...result }, file, document) }
+    if (shared === undefined) return { config, keys, problems: [], result, edits: [] }
+    const resolve = (on: ConfigFile) => this.#resolve(shared, on)
+    const document = { resolve, services: this.#config.services, problems: this.#problems }
+    const { services, ...under } = underDocument({ config, ...result }, file, document)
+    return { keys, ...under, edits: this.#replaced.editsOf(file, services) }
   }
 
   #reload(parts: ReloaderParts): ReloadJson {
     const next = this.#read()
-    const { config, keys, problems, result: merged } = this.#reread(next)
+    const { config, keys, problems, result: merged, edits } = this.#reread(next)
+    if (edits.length > 0) throw editsError(edits)
     const reloaded = merged.changed
     const retired = retiredVips(parts.control.clusterState, this.#config, config)
     const withdrawals = this.#withdrawals.copy()
@@ -309,6 +317,7 @@ export class Reloader {
     parts.log.level = config.log.level
     this.#config = config
     this.#fileServices = this.isShared ? next.services : config.services
+    if (this.isShared) this.#replaced.accept(next)
     this.#problems = problems
     if (next.reachedAt !== undefined) this.#reachedAt = undefined
     this.#withdrawals.become(withdrawals)

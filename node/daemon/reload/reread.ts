@@ -95,8 +95,6 @@ interface DocumentInForce {
   problems: readonly Problem[]
   /** Returns both for another file. */
   resolve: (file: ConfigFile) => { services: ConfigFile['services']; problems: Problem[] }
-  /** Services that the file may have besides those in force. */
-  unreported: ConfigFile['services']
 }
 
 /**
@@ -118,11 +116,10 @@ export function underDocument(
   // The document can refer to the check of a service in the file.
   if (changed.length === 0 && !isDeepStrictEqual(active.services, document.services)) changed.push('checks')
   const shareable = (some: ConfigFile['services']) => shareableServices({ ...file, services: some })
-  const isIgnored = [[], document.unreported, services].every(
-    (some) => !isDeepStrictEqual(shareable(some), shareable(file.services)),
-  )
+  const isIgnored = [[], services].every((some) => !isDeepStrictEqual(shareable(some), shareable(file.services)))
   return {
     config: active,
+    services,
     problems,
     result: { changed, needRestart, ...(isIgnored && { notInForce: ['services'] }) },
   }

@@ -4,11 +4,11 @@
  */
 import type { Condition } from '../../base/conditions/condition.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
-import { SERVICES_NOT_IN_FORCE } from '../../base/constants.ts'
-import { errnoOf, problemsOf } from '../../base/errors.ts'
+import { errnoOf, problemsOf, sentenceOf } from '../../base/errors.ts'
 import { someOf } from '../../base/format.ts'
 import { Memo } from '../../base/memo.ts'
 import { escapeInvisible } from '../../base/text.ts'
+import { editsError } from '../../features/configuration/replaced-services.ts'
 import { checkStartFiles } from '../../features/configuration/start-files.ts'
 import type { Cluster } from '../../features/members/cluster.ts'
 import type { Files } from '../../host/files.ts'
@@ -106,14 +106,14 @@ export class ConfigWatch {
       const text = `${path}, or a file that it names, would break a service of the shared document`
       return [{ code: 'config-invalid', text, remedy: 'run `dpr node reload` on that node for the reason' }]
     }
-    const { changed, needRestart, notInForce } = result
+    const { changed, needRestart, edits } = result
     if (needRestart.length === 0) warnings.clear('restart-needed')
     const isReported = changed.length === 0 && warnings.conditions.some(({ code }) => code === 'restart-needed')
     const keys = isReported ? [] : [...needRestart, ...changed]
     const action = needRestart.length > 0 ? 'restart the daemon' : 'run dpr node reload'
     const texts = {
       file: keys.length > 0 && `${path} has unapplied changes to ${someOf(keys, KEYS_SHOWN_MAX)}; ${action}`,
-      services: notInForce && `${path}: ${SERVICES_NOT_IN_FORCE}`,
+      services: edits.length > 0 && `${path}: ${sentenceOf(editsError(edits))}`,
       key:
         hasOtherKeys &&
         `the cluster keys on disk (${someOf([next.clusterKeyFile, ...next.gossip.otherClusterKeyFiles])}) are not ` +

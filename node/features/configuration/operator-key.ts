@@ -9,7 +9,7 @@ import { z } from 'zod'
 import { OPERATOR_KEY_PREFIX, operatorKey } from '../../base/config/values.ts'
 
 /** A signature for one purpose is invalid for any other. */
-type Purpose = 'document' | 'rotation'
+type Purpose = 'document' | 'rotation' | 'trial'
 
 export const signedTextSchema = z.object({
   text: z.string(),

@@ -50,6 +50,8 @@ export interface CheckSpec {
   readonly learn?: boolean | undefined
   /** Whether a `web` check may reuse a TLS connection or session. The scheduler clears it for runs that must not. */
   readonly reuse?: boolean | undefined
+  /** Whether the check is not in force yet, so that it must neither use nor replace a cached result. */
+  readonly isTrial?: true
   /** HTTP status codes that pass. Defaults to 200 to 399. */
   readonly statuses?: readonly number[] | undefined
   readonly intervalMs: number

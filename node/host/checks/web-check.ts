@@ -119,7 +119,9 @@ export class WebCheck {
     const isNamed = isIP(nameIn(host)) === 0
     // Several services may check different virtual hosts on one check port.
     const key = `${hairpin.address} ${port} ${spec.path} ${isNamed || spec.port !== undefined ? host : ''}`
-    const target = this.#targets.get(key) ?? newTarget({ endpoints: hairpin, port, host, isNamed, generation })
+    const [known, place] = [this.#targets.get(key), { endpoints: hairpin, port, host, isNamed, generation }]
+    if (spec.isTrial) return { ...newTarget(place), responseTimesMs: known?.responseTimesMs ?? [] }
+    const target = known ?? newTarget(place)
     if (generation > target.generation) Object.assign(target, { generation, running: undefined, last: undefined })
     this.#targets.set(key, target)
     const nowMs = this.#options.now()

@@ -1,19 +1,20 @@
 /**
- * Wire format of the two queries behind `dpr config apply`. Neither changes a node, so neither needs a signature.
+ * Wire format of the queries behind `dpr config apply`. None changes a node.
  *
  *     config.report      empty ─▶ DocumentReport as JSON
  *     config.validate    toFiles (1 byte) ‖ total (4) ‖ offset (4) ‖ a page of the services as JSON
  *                        ─▶ empty, or after the last page a Validation as JSON
+ *     config.trial       { permit } as JSON ─▶ a Trial of the services that the member has just had validated
  */
 import { hash } from 'node:crypto'
 import { z } from 'zod'
 import type { Topic } from '../../../gossip/topic.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { operatorKey } from '../../base/config/values.ts'
-import type { DocumentReport, Validation } from '../../base/schema/config-api.ts'
+import type { DocumentReport, Trial, Validation } from '../../base/schema/config-api.ts'
 import { escapeInvisible } from '../../base/text.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
-import { signedTextSchema } from '../../features/configuration/operator-key.ts'
+import { signedTextSchema, type SignedText } from '../../features/configuration/operator-key.ts'
 
 const HEAD_BYTES = 9
 const PAGE_BYTES = 60_000
@@ -50,6 +51,24 @@ export const TOPIC_CONFIG_VALIDATE: Topic<Page> = {
   },
 }
 
+const trialRequestSchema = z.object({ permit: signedTextSchema.optional() })
+const TRIAL_LIMITS: JsonLimits = { bytes: 1_024, values: 16 }
+
+export const TOPIC_CONFIG_TRIAL: Topic<{ permit?: SignedText | undefined }> = {
+  name: 'config.trial',
+  requestBytes: TRIAL_LIMITS.bytes,
+  responseBytes: RESPONSE_LIMITS.bytes,
+  read: (request) => trialRequestSchema.safeParse(parseJson(request, TRIAL_LIMITS)).data,
+}
+
+/**
+ * Returns the text that an operator key signs to let the nodes run the checks of some services. It names the member
+ * that asks, so that no other member can replay it.
+ */
+export function permitText(member: string, json: string | Uint8Array, toFiles: boolean): string {
+  return `${member} ${hash('sha256', json)} ${toFiles}`
+}
+
 export function encodePages(json: Uint8Array, toFiles: boolean): Uint8Array[] {
   return Array.from({ length: Math.ceil(json.length / PAGE_BYTES) }, (_, page) => {
     const head = Buffer.alloc(HEAD_BYTES)
@@ -71,12 +90,13 @@ export function printable(text: string): string {
 }
 
 const text = z.string().transform(printable)
+const tags = z.string().regex(/^[\w,]*$/u)
 const reportSchema = z.object({
   header: signedTextSchema.nullable(),
   operatorKeys: z.array(operatorKey),
   pending: text.nullable(),
   needsApply: z.boolean(),
-  passing: z.string().regex(/^[\w,]*$/u),
+  passing: tags,
 })
 const validationSchema = z.object({
   problems: z.array(z.object({ message: text, remedy: text })).max(ITEMS_MAX),
@@ -84,6 +104,16 @@ const validationSchema = z.object({
   isFileEdited: z.boolean().optional(),
   fileDifferences: z.array(text).max(ITEMS_MAX),
 })
+const trialSchema = z.object({
+  atRisk: tags,
+  passed: tags,
+  unknown: tags,
+  reasons: z.array(z.object({ why: text, services: tags })).max(ITEMS_MAX),
+})
+
+export function readTrial(bytes: Uint8Array): Trial | undefined {
+  return trialSchema.safeParse(parseJson(bytes, RESPONSE_LIMITS)).data
+}
 
 export function readDocumentReport(bytes: Uint8Array): DocumentReport | undefined {
   return reportSchema.safeParse(parseJson(bytes, RESPONSE_LIMITS)).data

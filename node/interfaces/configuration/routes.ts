@@ -19,41 +19,50 @@ import {
 } from '../../base/schema/config-api.ts'
 import { BODY_BYTES_MAX, signedDocumentSchema } from '../../features/configuration/document.ts'
 import type { Documents } from '../../features/configuration/documents.ts'
+import { signedTextSchema, verifyText } from '../../features/configuration/operator-key.ts'
 import type { Host } from '../../host/host.ts'
 import type { Routes } from '../../host/servers.ts'
-import type { ClusterState } from '../../state/cluster-state.ts'
+import { serviceTableOf } from '../../state/services/table.ts'
 import { matches } from '../../base/config/selectors.ts'
 import { parseBody } from '../api/routes.ts'
 import {
   encodePages,
   printable,
   readDocumentReport,
+  readTrial,
   readValidation,
   serviceTag,
   TOPIC_CONFIG_REPORT,
+  TOPIC_CONFIG_TRIAL,
   TOPIC_CONFIG_VALIDATE,
 } from './messages.ts'
 import { queryNodes } from './node-query.ts'
+import { outagesOf, reloadOutages, trialOf, tryChange, type TrialSources } from './outages.ts'
 import { Validator, type ValidatorSources } from './validator.ts'
 
 /** A request has the body as a JSON string, which can double its size. */
 const LIMITS = { bodyBytesMax: 2 * BODY_BYTES_MAX + 65_536, postMsMax: CONFIG_QUERY_MS_MAX }
 
 const nodesBody = z.strictObject({ skip: z.array(z.string().max(128)).max(4_096).default([]) })
-const validateBody = nodesBody.extend({ services: z.array(z.unknown()), toFiles: z.boolean().default(false) })
+const validateBody = nodesBody.extend({
+  services: z.array(z.unknown()),
+  toFiles: z.boolean().default(false),
+  permit: signedTextSchema.optional(),
+})
 const selectorKeys = z.object({ nodes: z.array(z.string()).default([]), backups: z.array(z.string()).default([]) })
 const publishBody = z.strictObject({ document: signedDocumentSchema })
 
-export interface ConfigSources {
+export interface ConfigSources extends TrialSources {
   host: Pick<Host, 'files' | 'clock'>
-  membership: Pick<Membership, 'ask' | 'onAsk' | 'members'>
+  membership: Pick<Membership, 'id' | 'ask' | 'onAsk' | 'members'>
   documents: Documents
-  health: { readonly unsettled: readonly string[]; isTested: (service: string) => boolean }
+  health: TrialSources['health'] & { readonly unsettled: readonly string[]; isTested: (service: string) => boolean }
   /** The configuration file as it was last loaded. */
   file: () => ConfigFile
   isFileEdited: () => boolean
+  /** The configuration that a reload would put in force. */
+  reloaded: () => ConfigFile
   check: ValidatorSources['check']
-  clusterState: () => ClusterState
   /** Whether the datapath and the host's filters match the cluster state. */
   isInstalled: () => boolean
 }
@@ -83,8 +92,17 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
       const validation = await validator.receive(from, page, cpu)
       return Buffer.from(validation === undefined ? '' : JSON.stringify(validation))
     }),
+    membership.onAsk(TOPIC_CONFIG_TRIAL, async (from, { permit }, _signal, cpu) => {
+      const validated = validator.take(from)
+      if (validated === undefined) throw new Error('no services were validated')
+      // A check sends bytes to a port, which the cluster key alone must not allow.
+      const isPermitted =
+        permit?.text === validated.permitText && verifyText(permit, 'trial', file().operatorKeys) === 'valid'
+      const risks = await tryChange(sources, withServices(file(), validated.services), () => isPermitted, cpu)
+      return Buffer.from(JSON.stringify(trialOf(risks)))
+    }),
   ]
-  let validated: Promise<unknown> = Promise.resolve()
+  let lastValidation: Promise<unknown> = Promise.resolve()
   const routes: Routes = {
     '/v1/config': {
       ...LIMITS,
@@ -92,6 +110,7 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
         const { current, parent } = documents
         return {
           node: file().name,
+          id: membership.id,
           operatorKeys: file().operatorKeys ?? [],
           document: current?.signed ?? null,
           parent: parent ?? null,
@@ -100,13 +119,17 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
       },
       post: (body) => documents.accept(parseBody(publishBody, body).document).then(() => ({})),
     },
+    '/v1/reload/trial': {
+      ...LIMITS,
+      post: async () => ({ outages: await reloadOutages(sources, sources.reloaded()) }),
+    },
     '/v1/config/nodes': { ...LIMITS, post: (body) => queryReports(sources, parseBody(nodesBody, body).skip) },
     '/v1/config/validate': {
       ...LIMITS,
       post(body) {
         // One at a time, because a peer keeps only one upload for this node.
         const run = () => validate(sources, parseBody(validateBody, body))
-        return (validated = validated.then(run, run))
+        return (lastValidation = lastValidation.then(run, run))
       },
     },
   }
@@ -156,9 +179,9 @@ async function queryReports({ host, membership }: ConfigSources, skip: string[])
 
 async function validate(
   sources: ConfigSources,
-  { services, toFiles, skip }: z.output<typeof validateBody>,
+  { services, toFiles, skip, permit }: z.output<typeof validateBody>,
 ): Promise<ValidateJson> {
-  const { host, membership } = sources
+  const { host, membership, file } = sources
   const json = Buffer.from(JSON.stringify(services))
   if (json.length > SERVICES_BYTES_MAX) {
     const message = `the services are too large (${json.length} bytes as JSON, limit ${SERVICES_BYTES_MAX})`
@@ -168,7 +191,24 @@ async function validate(
   const nodes = await queryNodes(membership, host.clock.boottimeMs, query)
   // Reading large services at once would stall gossip.
   for (const step of readEntriesInSteps(services)) await nextTurn(step)
-  return { nodes, warnings: warningsOf(sources, services) }
+  const warnings = warningsOf(sources, services)
+  if (nodes.some((node) => node.state === 'responded' && node.response.problems.length > 0)) return { nodes, warnings }
+  const trials = await queryNodes(membership, host.clock.boottimeMs, {
+    topic: TOPIC_CONFIG_TRIAL,
+    requests: [Buffer.from(JSON.stringify({ permit }))],
+    read: readTrial,
+    skip: nodes.flatMap(({ id, state }) => (state === 'responded' ? [] : id)),
+  })
+  const { all } = serviceTableOf(withServices(file(), toFiles ? null : services))
+  const { outages, untried } = outagesOf(all, trials, membership.members(), !toFiles)
+  const cause = permit ? 'not every node could try it' : 'only the operator key lets the nodes try it'
+  if (untried.length > 0) warnings.push(`no node is known to serve ${someOf(untried)} after the change: ${cause}`)
+  return { nodes, warnings, outages }
+}
+
+/** @param services null for those of the file */
+function withServices(file: ConfigFile, services: unknown[] | null): ConfigFile {
+  return services === null ? file : { ...file, services: resolveServices(services, file).services }
 }
 
 /** Names settings that are valid, but probably mistakes. */

@@ -12,7 +12,7 @@ import { problemsOf, type Problem } from '../../base/errors.ts'
 import type { Validation } from '../../base/schema/config-api.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import type { Files } from '../../host/files.ts'
-import { ITEMS_MAX, printable, type Page } from './messages.ts'
+import { ITEMS_MAX, permitText, printable, type Page } from './messages.ts'
 
 /** Each member has one unfinished upload, and the oldest is dropped. */
 const UPLOADS_MAX = 8
@@ -38,9 +38,18 @@ export interface ValidatorSources {
   check: (services: unknown[] | null) => readonly Problem[]
 }
 
+/** Services that have passed a validation. */
+export interface Validated {
+  /** Null for those of the file. */
+  services: unknown[] | null
+  /** What an operator key must have signed for their checks to run. */
+  permitText: string
+}
+
 export class Validator {
   readonly #of: ValidatorSources
   readonly #uploads = new Map<string, Buffer>()
+  readonly #validated = new Map<string, Validated>()
   readonly #running = new Set<string>()
   #pauseEndMs = 0
   #written: Promise<Problem[]> = Promise.resolve([])
@@ -56,7 +65,7 @@ export class Validator {
     if (this.#running.has(from) || this.#running.size >= UPLOADS_MAX) throw new Error(BUSY)
     const json = this.#assemble(from, page)
     if (json === undefined) return undefined
-    const steps = this.#steps(json, page, cpu)
+    const steps = this.#steps(from, json, page, cpu)
     this.#running.add(from)
     try {
       for (;;) {
@@ -76,12 +85,26 @@ export class Validator {
     }
   }
 
-  *#steps(json: Buffer, page: Page, cpu: CpuAccount): Generator<void, Promise<Validation>> {
+  /** Returns a member's latest valid services, and forgets them. */
+  take(from: string): Validated | undefined {
+    const validated = this.#validated.get(from)
+    this.#validated.delete(from)
+    return validated
+  }
+
+  *#steps(from: string, json: Buffer, page: Page, cpu: CpuAccount): Generator<void, Promise<Validation>> {
     const services = parseJson(json, SERVICES_LIMITS)
     if (!Array.isArray(services))
       throw new Error(`the services exceed ${SERVICES_LIMITS.values} values, or are malformed`)
     yield* readEntriesInSteps(services)
     const problems = this.#of.check(page.toFiles ? null : services)
+    this.#validated.delete(from)
+    if (this.#validated.size >= UPLOADS_MAX) this.#validated.delete(this.#validated.keys().next().value!)
+    if (problems.length === 0)
+      this.#validated.set(from, {
+        services: page.toFiles ? null : services,
+        permitText: permitText(from, json, page.toFiles),
+      })
     yield
     return this.#conclude(services, problems, page, cpu)
   }

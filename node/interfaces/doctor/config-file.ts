@@ -8,8 +8,10 @@ import { configFileOf, loadConfig, type Environment } from '../../base/config/co
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
 import { resolveServices } from '../../base/config/shared-services.ts'
+import { SERVICES_NOT_IN_FORCE } from '../../base/constants.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
 import { readDocument } from '../../features/configuration/document-file.ts'
+import { editsError, ignoredEdits, readReplaced } from '../../features/configuration/replaced-services.ts'
 import { readClusterKeyFile, rereadClusterKeys } from '../../features/members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../../host/files/owners.ts'
 import { checkCredentials } from '../../host/dns/open.ts'
@@ -58,9 +60,13 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     ...(config.names === undefined ? [] : [validateReferencedFile(() => checkCredentials(config.names!))]),
     ...(config.floatingIps === undefined ? [] : [validateReferencedFile(() => checkProviderKey(config.floatingIps!))]),
   ]
-  const problems = others.flatMap((each) => each.problems)
+  const replaced = stored ? readReplaced(linuxFiles, config.stateDirectory) : undefined
+  // A file with another name is meant for another host.
+  const edits = replaced?.node === config.name ? ignoredEdits(replaced, config, shared.services) : []
+  const problems = [...others.flatMap((each) => each.problems), ...(edits.length > 0 ? editsError(edits).problems : [])]
   const foreign = checkKeyOwnership(config, ownersOf(config))
   notes.push(
+    ...(stored ? [`on this host, ${SERVICES_NOT_IN_FORCE}`] : []),
     // The file may be meant for another host, and a daemon starts with it.
     ...shared.problems.map(
       ({ message }) => `the file does not fit this host's shared document, so a reload may fail: ${message}`,

@@ -103,7 +103,7 @@ function changedIn(table: ServiceTable, other: ServiceTable): Service[] {
 }
 
 /** Returns a lookup of the services that get a service's connections in the other table. Names play no part. */
-function counterparts(table: ServiceTable, other: ServiceTable): (service: Service) => Service[] {
+export function counterparts(table: ServiceTable, other: ServiceTable): (service: Service) => Service[] {
   const changed = new Set(changedIn(table, other))
   const found = new Map(table.all.map((one) => [one, new Set(changed.has(one) ? [] : [one])]))
   for (const { protocol, ports, vips = [undefined] } of [...changed, ...changedIn(other, table)]) {

@@ -45,7 +45,9 @@ const FIRST_MS = 1_000
 const FIRST_POLL_MS = 10
 
 export interface HealthWatchOptions extends LocalServersOptions, HealthLogOptions {
-  host: Pick<Host, 'clock' | 'files' | 'sockets' | 'probes' | 'runProgram' | 'openContainerEngine'>
+  host: Pick<Host, 'clock' | 'files' | 'sockets' | 'runProgram' | 'openContainerEngine'> & {
+    probes: Pick<Host['probes'], 'servers'>
+  }
   control: { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
   record: Pick<RecordPublisher, 'setHealth'>
   /** The learned verdicts of `web` checks (../responses/response-watch.ts). */
@@ -65,6 +67,8 @@ export interface HealthWatchOptions extends LocalServersOptions, HealthLogOption
   hasHealthyPeer?: (service: string) => boolean
   /** Absent if the responses of UDP servers cannot be observed. */
   udpTraffic?: UdpTraffic | undefined
+  /** Set for a trial, whose programs must not overlap with those of the checks in force. */
+  program?: ProgramCheck
 }
 
 export interface HealthFigures {
@@ -76,8 +80,14 @@ export interface HealthFigures {
   certificateExpiries?: ReadonlyMap<string, number>
 }
 
+export type ServerVerdict = { outcome: 'passed' | 'unknown' } | { outcome: 'failed'; why: string }
+
+const ignore = (): void => undefined
+
 export class HealthWatch {
+  readonly #options: HealthWatchOptions
   readonly #checks: HealthChecks
+  readonly #program: ProgramCheck
   readonly #host: HealthWatchOptions['host']
   readonly #probes: ServerProbes
   readonly #nowMs: () => number
@@ -105,6 +115,7 @@ export class HealthWatch {
   /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read */
   constructor(options: HealthWatchOptions) {
     const { host, config, services, control, id, log, shownBy } = options
+    this.#options = options
     this.#host = host
     this.#probes = host.probes.servers(this.#stopped.signal)
     this.#nowMs = host.clock.boottimeMs
@@ -163,13 +174,16 @@ export class HealthWatch {
       onChange: (service, isHung) => this.#log.reportHung(service, isHung),
       failed: (error) => log.warn({ event: 'health', error }, 'cannot scan sockets; panic mode may use a hung server'),
     })
+    this.#program =
+      options.program ??
+      new ProgramCheck(config.name, (program) => {
+        const scope = this.checkScope('check')
+        return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
+      })
     const run = this.#certificates.observing(
       serviceCheckRunner({
         network: this.#listeners.published.checking(followingRedirects(this.#probes.check, this.#listeners)),
-        program: new ProgramCheck(config.name, (program) => {
-          const scope = this.checkScope('check')
-          return scope === undefined ? host.runProgram(program) : this.#probes.localProgram(program, scope)
-        }),
+        program: this.#program,
         shown: (address) => shownBy()(address),
         destinationsOf: servers.destinationsOf,
       }),
@@ -203,16 +217,47 @@ export class HealthWatch {
     })
   }
 
-  /** Checks every local server once before the node advertises its services. Waits at most `FIRST_MS`. */
-  async first(announced: readonly string[], accepted: readonly string[]): Promise<void> {
-    const endMs = this.#nowMs() + FIRST_MS
+  /** Creates a watch of other services that shares the probes of this one, and has no effect (server-trial.ts). */
+  forTrial(config: Config, services: ServiceTable): HealthWatch {
+    const { responses: _responses, lastVerdict: _verdict, udpTraffic: _traffic, ...options } = this.#options
+    const probes: ServerProbes = {
+      ...this.#probes,
+      check: (spec, ...target) => this.#probes.check({ ...spec, isTrial: true }, ...target),
+      close: async () => undefined,
+    }
+    return new HealthWatch({
+      ...options,
+      config,
+      services,
+      host: { ...this.#host, probes: { servers: () => probes } },
+      program: this.#program,
+      record: { setHealth: ignore },
+      log: { info: ignore, warn: ignore },
+      note: ignore,
+    })
+  }
+
+  /** Returns whether the server of a service works at any of its addresses. */
+  serverVerdict(name: string): ServerVerdict {
+    const service = this.#servers.services.find((one) => one.name === name)
+    const addresses = service === undefined ? [] : this.#servers.addressesOf.accepted(service)
+    if (addresses.length === 0 || !this.isTested(name)) return { outcome: 'unknown' }
+    if (addresses.some((one) => isServed(this.#serving, name, one))) return { outcome: 'passed' }
+    const check = this.#checks.states().find((one) => one.service === name && one.health !== 'healthy')
+    const fault = this.#allFaults().find((one) => one.service === name)
+    return { outcome: 'failed', why: fault?.why ?? `the check fails (${check?.why})` }
+  }
+
+  /** Checks every local server once before the node advertises its services. */
+  async first(announced: readonly string[], accepted: readonly string[], waitMs = FIRST_MS): Promise<void> {
+    const endMs = this.#nowMs() + waitMs
     this.#servers.accept(accepted)
     const check = (): void =>
       this.#checks.tick(this.#nowMs(), this.#servers.arrivingAt(announced), this.#servers.addressesOf.accepted)
     // A check program gets only one address, which depends on the listeners if there is an anchor.
     if (!this.#servers.hasAnchors) check()
     this.#listen()
-    const timeout = sleep(FIRST_MS)
+    const timeout = sleep(waitMs)
     const listed = this.#containers.first()
     await Promise.race([this.#listeners.scanned(), timeout])
     if (this.#servers.hasAnchors) check()

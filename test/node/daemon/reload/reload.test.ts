@@ -40,6 +40,7 @@ function config(gossip: object, rest: object = {}) {
     name: 'h1',
     nodeAddress: '10.1.0.1',
     clusterKeyFile: join(dir, 'one'),
+    stateDirectory: dir,
     publishedRanges: ['10.1.0.96/28'],
     services: [{ protocol: 'tcp', port: 80 }],
     gossip,
@@ -407,19 +408,56 @@ describe('with a shared document', () => {
     return { ...made, one, reload, first: () => one.services.current.table.all[0]! }
   }
 
-  it('every reload reports services that are not in force, even if they were edited before the start', () => {
-    const { one, reload, first, told, notified } = sharing([shop])
+  it('an outdated list of services blocks no reload, and is reported as not in force', () => {
+    const { one, reload, told, notified } = sharing([shop])
     expect(reload({ capacity: 2 })).toEqual({ changed: ['capacity'], needRestart: [], notInForce: ['services'] })
-    expect(reload({ capacity: 2 }).notInForce).toEqual(['services'])
-    expect(one.preview().notInForce).toBeUndefined()
-    expect(reload({ services: [shop] }).notInForce).toBeUndefined()
-    const services = [{ ...shop, deny: ['192.0.2.1'] }]
-    expect(reload({ services })).toEqual({ changed: [], needRestart: [], notInForce: ['services'] })
     for (const text of [told.at(-1), notified.at(-1)]) expect(text).toContain('not in force')
-    expect(first().deny).toBeUndefined()
     one.useShared(null)
-    expect(first().deny).toHaveLength(1)
     expect(notified.at(-1)).not.toContain('not in force')
+  })
+
+  const old = { ...shop, allow: ['10.0.0.0/8'], check: { type: 'tcp' } }
+  const denied = { deny: ['192.0.2.1'] }
+
+  it.each([
+    ['shop (deny)', [{ ...old, ...denied }]],
+    ['shop (allow)', [{ ...old, allow: ['10.0.0.0/9'] }]],
+    ['shop (check)', [{ ...old, check: { type: 'http' } }]],
+    ['tcp/25 (added)', [old, { protocol: 'tcp', port: 25 }]],
+    ['shop (removed)', [{ ...old, name: 'store' }]],
+  ])('a reload fails for the edit %s, and changes nothing', (edit, services) => {
+    const { one, reload } = sharing([shop], { services: [old] })
+    expect(() => reload({ services, capacity: 2 })).toThrow(`${edit} in the file is not in force`)
+    expect(one.config.capacity).not.toBe(2)
+    expect(reload({ capacity: 2 }).changed).toEqual(['capacity'])
+  })
+
+  it.each<[string, object[], object, object]>([
+    ['pastes the document', [shop], { services: [old] }, { services: [shop] }],
+    [
+      'repeats a change of the document',
+      [{ ...shop, ...denied }],
+      { services: [old] },
+      { services: [{ ...old, ...denied }] },
+    ],
+    ['gives the old check a name', [shop], { services: [old] }, { checks: { own: old.check } }],
+    [
+      'changes a named check',
+      [shop],
+      { services: named, checks: { own: old.check } },
+      { checks: { own: { type: 'http' } } },
+    ],
+    [
+      'changes a check that the document uses',
+      [{ ...shop, check: { use: 'shop' } }],
+      { services: [old] },
+      { services: [{ ...old, check: { type: 'http' } }] },
+    ],
+  ])('a reload accepts an edit that %s', (_, shared, keys, edit) => {
+    const { one, reload } = sharing(shared, keys)
+    reload(edit)
+    one.useShared([{ ...shop, port: 444 }])
+    expect(reload({ ...edit, capacity: 2 }).changed).toEqual(['capacity'])
   })
 
   it('a reload changes a named check, but cannot remove it', () => {
