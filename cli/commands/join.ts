@@ -16,7 +16,7 @@ import { linuxFiles } from '../../node/host/linux/files.ts'
 import { CONTROL_SOCKET, controlGet } from '../../node/interfaces/api/control-client.ts'
 import { configFileOf, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
-import { NodeError, errnoOf, problemsOf } from '../../node/base/errors.ts'
+import { NodeError, errnoOf } from '../../node/base/errors.ts'
 import { duration, someOf } from '../../node/base/format.ts'
 import { withStoredDocument } from '../../node/features/configuration/document-file.ts'
 import { digestOf, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
@@ -119,6 +119,12 @@ export default class Join extends Command {
       )
       for (const note of [...floatingIpNotes(config), ...vipRangeNotes(config, networkInterfaces())]) this.log(note)
       if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
+      if (!isRunning && omitted.includes('hooks.announce') && config.hooks.announce === undefined) {
+        const why = `${token.from} moves the VIPs with a hook, so they would be unreachable on this node`
+        throw new NodeError('E_JOIN_START', `no daemon was started: ${why}`, {
+          remedy: `set hooks.announce in ${configFile}, and run dpr join again`,
+        })
+      }
       // A daemon in the background would be killed with this container, and leave its steering filters behind.
       if (!isRunning && isInOwnContainer()) return this.log(`no daemon was started; ${START_CONTAINER}`)
       const daemon = isRunning ? undefined : await startDaemon(configFile, config.stateDirectory)
@@ -145,7 +151,7 @@ export default class Join extends Command {
     // The grant only names what the file still lacks.
     const grant = await this.#redeem(token, answers, 0).catch((error: unknown) => {
       if (!(error instanceof NodeError)) throw error
-      this.log(`note: this host does not need the token any more, which is unusable: ${problemsOf(error)[0]!.message}`)
+      this.log(`note: ${error.message}; continuing, because this host has the key`)
     })
     return { config, written: [], omitted: grant?.omitted ?? [] }
   }

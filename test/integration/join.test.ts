@@ -205,6 +205,24 @@ describe('floating-VIP mode', () => {
     expect(await dprOn(lab, 'h3', ['node', 'remove'])).toMatchObject({ code: 0 })
   })
 
+  it('starts no daemon without the hook that moves the VIPs', async () => {
+    const hooks = 'hooks: { announce: /bin/true }\n'
+    edit(lab, 'h1', /^(?=log:)/mu, hooks)
+    await reload(lab, 'h1')
+    for (const files of ['written', 'kept']) {
+      const { code, stdout, stderr } = await joinAt('h3', PATIENT)
+      expect([code, stdout, stderr]).toEqual([
+        118,
+        expect.stringContaining(files),
+        expect.stringContaining('hooks.announce'),
+      ])
+    }
+    edit(lab, 'h3', /^(?=log:)/mu, hooks)
+    await joined(lab, 'h3', token)
+    await remove('h3')
+    edit(lab, 'h1', hooks, '')
+  })
+
   it('does not serve a service whose check program is missing, until the check is added', async () => {
     const check = 'check: { type: program, command: /bin/true, args: [password] }'
     edit(lab, 'h1', /check: \{ type: "web".*?\}/u, check)

@@ -56,8 +56,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
 
 /** Keys that are not shared although the new node may need them, each with what to add. */
 const TO_ADD: Readonly<Record<string, string>> = {
-  'hooks.announce':
-    'install the program and set the key; until then, it does not run when a VIP fails over to this node',
+  'hooks.announce': 'install the program and set the key, so that VIPs can fail over to this node',
   'hooks.release': 'install the program and set the key',
   'hooks.notifyMaster': 'install the program and set the key',
   'hooks.notifyBackup': 'install the program and set the key',

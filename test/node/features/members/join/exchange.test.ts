@@ -192,7 +192,7 @@ test('a join waits for an issuer that is down or starting, also beside a node th
   close()
   const onWait = vi.fn<(why: string) => unknown>(open)
   expect(await redeemed(token, { seeds, onWait })).toMatchObject({ from: 'h1' })
-  expect(onWait).toHaveBeenCalledOnce()
+  expect(onWait.mock.calls).toEqual([['h1, which issued the token, is still starting']])
 })
 
 test('--seeds names the address of an issuer behind NAT', async () => {
