@@ -6,6 +6,8 @@ import { DELIVERY, GATE, GATE_FAILS_CLOSED, GATE_LOCAL_CLIENTS, GATE_REDUCED } f
 export interface GateSettings {
   /** Whether new flows need a passing verdict. */
   failsClosed: boolean
+  /** If set, new flows need an open gate too, which is open at first until this time (CLOCK_BOOTTIME). */
+  openUntilMs?: number | undefined
   /** The server's port at the node IP. */
   targetPort: number | undefined
 }
@@ -22,7 +24,9 @@ export class Gate {
   /** Applies a service's settings, or removes the gate. The verdict of a slot that stays fail-closed is kept. */
   configure(settings: GateSettings | undefined): void {
     const view = this.#view
-    const { failsClosed = false, targetPort = 0 } = settings ?? {}
+    const { openUntilMs, targetPort = 0 } = settings ?? {}
+    const failsClosed = settings?.failsClosed === true || openUntilMs !== undefined
+    if (openUntilMs !== undefined) for (const isIpv6 of [false, true]) this.open(isIpv6, openUntilMs)
     const before = view.getUint16(this.#at + GATE.flags, true)
     const isReduced =
       (before !== 0 && settings === undefined) || (view.getUint16(this.#at + GATE.target) !== 0 && targetPort === 0)

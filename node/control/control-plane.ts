@@ -383,7 +383,7 @@ export class ControlPlane {
     const activity = this.#datapath.activity()
     this.#load.tick(nowMs)
     const { config } = this.record
-    const requests = this.requests.measure(config, this.#slots.update(this.#services.current, config))
+    const requests = this.requests.measure(config, this.#slots.update(this.#services.current, config, nowMs))
     const report = { ...this.#load.report(activity.activeFlows, nowMs), ...(requests && { requests }) }
     this.#membership.setLoad(report)
     this.#pace.noteReport(report, activity, nowMs)
@@ -468,7 +468,7 @@ export class ControlPlane {
       uncheckedReboots: this.#handoff?.uncheckedReboots,
       untrackedUdp: this.#untrackedUdp.update(clusterState),
       isLearning: this.#rollout.isPending(clusterState) || nowMs < this.#learnsUntilMs,
-      slots: this.#slots.update(clusterState.stored, clusterState.config),
+      slots: this.#slots.update(clusterState.stored, clusterState.config, nowMs),
     })
     if (this.published.routing.isBehind) this.#continueSoon()
     this.#endpointVerifier.verifyNext(clusterState.unmet, nowMs)

@@ -1,7 +1,8 @@
 /** Gives each port and port range of each service a slot (datapath/delivery/service-slots.ts). */
 import type { ServiceSlots } from '../../datapath/delivery/service-slots.ts'
 import { ipNumber } from '../../system/ip/ip-text.ts'
-import { failsClosed, hasGate } from '../base/config/gates.ts'
+import { failsClosed, gateLeaseMs, hasGate, needsDaemon } from '../base/config/gates.ts'
+import type { Config } from '../base/config/keys.ts'
 import { toNodePort } from '../state/services/node-ports.ts'
 import { runsOn, type Selectable, type Service } from '../state/services/service.ts'
 import type { StoredServices } from '../state/services/store.ts'
@@ -21,7 +22,7 @@ export class SlotAssigner {
   }
 
   /** Returns the same object until the services change. */
-  update({ table, backends }: StoredServices, self: Selectable): Slots {
+  update({ table, backends }: StoredServices, self: Selectable & Pick<Config, 'exits'>, nowMs: number): Slots {
     if (table === this.#table || this.#slots === undefined) return this.#assigned
     this.#table = table
     // Services with a gate and then this node's own services come first, in case the slots run out.
@@ -33,7 +34,8 @@ export class SlotAssigner {
         const { targetPort } = service.transition ?? service
         const addresses = vips && { addresses: vips.map(ipNumber) }
         const isGated = hasGate(service) && !service.transition?.isLocal
-        const gate = isGated && { gate: { failsClosed: failsClosed(service), targetPort } }
+        const openUntilMs = needsDaemon(service) ? nowMs + gateLeaseMs(self) : undefined
+        const gate = isGated && { gate: { failsClosed: failsClosed(service), openUntilMs, targetPort } }
         return ports.map((range) => ({ ...toNodePort(protocol, range), ...addresses, ...gate }))
       }),
     )

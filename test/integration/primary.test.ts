@@ -308,19 +308,22 @@ function testMode([mode, shape, services]: (typeof MODES)[number]): void {
       await reload(services)
     })
 
-  test('without its daemon, a primary keeps its open connections and refuses new ones after the lease', async () => {
+  test('without a daemon, a primary or active node refuses only new connections, after the lease', async () => {
     for (const host of HOSTS) {
       writeConfig(lab, host, lab.paths(host).config, { exits: { restartLeaseMs: 3_000 } })
       await controlPost(lab.paths(host).socket, '/v1/reload', {}, 60_000)
     }
     await untilWhole()
     setRole('primary', 'h1')
-    for (const port of ports) await untilReached(port, ['h1'])
+    setRole('app', 'h1', 'h2')
+    for (const port of hasVips ? [...ports, ACTIVE] : ports) await untilReached(port, ['h1'])
     const [vip] = lab.host('h2').published
     const open = await clients.open('client', { host: vip!, port: PRIMARY })
     await open.ask()
     await lab.killDaemon('h1', 'SIGKILL')
     for (const port of ports) await untilReached(port, ['ECONNREFUSED'], routes('h1'))
+    // Only the programs on h1 still depend on its old view.
+    if (hasVips) await untilReached(ACTIVE, ['ECONNREFUSED', 'h2'], routes('h1'))
     expect(nodeOf(await open.ask())).toBe('h1')
     setRole('primary', 'h3')
     await lab.startDaemon('h1', SUPERVISED)

@@ -32,8 +32,8 @@ async function active(c: Cluster, names = c.running): Promise<string> {
 function clientOf(c: Cluster) {
   const { world } = c.site
   const machine = new ClientMachine(world)
-  return async (waitMs = 200) => {
-    const to = { service: 'db', address: addressesOf(world.spec)[0]!, client: 0 } as const
+  return async (waitMs = 200, address = 0) => {
+    const to = { service: 'db', address: addressesOf(world.spec)[address]!, client: 0 } as const
     const session = new TcpSession(machine, to, 'idle', () => undefined)
     await c.pass(waitMs)
     return session.connection
@@ -118,6 +118,27 @@ describe('a preferred node that takes 3 s to set up its host', () => {
       expect(await c.watch(12_000, async () => (await open())?.backend)).toEqual(backends)
     })
   })
+})
+
+describe('an active node in node-IP mode, whose clients still arrive without a daemon', () => {
+  // The simulator translates no ports, but node-IP mode requires a target port.
+  const db = { name: 'db', protocol: 'tcp', port: PORTS.db, targetPort: PORTS.web, check: { type: 'http' } }
+  const config = { services: [{ ...db, mode: 'active-passive', nodes: ['h1', 'h2'] }] }
+  it.each(['terminate', 'crash'] as const)('serves for the restart lease, and then refuses them (%s)', (kind) =>
+    inCluster({ services: ['web', 'db'], database: 'active-passive', mode: 'node-ip', nodes: 2, config }, async (c) => {
+      const open = clientOf(c)
+      const backendAt = async (node: number) => (await open(200, node))?.backend
+      await c.pass(15_000)
+      const start = c[kind]('h1')
+      await c.pass(5_000)
+      expect(await backendAt(0)).toBe('h1')
+      await c.pass(10_000)
+      expect([await backendAt(0), await backendAt(1)]).toEqual([undefined, 'h2'])
+      start()
+      await c.pass(10_000)
+      expect([await backendAt(0), await backendAt(1)]).toEqual(['h1', 'h1'])
+    }),
+  )
 })
 
 describe('the sessions of a drained node', () => {

@@ -18,6 +18,22 @@ export function shutsDownSessions({ onMarkedDown, mode, protocol }: GateKeys): b
   return onMarkedDown === undefined ? mode !== undefined && protocol === 'tcp' : onMarkedDown === 'shutdown-sessions'
 }
 
+/**
+ * Whether the gate is open whatever the check says, but only while a daemon renews it. Peers replace an active node
+ * that has no daemon, and it would stay a second writer.
+ */
+export function needsDaemon(service: GateKeys): boolean {
+  return service.mode === 'active-passive' && !failsClosed(service)
+}
+
+/** The least time for which a gate stays open, so that a stall of the daemon refuses no client. */
+const LEASE_MS_MIN = 2_000
+
+/** Returns the time for which a renewal keeps a gate open. */
+export function gateLeaseMs({ exits }: { exits: { restartLeaseMs: number } }): number {
+  return Math.max(LEASE_MS_MIN, exits.restartLeaseMs)
+}
+
 /** Whether a node may serve only if its kernel enforces the service's settings. */
 export function needsEnforcement(service: GateKeys): boolean {
   return failsClosed(service) || service.targetPort !== undefined

@@ -3,7 +3,7 @@
  * accept or refuse their connections, resets their sessions after a failure, and advertises this node's terms.
  */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import { failsClosed, hasGate, needsEnforcement, shutsDownSessions } from '../../../base/config/gates.ts'
+import { failsClosed, gateLeaseMs, hasGate, needsDaemon, needsEnforcement, shutsDownSessions } from '../../../base/config/gates.ts'
 import type { Fault } from '../../health/checks/faults.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
 import { Memo } from '../../../base/memo.ts'
@@ -19,8 +19,6 @@ import { StandbyWatch } from './standby-watch.ts'
 import { RoleClaim } from './terms.ts'
 import type { Verdict } from './verdict-file.ts'
 
-/** The least time for which a verdict holds in the kernel, so that a stall of the daemon refuses no client. */
-const LEASE_MS_MIN = 2_000
 /** A handshake that began before the gate closed can complete after a reset. */
 const RESETS_AT_MS = [0, 50, 500, 2_000, 8_000]
 const FAMILIES = [false, true] as const
@@ -90,13 +88,17 @@ export class ServiceGates {
   }
 
   #enforce(service: Service, { config }: ClusterState): void {
+    const nowMs = this.#parts.nowMs()
+    const untilMs = nowMs + gateLeaseMs(config)
+    if (needsDaemon(service)) {
+      for (const gate of this.#parts.gates.gatesOf(service)) for (const isIpv6 of FAMILIES) gate.open(isIpv6, untilMs)
+      return
+    }
     // The gate of a service that is about to fail closed must be open by then.
     if (!failsClosed(service) && service.transition === undefined) return
-    const nowMs = this.#parts.nowMs()
     const isOutranked = this.#roles.get(service.name)?.claim.isOutranked === true
     // Another server may have become the primary while this daemon was away.
     const mayOpen = service.mode !== 'single-primary' || !this.#contact.isCatchingUp
-    const untilMs = nowMs + Math.max(LEASE_MS_MIN, config.exits.restartLeaseMs)
     for (const isIpv6 of FAMILIES) {
       const { health, isTested } = this.#parts.health.verdictOf(service, isIpv6)
       for (const gate of this.#parts.gates.gatesOf(service)) {
