@@ -12,7 +12,7 @@ library=/usr/lib/dpr
 unpacked=$library/package
 link=/usr/local/bin/dpr
 services='dpr.service dpr-shutdown.service'
-# dpr.service pulls in this unit, so it is never enabled.
+# The package has the links that pull in this unit, so it is never enabled.
 boot=dpr-boot.service
 # postrm searches this script for both names, depending on its version.
 drop_in=nftables.service.d/dpr-nftables.conf
@@ -118,6 +118,7 @@ take_over() {
     sum=$(sha256sum <"$file")
     if grep -qF "${sum%% *}" "$library/current/former-units"; then
       rm -f "$file" "/etc/systemd/system/dpr.service.wants/$name"
+      [ "$name" != "$boot" ] || rm -f "/etc/systemd/system/multi-user.target.wants/$boot"
       rmdir /etc/systemd/system/dpr.service.wants 2>/dev/null || true
     else
       say "$file has local changes and overrides the packaged unit. Move the changes to a drop-in: systemctl edit $name"
@@ -179,7 +180,7 @@ case ${1:-} in
   retire | remove)
     # Disable the units first, or the stop would report that the node rejoins at the next boot.
     # shellcheck disable=SC2086
-    ! command -v systemctl >/dev/null || systemctl --quiet disable $services || true
+    ! command -v systemctl >/dev/null || systemctl --quiet disable $services $boot || true
     lift=$(lift_flag)
     "$library/current/cli/dpr" node stop ${lift:+"$lift"} || true
     # shellcheck disable=SC2086
@@ -189,7 +190,7 @@ case ${1:-} in
     [ "$1" = remove ] || exit 0
     rm -rf "$library" /usr/bin/dpr /usr/lib/systemd/system/dpr.service /usr/lib/systemd/system/dpr-shutdown.service \
       "/usr/lib/systemd/system/$boot" "/usr/lib/systemd/system/$drop_in" /usr/lib/systemd/system/dpr.service.wants \
-      /usr/share/doc/dpr /usr/share/man/man8/dpr.8.gz /usr/share/man/man8/dpr-*.8.gz \
+      "/usr/lib/systemd/system/multi-user.target.wants/$boot" /usr/share/doc/dpr /usr/share/man/man8/dpr.8.gz /usr/share/man/man8/dpr-*.8.gz \
       /usr/share/bash-completion/completions/dpr /usr/share/zsh/vendor-completions/_dpr \
       /usr/share/lintian/overrides/dpr
     rmdir "/usr/lib/systemd/system/${drop_in%/*}" 2>/dev/null || true

@@ -21,7 +21,7 @@ import { homedir } from 'node:os'
 import { dirname, join, relative } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { gzipSync } from 'node:zlib'
-import { BOOT_UNIT, BOOT_UNIT_LINK, NFTABLES_DROP_IN } from '../../node/host/boot/systemd-unit.ts'
+import { BOOT_TARGET_LINK, BOOT_UNIT, BOOT_UNIT_LINK, NFTABLES_DROP_IN } from '../../node/host/boot/systemd-unit.ts'
 import { releaseLine } from '../../node/interfaces/doctor/node-release.ts'
 import { bundle, PROJECT } from './bundle.ts'
 import { bashCompletion, zshCompletion } from './completion.ts'
@@ -47,6 +47,7 @@ const RELEASED_UNITS = [
   'beb4684c04973f9f6c179a8fdb89ebc3dc1032cb9c9957493ffba4d554fcc244',
   '22f20eb4b2723afbcd99688a0c060876297d110bb931847c4cc30ed3ea8ab9e4',
   '25babd7c5818b1ad7a0130f4be6558f4490ba5342cf8e1b762d7d18437e85e93',
+  '832d56b6c3754799ed11fa43a4b57fcd2335d672f1ff75e978e4006bcff7ec6c',
 ]
 
 export interface Build {
@@ -119,9 +120,11 @@ export async function writeTree(root: string, program: Program, machine: Machine
 
   const units = UNITS.map((name) => [name, readFileSync(join(PROJECT, 'docs', name), 'utf8')] as const)
   for (const [name, text] of units) writeInto(join(root, 'usr/lib/systemd/system', name), packagedUnit(text))
-  const link = join(root, 'usr/lib/systemd/system', BOOT_UNIT_LINK)
-  mkdirSync(dirname(link))
-  symlinkSync(`../${BOOT_UNIT}`, link)
+  for (const name of [BOOT_UNIT_LINK, BOOT_TARGET_LINK]) {
+    const link = join(root, 'usr/lib/systemd/system', name)
+    mkdirSync(dirname(link))
+    symlinkSync(`../${BOOT_UNIT}`, link)
+  }
   writeInto(
     join(root, 'usr/lib/systemd/system', NFTABLES_DROP_IN),
     readFileSync(join(PROJECT, 'docs/dpr-nftables.conf')),

@@ -7,6 +7,8 @@ import { CONFIG_FILE_DEFAULT } from '../../base/config/keys.ts'
 export const BOOT_UNIT = 'dpr-boot.service'
 /** A link in a unit directory that makes any dpr.service pull in the boot unit, even an old or modified copy. */
 export const BOOT_UNIT_LINK = `dpr.service.wants/${BOOT_UNIT}`
+/** A link that runs the boot unit even if dpr.service is disabled or masked. */
+export const BOOT_TARGET_LINK = `multi-user.target.wants/${BOOT_UNIT}`
 export const NFTABLES_DROP_IN = 'nftables.service.d/dpr-nftables.conf'
 export const LOCAL_UNITS = '/etc/systemd/system'
 
@@ -41,11 +43,12 @@ export function bootUnitState(configFile: string): BootUnitState {
   if (!isUnitUsed(resolve(configFile))) return 'unused'
   // A masked unit is a link to /dev/null.
   const daemonUnit = readTextOr(unitFile('dpr.service')!)
-  if (!isUnitEnabled() || daemonUnit === '') return 'disabled'
+  const isEnabled = unitFile(BOOT_TARGET_LINK) !== undefined
+  if (!isEnabled && (!isUnitEnabled() || daemonUnit === '')) return 'disabled'
   const file = unitFile(BOOT_UNIT)
   if (file === undefined) return 'missing'
   if (readTextOr(file) === '') return 'masked'
   const dropIns = globSync(`${LOCAL_UNITS}/dpr.service.d/*.conf`).map((path) => readTextOr(path))
   const isWanted = [daemonUnit, ...dropIns].some((text) => /^(?:Wants|Requires)=.*\bdpr-boot\.service/mu.test(text))
-  return isWanted || unitFile(BOOT_UNIT_LINK) !== undefined ? 'runs' : 'unwanted'
+  return isEnabled || isWanted || unitFile(BOOT_UNIT_LINK) !== undefined ? 'runs' : 'unwanted'
 }

@@ -10,11 +10,11 @@ import { readTextOr } from '../../../system/files/optional-file.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
 import { vipFamilies, type VipConfig } from './nonlocal-bind.ts'
-import { BOOT_UNIT, BOOT_UNIT_LINK, isUnitUsed, LOCAL_UNITS, NFTABLES_DROP_IN, unitFile } from './systemd-unit.ts'
+import { BOOT_TARGET_LINK, BOOT_UNIT, BOOT_UNIT_LINK, isUnitUsed, LOCAL_UNITS, NFTABLES_DROP_IN, unitFile } from './systemd-unit.ts'
 
 /**
  * Installs and starts the unit if the cluster has VIPs or access lists, this process is dpr.service, and the unit is
- * neither present nor masked. Access lists also need the drop-in for nftables.service.
+ * neither present nor masked. Access lists also need the drop-in for nftables.service, and the unit enabled.
  * @param program path by which systemd has started dpr
  */
 export async function addMissingBootUnit(
@@ -23,21 +23,20 @@ export async function addMissingBootUnit(
   program: string,
   hasLists: boolean,
 ): Promise<void> {
-  const needed = hasLists ? [BOOT_UNIT, NFTABLES_DROP_IN] : vipFamilies(config).length > 0 ? [BOOT_UNIT] : []
+  const needed = hasLists ? [BOOT_UNIT, NFTABLES_DROP_IN, BOOT_TARGET_LINK] : vipFamilies(config).length > 0 ? [BOOT_UNIT] : []
   const missing = needed.filter((name) => unitFile(name) === undefined)
   if (missing.length === 0 || !isUnitUsed(configFile)) return
   // Other characters would need quoting in a unit.
   if (!/\/dpr\.service$/mu.test(readTextOr('/proc/self/cgroup')) || !/^\/[\w./+-]+$/u.test(program)) return
   for (const name of missing) {
+    if (name === BOOT_TARGET_LINK) {
+      addLink(name)
+      continue
+    }
     const source = join(realpathSync(program), '../../docs', basename(name))
     if (!existsSync(source)) return
-    if (name === BOOT_UNIT) {
-      // The link comes first, because the unit's file marks the installation as complete.
-      const link = join(LOCAL_UNITS, BOOT_UNIT_LINK)
-      makeDirectory(dirname(link), 0o755)
-      rmSync(link, { force: true })
-      symlinkSync(`../${BOOT_UNIT}`, link)
-    }
+    // The link comes first, because the unit's file marks the installation as complete.
+    if (name === BOOT_UNIT) addLink(BOOT_UNIT_LINK)
     const text = readFileSync(source, 'utf8').replaceAll('/usr/local/bin/dpr', program)
     makeDirectory(dirname(join(LOCAL_UNITS, name)), 0o755)
     writeFileAtomic(join(LOCAL_UNITS, name), text, { mode: 0o644 })
@@ -46,4 +45,11 @@ export async function addMissingBootUnit(
     // Without NOTIFY_SOCKET, because systemctl would report its own status there.
     await promisify(execFile)('systemctl', args, { env: { PATH: process.env['PATH'] } })
   }
+}
+
+function addLink(name: string): void {
+  const link = join(LOCAL_UNITS, name)
+  makeDirectory(dirname(link), 0o755)
+  rmSync(link, { force: true })
+  symlinkSync(`../${BOOT_UNIT}`, link)
 }

@@ -1,10 +1,11 @@
 /** An excluded client keeps connecting to a node IP while real systemd stops, restarts and reboots the host. */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, expect, it } from 'vitest'
+import { PROJECT } from '../../../lab/package/bundle.ts'
 import { eventually, untilPasses } from '../../patience.ts'
 import { DebianHost } from './debian-host.ts'
 import { packVersions } from './packages.ts'
@@ -78,6 +79,13 @@ async function expectExcluded(): Promise<void> {
   expect(served[EXCLUDED]).toBe(0)
 }
 
+async function powerCycle(): Promise<void> {
+  // The network namespace outlives the host, but a real kernel forgets its rules.
+  sh(`ip -n ${NETWORK} link set eth0 down; ip netns exec ${NETWORK} nft flush ruleset`)
+  host = await host.powerCycle()
+  sh(`ip -n ${NETWORK} link set eth0 up`)
+}
+
 it('the daemon restores the table after a flush', async () => {
   host.run('nft flush ruleset')
   await untilPasses(() => expect(host.run('nft list tables')).toContain('dpr_access'))
@@ -88,6 +96,15 @@ it.each(['kill --signal KILL', 'stop', 'start'])('the list holds through systemc
   await expectExcluded()
 })
 
+it('the list holds through dpr node stop, and through a reboot while dpr.service is disabled', async () => {
+  expect(await host.runAside('dpr node stop --no-drain; systemctl disable dpr')).toContain('lists stay in force')
+  await expectExcluded()
+  await powerCycle()
+  await expectExcluded()
+  expect(host.run('systemctl is-active dpr || true')).toBe('inactive\n')
+  await host.runAside('systemctl enable --now dpr')
+})
+
 it('the list holds through a reboot with a broken file and nftables.service', async () => {
   // nftables.service flushes the ruleset after the boot unit, as on distributions that start it after sysinit.target.
   host.run(`echo '[' >>/etc/dpr/config.yaml; mkdir /etc/systemd/system/nftables.service.d
@@ -95,10 +112,7 @@ it('the list holds through a reboot with a broken file and nftables.service', as
     systemctl daemon-reload; systemctl --no-block start reboot.target`)
   await eventually('the shutdown', () => existsSync(join(files, 'stopping')), Boolean)
   await expectExcluded()
-  // The network namespace outlives the host, but a real kernel forgets its rules.
-  sh(`ip -n ${NETWORK} link set eth0 down; ip netns exec ${NETWORK} nft flush ruleset`)
-  host = await host.powerCycle()
-  sh(`ip -n ${NETWORK} link set eth0 up`)
+  await powerCycle()
   await untilPasses(() => expect(host.run('systemctl is-active dpr || true')).toBe('failed\n'))
   await expectExcluded()
   expect(await host.runAside('dpr doctor || true')).toContain('access lists stay in force')
@@ -120,4 +134,15 @@ it('a downgrade removes the table although the daemon is still running', async (
 it('uninstalling lifts the list', async () => {
   expect(await host.runAside('systemctl start dpr; dpkg -r dpr')).toContain('access lists are lifted')
   expect(host.run('nft list tables')).not.toContain('dpr')
+})
+
+it("the manual's boot unit for a container installs the list before the servers", async () => {
+  const manual = readFileSync(join(PROJECT, 'docs/docker.md'), 'utf8')
+  const steps = /docker exec dpr (sed [^]*?enable dpr-boot)/u.exec(manual)![1]!
+  // The image has the same files as the package.
+  await host.runAside(`dpkg-deb -x /mnt/9999.0.0.deb /opt/image; mv /opt/image/usr/lib/dpr/package /opt/dpr-cli
+    cp /mnt/config.yaml /etc/dpr/; ${steps.replace('/usr/lib/', '/opt/image/usr/lib/')}`)
+  await powerCycle()
+  served[EXCLUDED] = 0
+  await expectExcluded()
 })

@@ -92,13 +92,13 @@ it('nginx restarts after dpr node stop, while the VIPs are not local', async () 
   expect(host.run('ip address; ip route show table all')).not.toMatch(/[.:]101\b/u)
 })
 
-it('the doctor warns if the unit will not run, and a disabled DPR changes nothing at boot', async () => {
+it('the doctor warns if the unit will not run, and the unit also runs while dpr.service is disabled', async () => {
   host.run('systemctl mask dpr-boot')
   expect(await doctor()).toMatch(/^warning: .* is masked/u)
   host.run('systemctl unmask dpr-boot; rm /etc/systemd/system/dpr.service; systemctl disable dpr')
-  expect(await doctor()).toMatch(/^warning: .* is not enabled/u)
+  expect(await doctor()).toMatch(/^ok: dpr-boot/u)
   await reboot()
-  expect(sysctls()).toBe('00')
+  expect(nginxState()).toBe('active')
 })
 
 it('an invalid configuration fails only the daemon', async () => {
