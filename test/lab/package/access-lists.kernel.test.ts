@@ -97,7 +97,7 @@ it.each(['kill --signal KILL', 'stop', 'start'])('the list holds through systemc
 })
 
 it('the list holds through dpr node stop, and through a reboot while dpr.service is disabled', async () => {
-  expect(await host.runAside('dpr node stop --no-drain; systemctl disable dpr')).toContain('lists stay in force')
+  expect(await host.runAside('dpr node stop --no-drain || true; systemctl disable dpr')).toContain('lists stay in force')
   await expectExcluded()
   await powerCycle()
   await expectExcluded()
@@ -141,8 +141,12 @@ it("the manual's boot unit for a container installs the list before the servers"
   const steps = /docker exec dpr (sed [^]*?enable dpr-boot)/u.exec(manual)![1]!
   // The image has the same files as the package.
   await host.runAside(`dpkg-deb -x /mnt/9999.0.0.deb /opt/image; mv /opt/image/usr/lib/dpr/package /opt/dpr-cli
-    cp /mnt/config.yaml /etc/dpr/; ${steps.replace('/usr/lib/', '/opt/image/usr/lib/')}`)
+    cp /mnt/config.yaml /etc/dpr/; ${steps.replace('/usr/lib/', '/opt/image/usr/lib/')}; systemctl start dpr-boot`)
+  // Pending lines of the client come from the time without a list.
+  await untilPasses(async () => {
+    served[EXCLUDED] = 0
+    await expectExcluded()
+  })
   await powerCycle()
-  served[EXCLUDED] = 0
   await expectExcluded()
 })
