@@ -10,7 +10,15 @@ import { readTextOr } from '../../../system/files/optional-file.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
 import { vipFamilies, type VipConfig } from './nonlocal-bind.ts'
-import { BOOT_TARGET_LINK, BOOT_UNIT, BOOT_UNIT_LINK, isUnitUsed, LOCAL_UNITS, NFTABLES_DROP_IN, unitFile } from './systemd-unit.ts'
+import {
+  BOOT_TARGET_LINK,
+  BOOT_UNIT,
+  BOOT_UNIT_LINK,
+  isUnitUsed,
+  LOCAL_UNITS,
+  NFTABLES_DROP_IN,
+  unitFile,
+} from './systemd-unit.ts'
 
 /**
  * Installs and starts the unit if the cluster has VIPs or access lists, this process is dpr.service, and the unit is
@@ -23,7 +31,11 @@ export async function addMissingBootUnit(
   program: string,
   hasLists: boolean,
 ): Promise<void> {
-  const needed = hasLists ? [BOOT_UNIT, NFTABLES_DROP_IN, BOOT_TARGET_LINK] : vipFamilies(config).length > 0 ? [BOOT_UNIT] : []
+  const needed = hasLists
+    ? [BOOT_UNIT, NFTABLES_DROP_IN, BOOT_TARGET_LINK]
+    : vipFamilies(config).length > 0
+      ? [BOOT_UNIT]
+      : []
   const missing = needed.filter((name) => unitFile(name) === undefined)
   if (missing.length === 0 || !isUnitUsed(configFile)) return
   // Other characters would need quoting in a unit.

@@ -97,7 +97,9 @@ it.each(['kill --signal KILL', 'stop', 'start'])('the list holds through systemc
 })
 
 it('the list holds through dpr node stop, and through a reboot while dpr.service is disabled', async () => {
-  expect(await host.runAside('dpr node stop --no-drain || true; systemctl disable dpr')).toContain('lists stay in force')
+  expect(await host.runAside('dpr node stop --no-drain || true; systemctl disable dpr')).toContain(
+    'lists stay in force',
+  )
   await expectExcluded()
   await powerCycle()
   await expectExcluded()
@@ -138,10 +140,10 @@ it('uninstalling lifts the list', async () => {
 
 it("the manual's boot unit for a container installs the list before the servers", async () => {
   const manual = readFileSync(join(PROJECT, 'docs/docker.md'), 'utf8')
-  const steps = /docker exec dpr (sed [^]*?enable dpr-boot)/u.exec(manual)![1]!
+  const steps = /docker cp dpr:[^]*?enable dpr-boot/u.exec(manual)![0]
   // The image has the same files as the package.
-  await host.runAside(`dpkg-deb -x /mnt/9999.0.0.deb /opt/image; mv /opt/image/usr/lib/dpr/package /opt/dpr-cli
-    cp /mnt/config.yaml /etc/dpr/; ${steps.replace('/usr/lib/', '/opt/image/usr/lib/')}; systemctl start dpr-boot`)
+  await host.runAside(`dpkg-deb -x /mnt/9999.0.0.deb /opt/image; cp /mnt/config.yaml /etc/dpr/
+    ${steps.replaceAll('docker cp dpr:', 'cp -a /opt/image')}; systemctl start dpr-boot`)
   // Pending lines of the client come from the time without a list.
   await untilPasses(async () => {
     served[EXCLUDED] = 0

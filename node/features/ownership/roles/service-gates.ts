@@ -3,7 +3,14 @@
  * accept or refuse their connections, resets their sessions after a failure, and advertises this node's terms.
  */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import { failsClosed, gateLeaseMs, hasGate, needsDaemon, needsEnforcement, shutsDownSessions } from '../../../base/config/gates.ts'
+import {
+  failsClosed,
+  gateLeaseMs,
+  hasGate,
+  needsDaemon,
+  needsEnforcement,
+  shutsDownSessions,
+} from '../../../base/config/gates.ts'
 import type { Fault } from '../../health/checks/faults.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
 import { Memo } from '../../../base/memo.ts'
