@@ -22,7 +22,16 @@ import { PushTable } from '../requests/push-table.ts'
 import { RequestMeter } from '../requests/request-meter.ts'
 import { secondsOf } from './clock.ts'
 import { attachedMaps, attachFilter, attachFilters, isAttached } from './filters.ts'
-import { DELIVERY, DELIVERY_LAYOUT, FAMILY, LINK, NAT_WAYS, OPEN_SECONDS, UDP_SECONDS } from './layout.generated.ts'
+import {
+  DELIVERY,
+  DELIVERY_LAYOUT,
+  FAMILY,
+  LINK,
+  NAT_WAYS,
+  OPEN_SECONDS,
+  OVERRIDES_MAX,
+  UDP_SECONDS,
+} from './layout.generated.ts'
 import { catchUp, DELIVERY_1, layoutOf, migrate } from './migration.ts'
 import { CELLS, ServiceSlots } from './service-slots.ts'
 import { TranslationTable } from './translation-table.ts'
@@ -48,6 +57,8 @@ const BUCKETS_MIN = 1_024
 const ALIASES_MAX = 16_384
 /** Maximum number of fragmented datagrams tracked at a time. */
 const DATAGRAMS_MAX = 2_048
+/** Capacity of a new `overrides` map, which takes memory only for its entries. An inherited map keeps its own. */
+const OVERRIDE_ENTRIES = 16 * OVERRIDES_MAX
 /** The eBPF programs assume that the TUN device is gone if `Delivery.tick` is not called for this long. */
 const DEVICE_LEASE_MS = 700
 
@@ -91,6 +102,7 @@ export class Delivery {
   readonly isContinued: boolean
   /** The capacity of the inherited translation table, if it is not the desired one. */
   readonly keptEntries: number | undefined
+  readonly overridesMax: number
   /**
    * Whether the next daemon can reopen the maps. If not, translation stays off, because translated connections would
    * not survive a daemon restart.
@@ -124,12 +136,19 @@ export class Delivery {
     const isOlder = kept !== undefined && layout !== DELIVERY_LAYOUT
     const reused = Object.values(kept ?? {}).filter(({ name }) => !isOlder || (name !== 'delivery' && name !== 'cells'))
     const buckets = kept?.translations.entriesMax ?? bucketsFor(flows)
+    this.overridesMax = reused.find(({ name }) => name === 'overrides')?.entriesMax ?? OVERRIDE_ENTRIES
     try {
       this.#object = loadObject({
         path: 'delivery.bpf.o',
         programs: PROGRAMS,
         maps: MAPS,
-        entries: { translations: buckets, aliases: ALIASES_MAX, datagrams: DATAGRAMS_MAX, cells: CELLS },
+        entries: {
+          translations: buckets,
+          aliases: ALIASES_MAX,
+          datagrams: DATAGRAMS_MAX,
+          cells: CELLS,
+          overrides: this.overridesMax,
+        },
         reused: Object.fromEntries(reused.map(({ name, fd }) => [name, fd])),
       })
       if (isOlder) this.#older = new Mapping(kept.delivery.fd, DELIVERY_1.bytes)

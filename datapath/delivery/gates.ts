@@ -45,6 +45,10 @@ export class Gate {
     if (!failsClosed) for (const isIpv6 of [false, true]) this.shut(isIpv6)
   }
 
+  get targetPort(): number | undefined {
+    return this.#view.getUint16(this.#at + GATE.target) || undefined
+  }
+
   /** Prepares the slot for another service. */
   clear(): void {
     new Uint8Array(this.#view.buffer, this.#view.byteOffset + this.#at, GATE.bytes).fill(0)

@@ -47,6 +47,13 @@ export class ServiceSlots {
   readonly #free = new Set<number>()
   /** Created on demand, because most services of a large cluster are idle on any one node. */
   readonly #routes = new Map<number, Route[]>()
+  /** The settings of the gates whose new target port is withheld. */
+  readonly #withheld = new Map<number, GateSettings>()
+  /**
+   * Called by `assign` when `slotOf` has the new slots, but the programs do not yet use them. If it returns false, each
+   * gate keeps its target port until `releaseTargets`.
+   */
+  prepare = (): boolean => true
 
   /**
    * @param state the `delivery` map
@@ -56,8 +63,8 @@ export class ServiceSlots {
   constructor(state: MapMemory, cells: MapMemory, inherited?: readonly SnapshotService[]) {
     this.#state = state
     this.#cells = cells
-    if (inherited === undefined) this.#adopt(readLists(cells.view, state.view.getUint32(DELIVERY.services, true)))
-    else this.#write(inherited)
+    this.#adopt(inherited ?? readLists(cells.view, state.view.getUint32(DELIVERY.services, true)))
+    if (inherited !== undefined) this.#write()
     const highest = Math.max(0, ...this.#used.keys().filter((slot) => !isSharedSlot(slot)))
     for (let i = 0; i < SHARED_SLOTS.tcp - 1; i++) {
       const slot = 1 + ((highest + i) % (SHARED_SLOTS.tcp - 1))
@@ -89,13 +96,28 @@ export class ServiceSlots {
       slots[i] = slot
       if (this.#free.delete(slot)) this.#reset(slot, methods[i])
     }
-    for (const [i, slot] of slots.entries()) if (!isSharedSlot(slot)) this.gateOf(slot).configure(ports[i]!.gate)
-    this.#write(
+    this.#adopt(
       ports.flatMap(({ protocol, port, last = port, addresses = [ANY_ADDRESS] }, i) =>
         addresses.map((address) => entryOf(protocol, port, last, address, slots[i]!)),
       ),
     )
+    const isPrepared = this.prepare()
+    this.#withheld.clear()
+    for (const [i, slot] of slots.entries()) if (!isSharedSlot(slot)) this.#configure(slot, ports[i]!.gate, isPrepared)
+    this.#write()
     return slots
+  }
+
+  #configure(slot: number, settings: GateSettings | undefined, isPrepared: boolean): void {
+    const gate = this.gateOf(slot)
+    if (isPrepared || settings?.targetPort === undefined) return gate.configure(settings)
+    this.#withheld.set(slot, settings)
+    gate.configure({ ...settings, targetPort: gate.targetPort })
+  }
+
+  releaseTargets(): void {
+    for (const [slot, settings] of this.#withheld) this.gateOf(slot).configure(settings)
+    this.#withheld.clear()
   }
 
   gateOf(slot: number): Gate {
@@ -156,8 +178,7 @@ export class ServiceSlots {
   }
 
   /** Writes the list beside the current one, so that the programs never see an open connection without a slot. */
-  #write(entries: readonly SnapshotService[]): void {
-    this.#adopt(entries)
+  #write(): void {
     const lists = Object.values(PROTOCOLS).map((wanted) =>
       listOf(this.#index.sorted.filter(({ protocol }) => protocol === wanted)),
     )

@@ -83,7 +83,7 @@ export async function runDaemon(
   const refused = host.resources.raisePriority()
   if (refused !== undefined)
     log.info({ event: 'priority', error: refused }, 'failed to raise the process priority; continuing')
-  onReload(host.process, () => daemon.reload())
+  onReload(host.process, () => void daemon.reload())
   host.process.onUncaught((error) => daemon.die('bug', error))
   await daemon.start()
   await aborted(exits.asked)
@@ -187,7 +187,7 @@ class Daemon {
     const { reloader } = this.#context
     const source = this.#source
     if (source === undefined) return
-    const [changed, reload] = [() => reloader.followSource(), () => reloader.reloadQuietly()]
+    const [changed, reload] = [() => reloader.followSource(), () => void reloader.reloadQuietly()]
     source.follow({ membership, control, forgetting, changed, reload })
     this.#rounds.every(LOAD_SAMPLE_MS, () => source.tick())
   }
@@ -245,12 +245,12 @@ class Daemon {
     return lists && new AccessFollower({ table: lists, bans, files: host.files, stateDirectory, log, warnings })
   }
 
-  reload(): void {
+  async reload(): Promise<void> {
     const { host, reloader } = this.#context
     if (this.#ending) return
     // Do not report readiness to the supervisor while startup is still in progress.
     if (this.#serving) this.#supervisor.reloading(host.clock.monotonicMs() * 1_000)
-    reloader.reloadQuietly()
+    await reloader.reloadQuietly()
     if (this.#serving) this.#supervisor.ready()
   }
 

@@ -40,6 +40,7 @@ export function makeParts(wiring: Wiring) {
     endExpired,
     record: control.record,
     obstacle: () => obstacleOf(choice),
+    checkFirewall: deliveryWatch && ((config) => deliveryWatch.checkFirewall(config)),
     failover,
     names,
     cluster,

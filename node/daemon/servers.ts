@@ -293,6 +293,7 @@ function convergenceOf(sources: ServerSources): Routes {
     isFileEdited: () => stamp() !== loaded,
     reloaded: () => reloader.preview().config,
     check: (services) => reloader.checkShared(services),
+    checkFirewall: (services) => reloader.checkSharedFirewall(services),
     clusterState: () => parts.control.latest(),
     isInstalled: () => reporter.isInstalled,
     serves: (service) => parts.control.record.serves(service),
@@ -336,7 +337,7 @@ function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Ro
     weights,
     exits,
     drainTimeoutMs: () => reloader.config.exits.drainTimeoutMs,
-    reload: () => reloader.reload(),
+    reload: () => reloader.reloadChecked(),
     verify: () => parts.evidence.verify(),
     policy: cluster.policy,
     async rotateKey() {

@@ -1,6 +1,6 @@
 /** `dpr node reload`: reloads the daemon's configuration and reports the result. */
 import { Command, Flags } from '@oclif/core'
-import type { Outage } from '../../../node/base/schema/config-api.ts'
+import { CONFIG_QUERY_MS_MAX, type Outage } from '../../../node/base/schema/config-api.ts'
 import type { ReloadJson } from '../../../node/base/schema/control-api.ts'
 import { controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { SERVICES_NOT_IN_FORCE } from '../../../node/base/constants.ts'
@@ -32,7 +32,7 @@ export default class NodeReload extends Command {
       const { outages } = await trial.catch(() => ({ outages: [] }))
       if (outages.length > 0) throw outageError(outages)
     }
-    const result = await controlPost<ReloadJson>(flags.socket, '/v1/reload')
+    const result = await controlPost<ReloadJson>(flags.socket, '/v1/reload', {}, CONFIG_QUERY_MS_MAX)
     const { changed, needRestart, overridden, notInForce } = result
     if (flags.json) this.log(jsonText(result))
     else {

@@ -377,10 +377,11 @@ export const RAISED_CONDITIONS = {
     "set `targetPort` to the server's port, or bind the server to all addresses",
     { textAdvises: true, hasDoctorCheck: true },
   ),
-  'firewall-rule-hidden': warning(
+  'firewall-rule-hidden': critical(
     'service',
-    'A firewall rule names an address or port that `targetPort` or an anchor hides, and DPR cannot apply it',
-    "write the rule for the server's port, without a destination address",
+    'A firewall rule names an address or port that `targetPort` or an anchor hides, and DPR cannot keep its effect or cannot read the rules',
+    "make the rule match the server's address and port too",
+    { headline: 'firewall rule without effect' },
   ),
   'certificate-expiring': warning(
     'node',

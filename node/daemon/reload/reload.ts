@@ -31,6 +31,7 @@ import type { DnsUpdates } from '../../features/ownership/dns/dns-updates.ts'
 import type { Drain } from '../../features/maintenance/drain/drain.ts'
 import type { Supervisor } from '../../host/process/supervisor.ts'
 import type { Warnings } from '../../base/warnings.ts'
+import { withFirewallCheck } from './firewall-check.ts'
 import { partialText, reloadedTexts, withNotInForce } from './reload-texts.ts'
 import { reread, underDocument } from './reread.ts'
 import { type Expired, Withdrawals } from './withdrawals.ts'
@@ -48,6 +49,8 @@ export interface ReloaderParts {
   record: Pick<ControlPlane['record'], 'setTransitionStep'>
   /** Returns why the datapath cannot enforce a gate, if it cannot. */
   obstacle: () => string | undefined
+  /** Returns the firewall rules that a configuration would hide, or undefined if it adds no target port or anchor. */
+  checkFirewall?: ((config: ConfigFile) => Promise<Problem[]> | undefined) | undefined
   log: Logger
   note: (event: RecordedEvent) => void
   warnings: Pick<Warnings, 'raise' | 'clear'>
@@ -130,6 +133,11 @@ export class Reloader {
     const { services, problems } = this.#resolve(shared, this.file)
     const record = this.#parts?.control.clusterState.members.find(({ self }) => self)?.record
     return record === undefined ? problems : [...problems, ...recordProblems(record, services)]
+  }
+
+  /** Like `checkShared`, for the host's firewall rules. */
+  checkSharedFirewall(shared: readonly unknown[] | null): Promise<Problem[]> | undefined {
+    return this.#parts?.checkFirewall?.({ ...this.#config, services: this.#resolve(shared, this.file).services })
   }
 
   /** Puts a document's services in force as far as possible, or with `null` those of the file. Never throws. */
@@ -248,18 +256,18 @@ export class Reloader {
     // The datapath is known only now.
     if (this.#shared) this.#problems = this.#resolve(this.#shared, this.file).problems
     else this.#replaced.end()
-    if (this.#isPending) this.reloadQuietly()
+    if (this.#isPending) void this.reloadQuietly()
   }
 
   /** Rereads and applies the configuration file. @throws if it is refused; the old configuration then stays active */
-  reload(): ReloadJson {
+  reload(read = this.#read): ReloadJson {
     const parts = this.#parts
     this.#isPending = parts === undefined
     if (parts === undefined) return { changed: [], needRestart: [] }
     let result: ReloadJson
     this.#laterStatus = undefined
     try {
-      result = this.#reload(parts)
+      result = this.#reload(parts, read())
     } catch (error) {
       parts.supervisor.status(`reload failed, and nothing was applied: ${sentenceOf(error)}`)
       for (const listener of this.#listeners) listener(error)
@@ -272,6 +280,13 @@ export class Reloader {
     if (result.notInForce) this.#laterStatus = partial ?? ''
     for (const listener of this.#listeners) listener()
     return result
+  }
+
+  /** Like `reload`, but refuses a file that would hide a firewall rule. */
+  reloadChecked(): Promise<ReloadJson> {
+    const { checkFirewall } = this.#parts ?? {}
+    const check = checkFirewall && ((next: ConfigFile) => checkFirewall(this.#reread(next).config))
+    return withFirewallCheck(this.#read, check, (read) => this.reload(read))
   }
 
   /** Calls the listener after every reload, with the error of one that failed. */
@@ -301,8 +316,7 @@ export class Reloader {
     return { keys, ...under, edits: this.#replaced.editsOf(file, services) }
   }
 
-  #reload(parts: ReloaderParts): ReloadJson {
-    const next = this.#read()
+  #reload(parts: ReloaderParts, next: ConfigFile): ReloadJson {
     const { config, keys, problems, result: merged, edits } = this.#reread(next)
     if (edits.length > 0) throw editsError(edits)
     const reloaded = merged.changed
@@ -339,9 +353,9 @@ export class Reloader {
   }
 
   /** Reloads in response to a signal. Errors are logged, because there is no caller to return them to. */
-  reloadQuietly(): void {
+  async reloadQuietly(): Promise<void> {
     try {
-      this.reload()
+      await this.reloadChecked()
     } catch (error) {
       for (const line of errorLines(error))
         this.#log.error({ event: 'reload-failed', reason: line }, 'reload failed; keeping the previous configuration')

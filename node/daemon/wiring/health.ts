@@ -36,8 +36,9 @@ export function wireHealth(wiring: Wiring, core: Core) {
     new DeliveryWatch({
       delivery,
       subject: () => {
-        const { config: current, services, plan } = control.clusterState
-        return { config: current, services: services.table, accepted: plan.vips, interfaces: plan.interfaces }
+        // The services get their slots before the cluster state has them.
+        const { vips: accepted, interfaces } = control.clusterState.plan
+        return { config: record.config, services: reloader.services.current.table, accepted, interfaces }
       },
       nodeIpv6,
       observeUdp: (port, isIpv6, isAnswered) => control.ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs()),

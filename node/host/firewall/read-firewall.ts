@@ -6,15 +6,17 @@ import { execFile, type ExecFileException } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { HostError } from '../../../system/errors.ts'
 import { createCommands, systemPath } from '../../../system/linux/command.ts'
+import { parseIpsets } from './ipsets.ts'
 import { iptablesTables } from './iptables-rules.ts'
 import { nftTables } from './nft-rules.ts'
 import type { FirewallTable } from './rules.ts'
+import { withXtOptions } from './xt-matches.ts'
 
 const TIMEOUT_MS = 5_000
 /** Maximum output size, enough for the rules of a host with several thousand containers. */
 const OUTPUT_BYTES_MAX = 32 * 1_024 * 1_024
 
-/** Returns the listing to use for an iptables-save program. `output` is undefined if it exited with an error. */
+/** Returns the listing to use for a program. `output` is undefined if the program failed or is missing. */
 export type ChooseListing = (program: string, output: string | undefined) => string | undefined
 
 /**
@@ -25,9 +27,10 @@ export async function readFirewall(
   timeoutMs = TIMEOUT_MS,
   choose: ChooseListing = (_, output) => output,
 ): Promise<FirewallTable[]> {
-  const listed = nftTables(await createCommands(systemPath(), timeoutMs).run('nft', ['-j', 'list', 'ruleset']))
+  const json = await createCommands(systemPath(), timeoutMs).run('nft', ['-j', 'list', 'ruleset'])
   const written = [...(await readIptables('ip', timeoutMs, choose)), ...(await readIptables('ip6', timeoutMs, choose))]
   const names = new Set(written.map(({ name }) => name))
+  const listed = nftTables(json, (rule) => (names.has(`table ${rule.family} ${rule.table}`) ? [] : withXtOptions(rule)))
   // DPR's copy of the access lists ignores the packets that a datapath delivers.
   names.add('table inet dpr_access')
   // DPR's rules for routed clients concern no client from outside. Only they have one of these chains.
@@ -38,19 +41,22 @@ export async function readFirewall(
 
 async function readIptables(family: 'ip' | 'ip6', timeoutMs: number, choose: ChooseListing): Promise<FirewallTable[]> {
   const tool = `${family}tables`
-  const list = async (program: string): Promise<string | undefined> => {
-    const { error, stdout } = await run(program, [], timeoutMs)
-    if (error === null) return choose(program, stdout)
-    // The program is optional, and exits with an error if the kernel or the ruleset does not suit it.
-    if (typeof error.code === 'number') return choose(program, undefined)
-    if (error.code === 'ENOENT' || error.code === 'EACCES') return undefined
+  /** @returns undefined if the program exits with an error, as it does if the kernel or the ruleset does not suit it */
+  const list = async (program: string, ...args: string[]): Promise<string | undefined> => {
+    const { error, stdout } = await run(program, args, timeoutMs)
+    if (error === null) return stdout
+    if (typeof error.code === 'number' || error.code === 'ENOENT' || error.code === 'EACCES') return undefined
     const what = `${program} did not finish: ${error.code ?? error.signal}`
     throw new HostError('E_HOST_COMMAND', what, 'Run the command by hand, and check its duration and output size.')
   }
-  const legacy = hasLegacyTables(family) ? ((await list(`${tool}-legacy-save`)) ?? (await list(`${tool}-save`))) : ''
+  const listLegacy = async () => (await list(`${tool}-legacy-save`)) ?? (await list(`${tool}-save`))
+  const legacy = (hasLegacyTables(family) && choose(`${tool}-legacy-save`, await listLegacy())) || ''
+  const current = choose(`${tool}-nft-save`, await list(`${tool}-nft-save`)) ?? ''
+  const usesSets = [legacy, current].some((listing) => listing.includes(' --match-set '))
+  const ipsets = parseIpsets((usesSets && choose('ipset', await list('ipset', 'save'))) || '')
   return [
-    ...iptablesTables((await list(`${tool}-nft-save`)) ?? '', `table ${family}`, family),
-    ...iptablesTables(legacy ?? '', `${tool}-legacy table`, family),
+    ...iptablesTables(current, `table ${family}`, family, ipsets),
+    ...iptablesTables(legacy, `${tool}-legacy table`, family, ipsets),
   ]
 }
 

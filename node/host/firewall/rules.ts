@@ -4,13 +4,14 @@
  * reported as dropped only if it is dropped in every case, so unsupported rules cause no false alarms.
  *
  * These verdicts are predictions, so they only advise: `dpr doctor` reports them, and the daemon learns from them where
- * else to look for a server, and at which address the firewall must see a client.
+ * else to look for a server. arrival.ts follows the same rules without losing the relations between unknown conditions.
  *
  * nft-rules.ts and iptables-rules.ts convert both rule formats to the model in this file.
  */
-import { BlockList, isIP } from 'node:net'
+import { isIP } from 'node:net'
+import { containsAddress } from './address-ranges.ts'
 
-export type Hook = 'prerouting' | 'input' | 'forward' | 'output'
+export type Hook = 'ingress' | 'prerouting' | 'input' | 'forward' | 'output'
 
 /** Known fields of a packet, named as in nftables. An absent field may have any value. */
 export interface FirewallPacket {
@@ -30,18 +31,42 @@ export interface FirewallPacket {
   ctdaddr?: string
   ctdport?: string
   nfproto: 'ipv4' | 'ipv6'
+  /** `syn` if that is the only TCP flag. */
+  flags?: 'syn'
+  pkttype?: 'host'
   /** `false` if the packet fails a strict reverse path check: a reply would leave through another interface. */
   returns?: 'false'
 }
 
 export type Field = keyof FirewallPacket
 
-/** Matches a field against a list of values, such as `80`, `8000-8100`, `eth*` or `10.1.0.0/24`. */
+/**
+ * Matches a field against a list of values, such as `80`, `8000-8100`, `eth*`, `10.1.0.0/24` or `10.1.0.1-10.1.0.9`.
+ * A value that starts with `@` stands for unknown further values.
+ */
 export interface Test {
   field: Field
   values: readonly string[]
   negated: boolean
 }
+
+/** Matches if all tests of one alternative do, as for a set of address and port pairs. */
+export interface Alternatives {
+  anyOf: readonly (readonly Condition[])[]
+  negated: boolean
+}
+
+/** A match that cannot be evaluated, such as a rate limit. */
+export interface Unclear {
+  /** Equal texts match the same packets. */
+  unclear: string
+  /** The parts of the destination on which the match may depend. */
+  reads?: readonly ('daddr' | 'dport')[]
+  /** The name of what other rules can change for this match: a mark, or a set of clients. */
+  state?: string
+}
+
+export type Condition = Test | Alternatives | Unclear
 
 /** Final verdict for a packet. `translate` means DNAT or REDIRECT. */
 export type FirewallVerdict = 'accept' | 'drop' | 'translate'
@@ -66,9 +91,15 @@ export type RuleAction =
   | { kind: 'unclear' }
 
 export interface Rule {
+  /** Identifies the rule in its chain: `handle 4`, or its text. */
+  label: string
   /** Conditions that must all match. */
-  tests: readonly (Test | 'unclear')[]
+  tests: readonly Condition[]
   act: RuleAction
+  /** The changes that the rule makes to an `Unclear.state`. */
+  writes?: readonly { state: string; text: string }[]
+  /** Whether the rule uses a set that can change without a new ruleset generation: an ipset, or one with timeouts. */
+  isVolatile?: boolean
 }
 
 export interface BaseChain {
@@ -101,69 +132,6 @@ export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: 
     }
   }
   return undefined
-}
-
-/** The way of a connection's first packet through the rules. */
-export interface Trace {
-  /** Both are true only if they are certain. */
-  isDropped: boolean
-  isTranslated: boolean
-  /** The rules that may match, and those of them that may drop the packet. */
-  matched: Set<Rule>
-  mayDrop: Set<Rule>
-  /** The rules that give the verdicts of the base chains, with the jumps that lead to them. */
-  dropping: Rule[]
-  accepting: Rule[]
-}
-
-/** Follows a new connection to a local address, up to the local server or through DNAT to a container. */
-export function traceArrival(
-  tables: readonly FirewallTable[],
-  arrival: Omit<FirewallPacket, 'ctstate' | 'ctstatus'> & { daddr: string; dport: string },
-): Trace {
-  const trace: Trace = {
-    isDropped: false,
-    isTranslated: false,
-    matched: new Set(),
-    mayDrop: new Set(),
-    dropping: [],
-    accepting: [],
-  }
-  const { daddr, dport, ...rest } = arrival
-  const fresh = { ...rest, ctstate: 'new', ctdaddr: daddr, ctdport: dport }
-  const packet = { ...fresh, daddr, dport, ctstatus: 'none', daddrtype: 'local' }
-  const fates = traceHook(tables, 'prerouting', packet, trace)
-  const to = fates.find((some) => some.every(isTranslation))?.[0]
-  trace.isTranslated = to !== undefined
-  if (to === undefined) traceHook(tables, 'input', packet, trace)
-  else if (typeof to === 'object') {
-    const { address = daddr, port = dport } = to
-    const translated = {
-      ...fresh,
-      ...(address !== 'local' && { daddr: address }),
-      dport: String(port),
-      ctstatus: 'dnat',
-    }
-    traceHook(tables, address === 'local' || address === daddr ? 'input' : 'forward', translated, trace)
-  }
-  return trace
-}
-
-/** Adds a hook's chains to the trace, and returns the possible outcomes of each. */
-function traceHook(tables: readonly FirewallTable[], hook: Hook, packet: FirewallPacket, trace: Trace): Outcome[][] {
-  return tablesSeeing(tables, packet).flatMap((table) =>
-    table.base
-      .filter((base) => base.hook === hook)
-      .map((base) => {
-        const last = new Map<string, Rule>()
-        const fates = [...fatesIn(table, base, packet, { ...trace, last })]
-        const isDropped = fates.every((fate) => fate === 'drop')
-        trace.isDropped ||= isDropped
-        for (let rule = last.get(base.chain); rule; rule = 'chain' in rule.act ? last.get(rule.act.chain) : undefined)
-          trace[isDropped ? 'dropping' : 'accepting'].push(rule)
-        return fates
-      }),
-  )
 }
 
 /** Whether an incoming packet may be DNATed, for example to a container, and so never reach the input hook. */
@@ -207,13 +175,12 @@ function isTranslation(outcome: Outcome): outcome is NatTarget | 'translate' {
   return outcome === 'translate' || typeof outcome === 'object'
 }
 
-function tablesSeeing(tables: readonly FirewallTable[], { nfproto }: FirewallPacket): FirewallTable[] {
+export function tablesSeeing(tables: readonly FirewallTable[], { nfproto }: FirewallPacket): FirewallTable[] {
   return tables.filter(({ family }) => family !== (nfproto === 'ipv4' ? 'ip6' : 'ip'))
 }
 
 function mayBeUntracked(tables: readonly FirewallTable[], packet: FirewallPacket): boolean {
-  const mayMatch = ({ tests }: Rule): boolean =>
-    tests.every((test) => test === 'unclear' || holds(test, packet) !== false)
+  const mayMatch = ({ tests }: Rule): boolean => allHold(tests, packet) !== false
   return tables.some(({ chains }) =>
     [...chains.values()].flat().some((rule) => rule.act.kind === 'notrack' && mayMatch(rule)),
   )
@@ -227,16 +194,8 @@ export function protocolName(name: string): string {
 
 type Outcome = FirewallVerdict | NatTarget | 'return'
 
-/** Collects the rules that a packet meets. `last` has the rule, by chain, after which no other can match. */
-type RuleLog = Pick<Trace, 'matched' | 'mayDrop'> & { last: Map<string, Rule> }
-
-function fatesIn(
-  table: FirewallTable,
-  { chain, policy }: BaseChain,
-  packet: FirewallPacket,
-  log?: RuleLog,
-): Set<Outcome> {
-  const fates = outcomes(table, chain, packet, new Map(), log)
+function fatesIn(table: FirewallTable, { chain, policy }: BaseChain, packet: FirewallPacket): Set<Outcome> {
+  const fates = outcomes(table, chain, packet, new Map())
   if (fates.delete('return')) fates.add(policy)
   return fates
 }
@@ -247,7 +206,6 @@ function outcomes(
   name: string,
   packet: FirewallPacket,
   known: Map<string, Set<Outcome>>,
-  log: RuleLog | undefined,
 ): Set<Outcome> {
   const before = known.get(name)
   if (before !== undefined) return before
@@ -256,19 +214,12 @@ function outcomes(
   if (rules === undefined) return new Set<Outcome>(['accept', 'translate', 'return'])
   const found = new Set<Outcome>()
   known.set(name, found)
-  for (const rule of rules) {
-    const { tests, act } = rule
-    // Most rules of a large ruleset are for other ports, and ports are much cheaper to compare than addresses.
-    if (tests.some((test) => test !== 'unclear' && test.field === 'dport' && holds(test, packet) === false)) continue
-    const verdicts = tests.map((test) => (test === 'unclear' ? undefined : holds(test, packet)))
-    if (verdicts.includes(false)) continue
-    const inside = outcomesOf(act, (chain) => outcomes(table, chain, packet, known, log))
+  for (const { tests, act } of rules) {
+    const matches = allHold(tests, packet)
+    if (matches === false) continue
+    const inside = outcomesOf(act, (chain) => outcomes(table, chain, packet, known))
     for (const outcome of inside.ends) found.add(outcome)
-    log?.matched.add(rule)
-    if (log && [...inside.ends].includes('drop')) log.mayDrop.add(rule)
-    if (inside.goesOn || verdicts.includes(undefined)) continue
-    log?.last.set(name, rule)
-    return found
+    if (matches && !inside.goesOn) return found
   }
   return found.add('return')
 }
@@ -297,13 +248,43 @@ function outcomesOf(
   return { ends: [...inside].filter((outcome) => outcome !== 'return'), goesOn: inside.has('return') }
 }
 
+/** Whether all conditions match the packet; undefined if unknown. */
+export function allHold(conditions: readonly Condition[], packet: FirewallPacket): boolean | undefined {
+  let result: true | undefined = true
+  for (const condition of conditions) {
+    const answer = holds(condition, packet)
+    if (answer === false) return false
+    result &&= answer
+  }
+  return result
+}
+
 /** Whether a condition matches the packet; undefined if unknown. */
-function holds({ field, values, negated }: Test, packet: FirewallPacket): boolean | undefined {
+export function holds(condition: Condition, packet: FirewallPacket): boolean | undefined {
+  if ('unclear' in condition) return undefined
+  const answer =
+    'anyOf' in condition ? some(condition.anyOf.map((one) => allHold(one, packet))) : hasValue(condition, packet)
+  return answer === undefined ? undefined : answer !== condition.negated
+}
+
+export function isAddressField(field: Field): boolean {
+  return field === 'saddr' || field === 'daddr' || field === 'ctdaddr'
+}
+
+/** Returns the conditions with each `Alternatives` replaced by its parts. */
+export function leavesOf(conditions: readonly Condition[]): (Test | Unclear)[] {
+  return conditions.flatMap((one) => ('anyOf' in one ? one.anyOf.flatMap(leavesOf) : one))
+}
+
+function hasValue({ field, values }: Test, packet: FirewallPacket): boolean | undefined {
   const value = packet[field]
+  if (values.length === 0) return false
   if (value === undefined) return undefined
-  const answers = values.map((wanted) => fits(value, wanted))
-  if (answers.includes(true)) return !negated
-  return answers.includes(undefined) ? undefined : negated
+  return isAddressField(field) ? containsAddress(values, value) : some(values.map((wanted) => fits(value, wanted)))
+}
+
+function some(answers: readonly (boolean | undefined)[]): boolean | undefined {
+  return answers.includes(true) || (answers.includes(undefined) ? undefined : false)
 }
 
 function fits(value: string, wanted: string): boolean | undefined {
@@ -311,18 +292,27 @@ function fits(value: string, wanted: string): boolean | undefined {
   if (wanted.startsWith('@')) return undefined
   if (wanted.endsWith('*')) return value.startsWith(wanted.slice(0, -1))
   const [, from, to] = /^(\d+)-(\d+)$/u.exec(wanted) ?? []
-  if (from !== undefined) return Number(value) >= Number(from) && Number(value) <= Number(to)
-  const version = isIP(value)
-  if (version === 0) return false
-  if (wanted.includes('-')) return undefined
-  const [network = '', length = version === 4 ? '32' : '128'] = wanted.split('/')
-  if (isIP(network) !== version) return false
-  if (version === 4 && length === '32') return network === value
-  // The mask is not a prefix length: iptables prints a non-contiguous netmask as an address. Such a match is not
-  // evaluated.
-  if (!/^\d+$/u.test(length)) return undefined
-  const family = version === 4 ? 'ipv4' : 'ipv6'
-  const block = new BlockList()
-  block.addSubnet(network, Number(length), family)
-  return block.check(value, family)
+  return from !== undefined && Number(value) >= Number(from) && Number(value) <= Number(to)
+}
+
+/**
+ * Matches several fields against the elements of a set. Elements that differ only in the client share one test.
+ * @param elements each has one value for each field
+ */
+export function tupleTest(
+  fields: readonly Field[],
+  elements: readonly (readonly string[])[],
+  negated: boolean,
+): Condition {
+  if (fields.length === 1) return { field: fields[0]!, values: elements.map(([value]) => value!), negated }
+  const client = fields.indexOf('saddr')
+  const groups = Map.groupBy(elements, (element) => element.filter((_, i) => i !== client).join(' '))
+  const anyOf = [...groups.values()].map((group) =>
+    fields.map((field, i) => ({
+      field,
+      values: i === client ? group.map((element) => element[i]!) : [group[0]![i]!],
+      negated: false,
+    })),
+  )
+  return { anyOf, negated }
 }

@@ -8,6 +8,7 @@ import type { Drain } from '../../features/maintenance/drain/drain.ts'
 import type { ExitRequests } from '../../host/process/exits.ts'
 import type { Deploys } from '../../features/maintenance/deploy/deploys.ts'
 import type { Weights } from '../../features/maintenance/deploy/weights.ts'
+import { CONFIG_QUERY_MS_MAX } from '../../base/schema/config-api.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { ClusterPolicy } from '../../features/members/cluster-policy.ts'
 import type { Forgetting } from '../../features/members/forgetting.ts'
@@ -98,7 +99,7 @@ export interface RouteActions {
   /** Returns the configured time that `dpr node stop` waits for connections to finish. */
   drainTimeoutMs: () => number
   /** Reloads the configuration. @throws NodeError, GossipError if the configuration is invalid */
-  reload: () => ReloadJson
+  reload: () => Promise<ReloadJson>
   /** Probes the clients' path now. */
   verify: () => Promise<EvidenceJson>
   policy: Pick<ClusterPolicy, 'show' | 'write' | 'reset'>
@@ -147,7 +148,8 @@ export function actionRoutes({
       },
     },
     '/v1/reload': {
-      post: (body): ReloadJson => {
+      postMsMax: CONFIG_QUERY_MS_MAX,
+      post: (body) => {
         parseBody(emptyBody, body)
         return reload()
       },

@@ -63,6 +63,7 @@ export interface ConfigSources extends TrialSources {
   /** The configuration that a reload would put in force. */
   reloaded: () => ConfigFile
   check: ValidatorSources['check']
+  checkFirewall: ValidatorSources['checkFirewall']
   /** Whether the datapath and the host's filters match the cluster state. */
   isInstalled: () => boolean
 }
@@ -84,6 +85,7 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
     fileServices,
     servicesInForce,
     check,
+    checkFirewall: sources.checkFirewall,
     resolved: () => [file().services, resolveServices(servicesInForce(), file()).services],
   })
   const handlers = [

@@ -36,6 +36,7 @@ export interface ValidatorSources {
   /** The services of the file and those in force, both with their named checks resolved. */
   resolved: () => [file: readonly unknown[], inForce: readonly unknown[]]
   check: (services: unknown[] | null) => readonly Problem[]
+  checkFirewall?: ((services: unknown[] | null) => Promise<readonly Problem[]> | undefined) | undefined
 }
 
 /** Services that have passed a validation. */
@@ -117,6 +118,9 @@ export class Validator {
     const [file, shared] = page.toFiles ? resolved() : [own, services]
     const fileDifferences =
       problems.length > 0 ? [] : diffSummary(diffServices(file, shared), 'only in the file', 'not in the file')
+    const startMs = this.#of.nowMs()
+    const hidden = problems.length === 0 ? this.#of.checkFirewall?.(page.toFiles ? null : services) : undefined
+    if (hidden !== undefined) problems = await hidden.finally(() => cpu.add(this.#of.nowMs() - startMs))
     if (problems.length === 0) {
       // The stored body is a JSON string that also has the previous services.
       const bytes = HEADER_BYTES + Buffer.byteLength(JSON.stringify(JSON.stringify([services, servicesInForce()])))

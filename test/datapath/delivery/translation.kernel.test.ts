@@ -9,7 +9,7 @@ import { connect, createServer } from 'node:net'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { removeDeliveryFilters } from '../../../datapath/delivery/filters.ts'
-import { type OverrideAction, writeOverrides } from '../../../datapath/delivery/overrides.ts'
+import { type OverrideAction, OverrideMap } from '../../../datapath/delivery/overrides.ts'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { put16 } from '../../../system/ip/bytes.ts'
 import { formatIpv6, ipNumber } from '../../../system/ip/ip-text.ts'
@@ -115,9 +115,9 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   function override(action: OverrideAction, client = CLIENT): void {
     const slot = delivery.slots.slotOf({ protocol: 'tcp', port: 80 })
     const clients = `${text(client)}/${family === 4 ? 32 : 128}`
-    expect(writeOverrides(delivery.maps.overrides, [{ ifindex: 1, address: text(VIP), slot, clients, action }])).toBe(
-      true,
-    )
+    const map = new OverrideMap(delivery.maps.overrides, delivery.overridesMax)
+    map.keepOnly([])
+    expect(map.set({ ifindex: 1, address: text(VIP), slot }, [{ clients, action }])).toBe(true)
   }
 
   function setTargets(tcp: number, udp: number): void {

@@ -24,15 +24,19 @@ import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { PROTOCOL_UDP } from '../../../../system/ip/protocols.ts'
 import { isPlaceholder } from '../../../base/config/placeholder.ts'
+import type { ConfigFile } from '../../../base/config/keys.ts'
+import type { Problem } from '../../../base/errors.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import type { Fault } from '../../health/checks/faults.ts'
 import type { InjectedSyn } from '../../health/evidence/client-evidence.ts'
 import type { UdpSample } from '../../health/evidence/udp-evidence.ts'
+import { configuredVips } from '../../../state/own-record.ts'
 import { type OwnService, type Service, serviceName, singlePorts } from '../../../state/services/service.ts'
-import { ServiceTable } from '../../../state/services/table.ts'
+import { ServiceTable, serviceTableOf } from '../../../state/services/table.ts'
 import type { Logger } from '../../../base/log.ts'
-import { OverrideWatch, type OverrideSubject } from './override-watch.ts'
+import { OverrideWatch } from './override-watch.ts'
 import { addressText, failsReversePath, injectSyn, probeRoute } from './route-probes.ts'
+import type { OverrideSubject } from './translations.ts'
 import { isAccepted, type VariantChoice } from './variant-choice.ts'
 
 /** Time allowed for the network stack to process a first packet, and for a UDP server to reply. */
@@ -96,6 +100,8 @@ export class DeliveryWatch {
     this.#options = options
     this.overrides = new OverrideWatch(options.delivery)
     this.#prober = new DeliveryProber(options.delivery)
+    // New target ports wait for `applyFirewall`.
+    options.delivery.slots.prepare = () => false
   }
 
   /**
@@ -124,7 +130,7 @@ export class DeliveryWatch {
   configure(accepted: readonly string[]): void {
     const { delivery, subject } = this.#options
     const { config, services: table } = subject()
-    const { nodeAddress, nodeAddressIpv6 } = config
+    const { nodeAddress } = config
     if (table !== this.#table) {
       const hadFaults = this.#watched.values().some(({ unreachable }) => unreachable !== undefined)
       this.#table = table
@@ -143,18 +149,35 @@ export class DeliveryWatch {
       this.#withoutAlias = accepted
       return
     }
-    const own = [
-      isPlaceholder(nodeAddress) ? [] : nodeAddress,
-      nodeAddressIpv6 ?? this.#options.nodeIpv6?.() ?? this.#own.find(isIpv6Text) ?? [],
-    ].flat()
+    const own = this.#nodeIps(config)
     if (own.join() === this.#own.join()) return
     this.#own = own
     delivery.setOwnAddresses(own, config.publishNodeAddress === true)
   }
 
+  #nodeIps({ nodeAddress, nodeAddressIpv6 }: OverrideSubject['config']): string[] {
+    return [
+      isPlaceholder(nodeAddress) ? [] : nodeAddress,
+      nodeAddressIpv6 ?? this.#options.nodeIpv6?.() ?? this.#own.find(isIpv6Text) ?? [],
+    ].flat()
+  }
+
   /** Applies the firewall's rules to translated flows. Await it before steering starts, once the services have slots. */
   applyFirewall(stop: AbortSignal): Promise<void> {
-    return this.overrides.start(this.#options.subject(), this.#own, stop)
+    const { delivery, subject } = this.#options
+    delivery.slots.prepare = () => {
+      this.configure(subject().accepted)
+      return this.overrides.prepare(subject(), this.#own)
+    }
+    return this.overrides.start(subject(), this.#own, stop)
+  }
+
+  /** Returns the firewall rules that a configuration would hide, or undefined if it adds no translation. */
+  checkFirewall(config: ConfigFile): Promise<Problem[]> | undefined {
+    const current = this.#options.subject()
+    const accepted = [...current.accepted, ...configuredVips(config)]
+    const next = { ...current, config, services: serviceTableOf(config), accepted }
+    return this.overrides.check(current, next, this.#nodeIps(config))
   }
 
   /**

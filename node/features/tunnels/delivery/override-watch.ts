@@ -1,69 +1,62 @@
-/** Follows the host's firewall rules while a service has a target port or an anchor, and applies override-plan.ts. */
+/**
+ * Follows the host's firewall rules while a service has a target port or an anchor, and applies override-plan.ts. A rule
+ * whose effect cannot be kept is a problem for a change that introduces the translation, and else a critical condition.
+ */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import type { Delivery } from '../../../../datapath/delivery/delivery.ts'
-import { writeOverrides, type Override } from '../../../../datapath/delivery/overrides.ts'
+import { OverrideMap, type OverrideScope } from '../../../../datapath/delivery/overrides.ts'
 import { isSharedSlot } from '../../../../datapath/delivery/service-slots.ts'
-import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
-import { ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { ipNumber } from '../../../../system/ip/ip-text.ts'
 import { boottimeMs } from '../../../../system/linux/libc.ts'
-import type { InterfaceIdentity } from '../../../../system/linux/links.ts'
 import { nftGeneration } from '../../../../system/linux/nft-generation.ts'
-import { LOOPBACK_IFINDEX } from '../../../../system/ip/protocols.ts'
+import { ListenerTable, type Listeners } from '../../../../system/sockets/listeners.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
-import type { Config } from '../../../base/config/keys.ts'
-import { errorLines } from '../../../base/errors.ts'
+import { formatPortRange } from '../../../base/config/ports.ts'
+import { errorLines, type Problem } from '../../../base/errors.ts'
 import { Memo } from '../../../base/memo.ts'
-import { hasLegacyTables, readFirewall, type ChooseListing } from '../../../host/firewall/read-firewall.ts'
-import type { FirewallTable } from '../../../host/firewall/rules.ts'
+import { hasLegacyTables } from '../../../host/firewall/read-firewall.ts'
 import { aborted } from '../../../host/process/exits.ts'
-import { runsOn } from '../../../state/services/service.ts'
-import type { ServiceTable } from '../../../state/services/table.ts'
-import { planOverrides, type Translation } from './override-plan.ts'
+import type { LostRule, OverridePlan } from './override-plan.ts'
+import { RuleReader, type RuleListing } from './rule-listing.ts'
+import { introducedBy, translationsOf, type OverrideSubject, type ServiceTranslation } from './translations.ts'
 
 const POLL_MS = 200
-/** Interval between reads if changes may be unannounced, as those of iptables-legacy and of sets with timeouts. */
+/** Interval between reads if changes may be unannounced, as those of iptables-legacy, ipsets and sets with timeouts. */
 const REREAD_MS = 5_000
 /**
  * A refresh is followed by a pause this many times as long, in case the rules change all the time. The limit is
  * REREAD_MS, or the duration of a longer refresh.
  */
 const PAUSE_FACTOR = 10
-/** Only catches hangs. A large ruleset would exceed the usual command timeout at every attempt. */
-const LISTING_TIMEOUT_MS = 300_000
 /** How long a start waits for the first overrides: a third of systemd's start timeout. */
 const START_WAIT_MS = 30_000
 /** A restart has the previous daemon's overrides, and must end within its lease. */
 const RESTART_WAIT_MS = 5_000
-/** An iptables-save that fails this often without ever listing rules does not suit the host, and is not polled. */
-const LISTING_ATTEMPTS = 3
-const OWN_TABLE = / dpr(?:_\w+)?$/u
+/** How long a change of the services may hold up the main thread for its overrides. */
+const PREPARE_MS_MAX = 500
+/** How long the rules that a validation has read count as current, if nothing follows them. */
+const VALIDATED_MS = 30_000
 
-export interface OverrideSubject {
-  config: Config
-  services: ServiceTable
-  /** The service addresses that this host accepts. */
-  accepted: readonly string[]
-  interfaces: readonly InterfaceIdentity[]
-}
-
-type Watched = Translation & Pick<Override, 'ifindex' | 'slot'> & { name: string }
+type Planned = ServiceTranslation & { plan: OverridePlan }
 
 export class OverrideWatch {
   readonly #delivery: Delivery
   readonly #nowMs: () => number
-  /** The last output of each iptables-save program, and its failures since then. */
-  readonly #listings = new Map<string, { output: string | undefined; failures: number }>()
-  readonly #watched = new Memo<Watched[]>(isDeepStrictEqual)
-  #applied: { watched: Watched[]; ruleset: number | undefined; untilMs: number } | undefined
-  #anchored: readonly Watched[] = []
+  readonly #map: OverrideMap
+  readonly #reader = new RuleReader()
+  readonly #watched = new Memo<ServiceTranslation[]>(isDeepStrictEqual)
+  #applied: { watched: ServiceTranslation[]; ruleset: number | undefined; untilMs: number } | undefined
+  #anchored: readonly ServiceTranslation[] = []
   #dueMs = -Infinity
+  #validatedMs = -Infinity
   #running: Promise<boolean> | undefined
   conditions: readonly Condition[] = []
 
   constructor(delivery: Delivery, nowMs: () => number = boottimeMs) {
     this.#delivery = delivery
     this.#nowMs = nowMs
+    this.#map = new OverrideMap(delivery.maps.overrides, delivery.overridesMax)
   }
 
   /** Whether the firewall's rules send clients of a service to this anchor. */
@@ -76,11 +69,49 @@ export class OverrideWatch {
     const overdue = Promise.withResolvers<void>()
     const waitMs = this.#delivery.isContinued ? RESTART_WAIT_MS : START_WAIT_MS
     const timer = setTimeout(() => {
-      this.conditions = [unapplied('they are still being read')]
+      this.conditions = [conditionOf(unreadable('they are still being read'))]
+      this.#delivery.slots.releaseTargets()
       overdue.resolve()
     }, waitMs)
     await Promise.race([this.update(subject, nodeIps), overdue.promise, aborted(stop)])
     clearTimeout(timer)
+  }
+
+  /**
+   * Returns the rules that would lose their effect through the translations that `next` adds. Changes nothing.
+   * @returns undefined if it adds none. The promise never rejects
+   */
+  check(current: OverrideSubject, next: OverrideSubject, nodeIps: readonly string[]): Promise<Problem[]> | undefined {
+    const wanted = translationsOf(next, nodeIps)
+    const added = new Set(introducedBy(wanted, translationsOf(current, nodeIps)))
+    return added.size === 0 ? undefined : this.#check([...wanted.filter((one) => !added.has(one)), ...added], added)
+  }
+
+  async #check(wanted: readonly ServiceTranslation[], added: ReadonlySet<ServiceTranslation>): Promise<Problem[]> {
+    try {
+      const { listing, failed } = await this.#reader.read()
+      const steps = this.#plan(listing, wanted)
+      let step = steps.next()
+      for (; step.done !== true; step = steps.next()) await nextTurn()
+      this.#validatedMs = this.#nowMs()
+      const found = await lostRulesOf(step.value.filter((_, i) => added.has(wanted[i]!)))
+      return [...found, ...failed.map((program) => unreadable(`${program} failed`))]
+    } catch (error) {
+      return [unreadable(errorLines(error)[0])]
+    }
+  }
+
+  /**
+   * Writes the overrides for services that have just got their slots, by the rules that were last read.
+   * @returns false if that is left to the next update
+   */
+  prepare(subject: OverrideSubject, nodeIps: readonly string[]): boolean {
+    const watched = this.#list(subject, nodeIps)
+    if (watched.length === 0) return true
+    const [listing, endMs] = [this.#reader.latest, this.#nowMs() + PREPARE_MS_MAX]
+    if (listing !== undefined && this.#install(listing, watched).every(() => this.#nowMs() < endMs)) return true
+    this.#applied = undefined
+    return false
   }
 
   /** Refreshes the overrides if the rules or the services have changed. Never rejects. */
@@ -89,16 +120,16 @@ export class OverrideWatch {
       await this.#running
       return
     }
-    const { config, services, accepted, interfaces } = subject
-    const watched = this.#watched.get([config, services, accepted, interfaces, nodeIps], () =>
-      this.#list(subject, nodeIps),
-    )
+    const watched = this.#list(subject, nodeIps)
     const [applied, startMs] = [this.#applied, this.#nowMs()]
+    if (watched.length === 0 && startMs - this.#validatedMs > VALIDATED_MS) this.#reader.latest = undefined
     const isSame = watched === applied?.watched
     if (isSame && (watched.length === 0 || startMs < this.#dueMs)) return
     this.#dueMs = startMs + POLL_MS
     const ruleset = nftGeneration()
     if (isSame && ruleset === applied.ruleset && startMs < applied.untilMs) return
+    // A new VIP or interface need not wait for the listing.
+    if (!isSame && applied !== undefined) this.prepare(subject, nodeIps)
     this.#running = this.#refresh(watched)
     const isStable = await this.#running
     const nowMs = this.#nowMs()
@@ -107,96 +138,133 @@ export class OverrideWatch {
     const tookMs = nowMs - startMs
     this.#dueMs = nowMs + Math.min(Math.max(REREAD_MS, tookMs), PAUSE_FACTOR * tookMs)
     this.#running = undefined
+    if (watched === this.#watched.value && !this.#delivery.table.isClosed) this.#delivery.slots.releaseTargets()
   }
 
-  /** A port range is represented by its first port. */
-  #list({ config, services, accepted, interfaces }: OverrideSubject, nodeIps: readonly string[]): Watched[] {
-    const anchors = config.floatingIps?.anchors ?? {}
-    if (!services.hasGates && Object.keys(anchors).length === 0) return []
-    const nodeIpFor = (address: string) => nodeIps.find((one) => isIpv6Text(one) === isIpv6Text(address))
-    const all = [...new Set(accepted.flatMap((one) => (isAliasAddress(one) ? (nodeIpFor(one) ?? []) : one)))]
-    const links = [...interfaces, { name: 'lo', ifindex: LOOPBACK_IFINDEX }]
-    const found: Watched[] = []
-    for (const service of services.all.filter((one) => runsOn(one, config))) {
-      const { name, protocol, ports, targetPort } = service
-      const kind = targetPort === undefined ? 'anchor' : 'target'
-      for (const { first: port } of ports) {
-        for (const address of services.addressesOf(service, kind === 'anchor' ? Object.keys(anchors) : all, port)) {
-          const to = kind === 'anchor' ? anchors[address] : nodeIpFor(address)
-          const slot = this.#delivery.slots.slotOf({ protocol, port }, ipNumber(address))
-          if (to === undefined || isSharedSlot(slot)) continue
-          const ends = { service: { address, port }, local: { address: to, port: targetPort ?? port } }
-          for (const link of links)
-            found.push({ name, kind, protocol, slot, ...ends, iifname: link.name, ifindex: link.ifindex })
-        }
-      }
-    }
-    return found
+  #scopeOf({ ifindex, protocol, service: { address, port } }: ServiceTranslation): OverrideScope {
+    return { ifindex, address, slot: this.#delivery.slots.slotOf({ protocol, port }, ipNumber(address)) }
+  }
+
+  #list(subject: OverrideSubject, nodeIps: readonly string[]): ServiceTranslation[] {
+    const { config, services, accepted, interfaces } = subject
+    return this.#watched.get([config, services, accepted, interfaces, nodeIps], () => translationsOf(subject, nodeIps))
   }
 
   /**
    * An error leaves the earlier overrides in effect.
    * @returns whether the result holds until the ruleset changes
    */
-  async #refresh(watched: readonly Watched[]): Promise<boolean> {
+  async #refresh(watched: readonly ServiceTranslation[]): Promise<boolean> {
+    const isOutdated = (): boolean => this.#delivery.table.isClosed || watched !== this.#watched.value
     try {
-      const { listed, stale, mustRetry } = await this.#read(watched)
-      const tables = listed.filter(({ name }) => !OWN_TABLE.test(name))
-      const plans = []
-      for (const one of tables.length === 0 ? [] : watched) {
+      const { listing, failed = [], mustRetry = false } = watched.length === 0 ? {} : await this.#reader.read()
+      const steps = this.#install(listing, watched)
+      let step: ReturnType<typeof steps.next> | undefined
+      while (step?.done !== true) {
         await nextTurn()
-        plans.push({ ...one, ...(await planOverrides(tables, one, nextTurn)) })
+        if (isOutdated()) return false
+        step = steps.next()
       }
-      if (this.#delivery.table.isClosed) return true
-      const entries = plans.flatMap(({ overrides, ifindex, slot, service: { address } }) =>
-        overrides.map((one) => ({ ...one, ifindex, slot, address })),
+      const planned = step.value
+      // Not in `prepare`, which runs while the gates still have their earlier target ports.
+      this.#map.keepOnly(watched.map((one) => this.#scopeOf(one)))
+      const found = [...(await lostRulesOf(planned)), ...failed.map((program) => unreadable(`${program} failed`))]
+      const bySubject = Map.groupBy(found.map(conditionOf), ({ subject }) => subject)
+      this.conditions = [...bySubject.values()].map(([first]) => first!)
+      return (
+        !mustRetry && !planned.some(({ plan }) => plan.isVolatile === true || plan.lost.some((one) => one.ifBoundTo))
       )
-      if (!writeOverrides(this.#delivery.maps.overrides, entries)) throw new Error('they name too many clients')
-      this.#anchored = plans.filter(({ overrides }) => overrides.some(({ action }) => action === 'anchor'))
-      const found = plans.flatMap((one) => (one.lost === undefined ? [] : conditionOf(one, one.lost)))
-      if (stale.length > 0) found.push(unapplied(`${stale.join(' and ')} failed, so earlier rules stay in effect`))
-      this.conditions = [...new Map(found.map((one) => [one.subject, one])).values()]
-      return !mustRetry && plans.every(({ isUncertain }) => isUncertain !== true)
     } catch (error) {
-      this.conditions = [unapplied(errorLines(error)[0])]
+      this.conditions = [conditionOf(unreadable(errorLines(error)[0]))]
       return false
     }
   }
 
-  /** Uses the last output of a failing iptables-save, so that its blocks remain and other rules are still followed. */
-  async #read(watched: readonly Watched[]): Promise<{ listed: FirewallTable[]; stale: string[]; mustRetry: boolean }> {
-    const stale: string[] = []
-    let mustRetry = false
-    const choose: ChooseListing = (program, output) => {
-      const last = this.#listings.get(program)
-      const failures = output === undefined ? (last?.failures ?? 0) + 1 : 0
-      const chosen = output ?? last?.output
-      this.#listings.set(program, { output: chosen, failures })
-      if (failures === 0) return chosen
-      if (chosen) stale.push(program)
-      if (chosen || failures < LISTING_ATTEMPTS) mustRetry = true
-      return chosen
+  /** Returns the plans in the order of the translations. A plan for which the map has no space loses its overrides. */
+  *#plan(listing: RuleListing | undefined, translations: readonly ServiceTranslation[]): Generator<void, Planned[]> {
+    const planned: Planned[] = []
+    let space = this.#map.capacity
+    for (const one of translations) {
+      const plan = yield* listing!.plan(one)
+      const fits = plan.overrides.length <= space
+      if (fits) space -= plan.overrides.length
+      planned.push({ ...one, plan: fits ? plan : withoutSpace(plan) })
     }
-    const listed = watched.length === 0 ? [] : await readFirewall(LISTING_TIMEOUT_MS, choose)
-    return { listed, stale, mustRetry }
+    return planned
+  }
+
+  *#install(listing: RuleListing | undefined, watched: readonly ServiceTranslation[]): Generator<void, Planned[]> {
+    const planned = yield* this.#plan(listing, watched)
+    for (const one of planned) {
+      const [{ plan }, scope] = [one, this.#scopeOf(one)]
+      const hasSlot = !isSharedSlot(scope.slot)
+      if (hasSlot ? this.#map.has(scope, plan.overrides) : plan.overrides.length === 0) continue
+      // Overrides that were written for earlier rules still block most of those clients.
+      if (plan.lost.some(({ kind }) => kind === 'size')) continue
+      yield
+      if (!hasSlot || !this.#map.set(scope, plan.overrides)) one.plan = withoutSpace(plan)
+    }
+    this.#anchored = planned.filter(({ plan }) => plan.overrides.some(({ action }) => action === 'anchor'))
+    return planned
   }
 }
 
-function unapplied(reason: string | undefined): Condition {
+function withoutSpace({ reason = 'its rules' }: OverridePlan): OverridePlan {
+  return { overrides: [], lost: [{ rule: reason, kind: 'size' }] }
+}
+
+type Finding = Problem & { subject?: string }
+
+async function lostRulesOf(planned: readonly Planned[]): Promise<Finding[]> {
+  const needsListeners = planned.some(({ plan }) => plan.lost.some(({ ifBoundTo }) => ifBoundTo))
+  const table = needsListeners ? new ListenerTable() : undefined
+  const listeners = await table?.read(['tcp', 'udp']).finally(() => table.close())
+  const found = planned.flatMap((one) =>
+    one.plan.lost
+      .filter(({ ifBoundTo }) => !ifBoundTo || isBoundTo(listeners!, one, ifBoundTo))
+      .map((lost) => findingOf(one, lost)),
+  )
+  return [...new Map(found.map((one) => [one.message, one])).values()]
+}
+
+function isBoundTo(listeners: Listeners, translation: ServiceTranslation, end: 'service' | 'local'): boolean {
+  const { protocol, service, local, lastPort } = translation
+  const other = end === 'local' ? service : local
+  return listeners
+    .portsAt([translation[end].address])
+    .some(
+      ({ protocol: its, port }) =>
+        its === protocol && port >= service.port && port <= lastPort && !listeners.has(protocol, port, other.address),
+    )
+}
+
+function findingOf(
+  { name, service, local, lastPort }: ServiceTranslation,
+  { rule, kind, ifBoundTo }: LostRule,
+): Finding {
+  const ends = [service, local].map(
+    ({ address, port }) => `${address} port ${formatPortRange({ first: port, last: port + lastPort - service.port })}`,
+  )
+  const [hidden, seen] = ifBoundTo === 'service' ? ends.toReversed() : ends
+  const effect = {
+    block: 'cannot block clients',
+    accept: 'cannot accept clients',
+    size: 'cannot be applied to so many clients',
+  }[kind]
   return {
-    code: 'firewall-rule-hidden',
-    text: `cannot apply the firewall's rules to translated connections: ${reason}`,
-    remedy:
-      'blocked clients may reach the server; check `nft list ruleset` and `iptables-save`, ' +
-      "or write the rules for the server's address and port",
+    subject: name,
+    message: `${name}: a firewall rule for ${hidden} ${effect}, because the firewall sees them at ${seen}: ${rule}`,
+    remedy: `make that rule match both ${hidden} and ${seen}, or remove it`,
   }
 }
 
-function conditionOf({ name, kind, service, local }: Watched, lost: 'block' | 'allow'): Condition {
-  const [before, after] = [service, local].map(({ address, port }) => `${address} port ${port}`)
-  const why =
-    kind === 'anchor'
-      ? `the firewall has different rules for ${before} and ${after}, but sees each client at only one of them`
-      : `a firewall rule that ${lost}s clients at ${before} does not fully apply, because the firewall sees them at ${after}`
-  return { code: 'firewall-rule-hidden', subject: name, text: `${name}: ${why}` }
+function unreadable(reason: string | undefined): Finding {
+  return {
+    message: `cannot read the firewall's rules, so blocked clients may reach a targetPort or an anchor: ${reason}`,
+    remedy: 'check that `nft list ruleset`, `iptables-save` and `ipset save` work on that node',
+  }
+}
+
+function conditionOf({ subject, message, remedy }: Finding): Condition {
+  return { code: 'firewall-rule-hidden', ...(subject !== undefined && { subject }), text: message, remedy }
 }

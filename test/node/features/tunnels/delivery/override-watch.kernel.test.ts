@@ -1,17 +1,20 @@
 /** Overrides when listing the rules is slow or fails. Scripts replace the listing programs, and timers are virtual. */
 import { execFileSync } from 'node:child_process'
+import { once } from 'node:events'
+import { createServer } from 'node:net'
 import { mkdtempSync, writeFileSync } from 'node:fs'
 import { open } from 'node:fs/promises'
 import { join } from 'node:path'
 import { beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { Delivery } from '../../../../../datapath/delivery/delivery.ts'
 import { OVERRIDE_KEY } from '../../../../../datapath/delivery/layout.generated.ts'
-import { writeOverrides } from '../../../../../datapath/delivery/overrides.ts'
+import { OverrideMap } from '../../../../../datapath/delivery/overrides.ts'
 import { Entries, HashMap } from '../../../../../datapath/kernel/loader/bpf-maps.ts'
 import { enterOwnNetworkNamespace } from '../../../../../lab/harness/own-namespace.ts'
 import { parseConfig } from '../../../../../node/base/config/config.ts'
 import { NatRules } from '../../../../../node/features/health/checks/nat-rules.ts'
-import { OverrideWatch, type OverrideSubject } from '../../../../../node/features/tunnels/delivery/override-watch.ts'
+import type { OverrideSubject } from '../../../../../node/features/tunnels/delivery/translations.ts'
+import { OverrideWatch } from '../../../../../node/features/tunnels/delivery/override-watch.ts'
 import { readFirewall } from '../../../../../node/host/firewall/read-firewall.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
 import { temporaryDirectory } from '../../../../temporary.ts'
@@ -24,6 +27,7 @@ const config = parseConfig(
   'c.yaml',
 )
 const SUBJECT: OverrideSubject = { config, services: serviceTableOf(config), accepted: [VIP], interfaces: [] }
+const UNCHANGED = { ...SUBJECT, services: serviceTableOf({ services: [] }) }
 const BLOCKED = { hasOverride: true, warnings: 0 }
 const OPEN = { hasOverride: false, warnings: 0 }
 const RULE = '-A INPUT -s 10.9.0.9/32 -p tcp -m tcp --dport 80 -j DROP'
@@ -86,7 +90,7 @@ beforeAll(() => {
 beforeEach(() => {
   directory = mkdtempSync(join(root, 'path-'))
   vi.stubEnv('PATH', `${directory}:${process.env['PATH']}`)
-  writeOverrides(delivery.maps.overrides, [])
+  new OverrideMap(delivery.maps.overrides, delivery.overridesMax).keepOnly([])
   nft('flush ruleset')
   nft('table inet host { chain c { type filter hook input priority 0; ip saddr 10.9.0.9 tcp dport 80 drop; }; }')
   return () => {
@@ -105,13 +109,16 @@ it('a first start waits for a listing that exceeds the usual command timeout', a
 it.for([
   ['a first start', 30_000, false],
   ['a restart', 5_000, true],
-] as const)('%s continues with a warning after %i ms, and applies the rules later', async ([, waitMs, isContinued]) => {
-  const { started, finish } = await slowStart(isContinued)
-  await vi.advanceTimersByTimeAsync(waitMs)
-  expect(await started).toEqual({ hasOverride: false, warnings: 1 })
-  await vi.advanceTimersByTimeAsync(120_000)
-  expect(await finish()).toEqual(BLOCKED)
-})
+] as const)(
+  '%s continues with a condition after %i ms, and applies the rules later',
+  async ([, waitMs, isContinued]) => {
+    const { started, finish } = await slowStart(isContinued)
+    await vi.advanceTimersByTimeAsync(waitMs)
+    expect(await started).toEqual({ hasOverride: false, warnings: 1 })
+    await vi.advanceTimersByTimeAsync(120_000)
+    expect(await finish()).toEqual(BLOCKED)
+  },
+)
 
 it('a stop ends the wait', async () => {
   const { started, stop } = await slowStart(false)
@@ -132,7 +139,7 @@ it('an iptables-save that rejects the ruleset does not hide the nftables rules',
   expect(await stateAfterUpdate()).toEqual(BLOCKED)
 })
 
-it('a failing iptables-save keeps its blocks, with a warning, until it works again', async () => {
+it('a failing iptables-save keeps its blocks, with a condition, until it works again', async () => {
   const after = follower()
   await after(saving(RULE))
   nft('flush ruleset')
@@ -161,11 +168,100 @@ it('a failed first listing warns that blocks are missing', async () => {
   replace('nft', 'exit 1')
   const watch = new OverrideWatch(delivery)
   await watch.start(SUBJECT, NODE_IPS, new AbortController().signal)
-  expect(watch.conditions[0]?.remedy).toContain('blocked clients may reach the server')
+  expect(watch.conditions[0]?.text).toContain('blocked clients may reach')
 })
 
 it('port probes do not take a killed listing for one without DNAT', async () => {
   replace('iptables-nft-save', 'kill -KILL $$')
   const rules = new NatRules({ translations: async () => 'any', firewall: readFirewall }, () => 0)
   expect(await rules.missedTargets({ protocol: 'tcp', address: VIP, port: 80 })).toEqual(['unknown'])
+})
+
+const LIST = Array.from({ length: 5_000 }, (_, i) => `10.20.${i >> 7}.${2 * (i & 127)}`).join()
+const KEPT = [true, []]
+const lostAt = (handle: number) => [false, [expect.stringMatching(`table inet host, chain c, handle ${handle}$`)]]
+
+it.for<[string, string, string, unknown[]]>([
+  ['a range', '', 'ip saddr 10.9.0.5-10.9.0.9 tcp dport 80 drop', KEPT],
+  ['a large set', `set s { type ipv4_addr; elements = { ${LIST} }; };`, 'ip saddr @s tcp dport 80 drop', KEPT],
+  [
+    'a set with timeouts',
+    'set s { type ipv4_addr; flags timeout; elements = { 10.9.0.9 timeout 1h }; };',
+    'ip saddr @s tcp dport < 81 drop',
+    KEPT,
+  ],
+  ['an empty set', 'set s { type ipv4_addr; };', 'ip saddr @s tcp dport 80 drop', [false, []]],
+  ['pairs', '', 'ip saddr . tcp dport { 10.9.0.0/24 . 70-80 } tcp flags syn drop', KEPT],
+  [
+    'a verdict map',
+    'chain web { ip saddr != 10.9.0.0/24 reject; };',
+    `ip daddr . tcp dport vmap { ${VIP} . 80 : jump web }`,
+    KEPT,
+  ],
+  ["kube-proxy's maps", '', 'ip daddr . meta l4proto . th dport vmap { 10.96.0.1 . tcp . 80 : drop }', [false, []]],
+  ['a rate limit', '', 'tcp dport 80 limit rate over 5/second drop', lostAt(2)],
+  ['a rate limit for both ports', '', 'tcp dport { 80, 8080 } limit rate over 5/second drop', [false, []]],
+  [
+    'a limit per client',
+    'set s { type ipv4_addr; flags dynamic; };',
+    'tcp dport 80 add @s { ip saddr ct count over 3 } drop',
+    lostAt(3),
+  ],
+  ['a raw match', '', '@nh,128,8 10 drop', lostAt(2)],
+  ['a masked address', '', 'ip daddr & 0.0.0.255 == 0.0.0.101 drop', lostAt(2)],
+])('%s in nftables keeps its effect, or is named', async ([, declarations, rule, expected]) => {
+  nft('flush ruleset')
+  const file = join(directory, 'rules.nft')
+  writeFileSync(file, `table inet host { ${declarations} chain c { type filter hook input priority 0; ${rule}; }; }\n`)
+  execFileSync(NFT, ['-f', file])
+  const watch = new OverrideWatch(delivery)
+  const problems = (await watch.check(UNCHANGED, SUBJECT, NODE_IPS))!.map(({ message }) => message)
+  expect(stateOf(watch), 'a check changes nothing').toEqual(OPEN)
+  await watch.update(SUBJECT, NODE_IPS)
+  expect([stateOf(watch).hasOverride, problems]).toEqual(expected)
+  expect(watch.conditions.map(({ text }) => text)).toEqual(problems)
+  expect(watch.check(SUBJECT, SUBJECT, NODE_IPS), 'an existing translation is never refused').toBeUndefined()
+})
+
+it('unreadable rules are a problem for a new translation', async () => {
+  replace('nft', 'exit 1')
+  expect(await new OverrideWatch(delivery).check(UNCHANGED, SUBJECT, NODE_IPS)).toMatchObject([
+    { message: expect.stringContaining("cannot read the firewall's rules") },
+  ])
+})
+
+it.for([true, false])(
+  'a new target port takes effect only after its overrides (validated: %s)',
+  async (isValidated) => {
+    const { slots } = delivery
+    const watch = new OverrideWatch(delivery, () => 0)
+    onTestFinished(() => {
+      slots.prepare = () => true
+      slots.assign([{ protocol: 'tcp', port: 80 }])
+    })
+    if (isValidated) await watch.check(UNCHANGED, SUBJECT, NODE_IPS)
+    slots.prepare = () => watch.prepare(SUBJECT, NODE_IPS)
+    const [slot] = slots.assign([{ protocol: 'tcp', port: 80, gate: { failsClosed: false, targetPort: 8_080 } }])
+    const state = () => [stateOf(watch).hasOverride, slots.gateOf(slot!).targetPort]
+    expect(state()).toEqual(isValidated ? [true, 8_080] : [false, undefined])
+    await watch.update(SUBJECT, NODE_IPS)
+    expect(state()).toEqual([true, 8_080])
+  },
+)
+
+it('a rate limit at a floating IP is named only while the server is bound to the anchor', async () => {
+  nft(
+    `flush ruleset; table inet host { chain c { type filter hook input priority 0; ip daddr ${VIP} limit rate over 5/second drop; }; }`,
+  )
+  execFileSync('ip', ['link', 'set', 'lo', 'up'])
+  const services = serviceTableOf({ services: [{ ...config.services[0]!, targetPort: undefined }] })
+  const floatingIps = { ...config.floatingIps!, anchors: { [VIP]: '127.0.0.2' } }
+  const subject = { ...SUBJECT, config: { ...config, floatingIps }, services }
+  const problemsWith = async (address: string) => {
+    await using server = createServer().listen(80, address)
+    await once(server, 'listening')
+    return await new OverrideWatch(delivery).check(UNCHANGED, subject, NODE_IPS)
+  }
+  expect(await problemsWith('0.0.0.0')).toEqual([])
+  expect(await problemsWith('127.0.0.2')).toMatchObject([{ message: expect.stringContaining('chain c, handle 2') }])
 })
