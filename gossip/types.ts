@@ -176,7 +176,7 @@ export interface Unfit {
   unrouted?: AddressSet
 }
 
-/** Identifies a shared document. Without one, the version is 0 and the hash is empty. */
+/** Identifies a shared document. Without one, the hash is empty. The version is 0 unless peers may fetch it. */
 export interface DocumentRecord {
   version: number
   hash: string

@@ -12,6 +12,7 @@ import { createLogger } from '../node/base/log.ts'
 import { Warnings } from '../node/base/warnings.ts'
 import { ClientResets } from '../node/daemon/graceful-stop.ts'
 import { readAccessPlan } from '../node/features/access/access-file.ts'
+import { readClusterFacts } from '../node/features/configuration/cluster-file.ts'
 import { loadDocument } from '../node/features/configuration/document-file.ts'
 import { describeDocument } from '../node/features/configuration/document.ts'
 import { readReplaced } from '../node/features/configuration/replaced-services.ts'
@@ -95,6 +96,18 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       for (const bytes of [lists.own, ...lists.peers.flatMap(({ packed, previous }) => [packed, previous])])
         for (const { ports } of unpackConnections(bytes, () => new Uint8Array(16))) expect(ports).toBe(ports >>> 0)
       return true
+    },
+  },
+  'cluster.json': {
+    content: { version: 1, value: { clusterKeys: ['0badc0de'], hasServed: true, source: 'files', hasLists: false } },
+    use: (files) => readClusterFacts(files, directory).source === 'files',
+  },
+  'document-copy.json': {
+    content: { version: 1, document: DOCUMENT.signed, highest: {}, clusterKeys: ['0badc0de'] },
+    use: (files) => {
+      const { stored } = loadDocument(files, directory)
+      if (stored) expect(stored.document.services).toEqual(DOCUMENT.services)
+      return stored !== undefined
     },
   },
   'document.json': {
@@ -242,7 +255,7 @@ function fuzzOnDisk(name: string, valid: Uint8Array, code: string, read: (path: 
 
 describe('a damaged file', { tags: 'long' }, () => {
   test.each(Object.entries(FILES))('%s', (_, { content, use }) =>
-    fuzz({ valid: [json(content)], parse: (bytes) => use({ read: () => Buffer.from(bytes) } as unknown as Files) }),
+    fuzz({ valid: [json(content)], parse: (bytes) => use({ read: () => Buffer.from(bytes), exists: () => false } as unknown as Files) }),
   )
 
   test('operator.key', () => {

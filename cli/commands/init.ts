@@ -39,9 +39,9 @@ import { flowTableEntriesFor } from '../table-size.ts'
 import { coveringRanges, refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { vip as isVip, splitEndpoint } from '../../node/base/config/values.ts'
-import { readDocument } from '../../node/features/configuration/document-file.ts'
+import { isHeldUnder, loadDocument, readDocument } from '../../node/features/configuration/document-file.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
-import { createClusterKeyFile, readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
+import { createClusterKeyFile, readClusterKeyFile, readClusterKeys } from '../../node/features/members/cluster-keys.ts'
 import { encryptionOf } from '../../node/base/config/encryption.ts'
 
 export default class Init extends Command {
@@ -127,9 +127,13 @@ export default class Init extends Command {
     this.log(`${configFile} written: review it, run dpr doctor, then ${start}`)
     this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (note !== undefined) this.log(note)
-    if (readDocument(linuxFiles, stateDirectory)?.services) {
+    const { stored } = loadDocument(linuxFiles, stateDirectory)
+    if (stored?.document.services) {
+      const { fingerprints } = readClusterKeys(linuxFiles, { ...config, stateDirectory })
       this.log(
-        'the services in this file are not in force, because this node has a shared document: see dpr config show',
+        isHeldUnder(stored, fingerprints)
+          ? 'the services in this file are not in force, because this node has a shared document: see dpr config show'
+          : "this node's shared document may be of another cluster, and stays in force only until the node meets its peers",
       )
     }
     if (config.publishNodeAddress === true || config.floatingIps !== undefined) {
@@ -194,7 +198,9 @@ function chooseOperatorKeys(
   if (listed !== undefined) return { operatorKeys: listed }
   const file = operatorKeyFileBeside(configFile)
   if (!isFounder && !existsSync(file)) {
-    return { note: 'no operator key is trusted: to use dpr config apply, set operatorKeys (docs/operator-key.md)' }
+    return {
+      note: 'no operator key is trusted: if the cluster uses dpr config apply, this node starts only after dpr join',
+    }
   }
   makeDirectory(dirname(file), 0o755)
   const { key, isNew } = ensureOperatorKey(file)

@@ -83,9 +83,8 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
   const lines = diffLines(diff)
   const differs = lines.length > 0 || (before === null) !== (services === null)
   const needsSignature =
-    current !== undefined &&
-    ((signer !== undefined && signer !== current.signer) ||
-      reports.nodes.some((node) => node.state === 'responded' && node.response.needsApply))
+    (current !== undefined && signer !== undefined && signer !== current.signer) ||
+    reports.nodes.some((node) => node.state === 'responded' && node.response.needsApply)
   const changed = differs || needsSignature
   options.onDiff?.(lines)
   if (change.kind === 'apply' && change.origin !== undefined && lines.length > 0) {
@@ -142,8 +141,8 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
     // Files that agree are recorded, because they may be edited later. A new signature alone keeps the rollback target,
     // unless nothing vouches for that target any longer.
     const replaced = before ?? (files.length > 0 ? null : config.fileServices)
-    const previous = differs ? replaced : isTrusted(document, config) ? document.previous : services
-    const author = { by: config.node, signedAtMs: Date.now() }
+    const previous = differs ? replaced : current && isTrusted(current, config) ? current.previous : services
+    const author = { cluster: config.cluster, by: config.node, signedAtMs: Date.now() }
     document = parseSignedDocument(signDocument(key!, { services, previous }, config.parent ?? undefined, author))!
     await publish(daemon, document, current)
   }

@@ -329,6 +329,11 @@ export const ERROR_GROUPS = {
       remedy:
         'run the command on the node that has operator.key, or pass --key; docs/operator-key.md shows how to create a key',
     },
+    E_DOCUMENT_UNTRUSTED: {
+      exitCode: 59,
+      meaning: "A new node does not serve, because it does not trust the operator key of its peers' shared document.",
+      remedy: 'run dpr token on a node of the cluster, and dpr join with that token on this host',
+    },
     E_DOCUMENT_REFUSED: {
       exitCode: 109,
       meaning: 'The shared document has a wrong signature, is too large, or does not follow the version in force.',

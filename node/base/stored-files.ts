@@ -11,8 +11,10 @@ export const STORED_FILES = {
   cluster: [
     'access.json',
     'bans.json',
+    'cluster.json',
     'deploy-grant.json',
     'deploy.json',
+    'document-copy.json',
     'document.json',
     'encryption.json',
     'hash-key.json',

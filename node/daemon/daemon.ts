@@ -15,6 +15,7 @@ import type { Host } from '../host/host.ts'
 import type { ConfigSource, DaemonContext } from './context.ts'
 import { chooseDatapath } from './start/datapath-settings.ts'
 import type { EarlyStart } from './start/early-start.ts'
+import { errnoOf } from '../base/errors.ts'
 import { EventLog } from '../base/event-log.ts'
 import type { HostFollower } from '../control/host-follower.ts'
 import { joinCluster, type Joined } from './start/join.ts'
@@ -129,7 +130,8 @@ class Daemon {
     } catch (error) {
       const { request } = this.#context.exits
       // Under a supervisor, roll back as for a restart: the host keeps serving, and the next start may succeed.
-      await this.#undoAll(request?.exit ?? (this.#supervised ? 'restart' : 'stop'))
+      const mayReturn = this.#supervised && errnoOf(error) !== 'E_DOCUMENT_UNTRUSTED'
+      await this.#undoAll(request?.exit ?? (mayReturn ? 'restart' : 'stop'))
       if (request === undefined) throw error
     }
   }
@@ -145,6 +147,7 @@ class Daemon {
     await parts.hashKey.start()
     parts.keptVips.tick()
     this.#follower = await bringUp.run()
+    parts.noteServing()
     this.#access = this.#createAccessFollower(parts.bans)
     const followers = { follower: this.#follower, access: this.#access, owners: this.#owners }
     const datapathFailed = (error: unknown) => this.die('engine-failed', error)

@@ -86,7 +86,7 @@ export function makeParts(wiring: Wiring) {
     // On Kubernetes, a changed file is followed by a new pod.
     configWatch: wiring.config.kubernetes === undefined ? new ConfigWatch(wiring, cluster) : undefined,
     bans,
-    ...wireDocuments(wiring, core),
+    ...wireDocuments(wiring, core, forgetting),
     names,
     roles: new RoleWatch(eventLog),
     delivery: choice.delivery,

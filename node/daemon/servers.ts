@@ -288,6 +288,7 @@ function convergenceOf(sources: ServerSources): Routes {
     host,
     membership,
     documents: parts.documents,
+    documentSync: parts.documentSync,
     health: parts.health,
     file: () => reloader.file,
     isFileEdited: () => stamp() !== loaded,

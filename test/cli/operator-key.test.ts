@@ -59,7 +59,7 @@ describe('dpr init', () => {
       runScript(
         `DPR_CONFIG=${file} DPR_STATE_DIRECTORY=${dir} $DPR init --no-probe --dir ${where} --node-address 10.1.0.1`,
       )
-    expect((await initIn(host().dir)).stdout).toContain('not in force')
+    expect((await initIn(host().dir)).stdout).toContain('may be of another cluster')
     expect((await initIn(dir)).stdout).toContain('of an earlier cluster')
     expect(readDocument(linuxFiles, dir)).toBeUndefined()
   })

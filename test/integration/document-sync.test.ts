@@ -1,4 +1,6 @@
 /** The shared document with real daemons: a transfer of many pages, the catch-up at start, and a start alone. */
+import { truncateSync } from 'node:fs'
+import { join } from 'node:path'
 import { afterAll, expect, it } from 'vitest'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { ConfigJson } from '../../node/base/schema/config-api.ts'
@@ -27,13 +29,14 @@ it('a node that was stopped fetches the document before it serves, and keeps it'
     const all = await eventually('the start of h2', events, (some) => some.includes('started'))
     return all.filter((event) => event === 'document' || event === 'started')
   }
-  const large = documentOf(marked(1), undefined, { previous: ['x'.repeat(2_000_000)] })
+  const { cluster } = await controlGet<ConfigJson>(lab.paths('h1').socket, '/v1/config')
+  const large = documentOf(marked(1), undefined, { cluster, previous: ['x'.repeat(2_000_000)] })
   await apply(large)
   await untilConverged(lab, ['h1', 'h2'])
   expect(await metric(lab, 'h2', 'dpr_document_version')).toBe(1)
 
   await lab.terminateDaemon('h2')
-  await apply(documentOf(marked(2), large))
+  await apply(documentOf(marked(2), large, { cluster }))
   expect(await start()).toEqual(['document', 'started'])
 
   await lab.terminateDaemon('h1')
@@ -41,6 +44,13 @@ it('a node that was stopped fetches the document before it serves, and keeps it'
   expect(await start()).toEqual(['started'])
   expect((await lab.status('h2')).serviceSettings).toMatchObject([{ service: 'web', denyEntries: 2 }])
   expect(await sh(lab, 'h2', 'dpr status')).toMatch(/services from +shared document, version 2/u)
+
+  await lab.terminateDaemon('h2')
+  for (const file of ['document.json', 'document-copy.json']) truncateSync(join(lab.paths('h2').state, file), 100)
+  await start()
+  const { serviceSettings, conditions } = await lab.status('h2')
+  expect(serviceSettings).toMatchObject([{ service: 'web', denyEntries: 2 }])
+  expect(conditions!.map(({ code }) => code)).toContain('document-damaged')
 })
 
 it('a TUN restart keeps the connections of a service that only the document has', { tags: 'long' }, async () => {
@@ -51,8 +61,8 @@ it('a TUN restart keeps the connections of a service that only the document has'
   for (const host of hosts) await lab.startDaemon(host, SUPERVISED)
   await untilConverged(lab, hosts)
   const { socket, config: file } = lab.paths('h1')
-  const { fileServices } = await controlGet<ConfigJson>(socket, '/v1/config')
-  await controlPost(socket, '/v1/config', { document: documentOf(fileServices).signed })
+  const { fileServices, cluster } = await controlGet<ConfigJson>(socket, '/v1/config')
+  await controlPost(socket, '/v1/config', { document: documentOf(fileServices, undefined, { cluster }).signed })
   await untilConverged(lab, hosts)
   writeConfig(lab, 'h1', file, { services: [{ protocol: 'udp', port: 9 }] })
   const kept = await keepConnections(lab, hosts, 4)

@@ -8,18 +8,15 @@ import { ANCESTORS_MAX } from '../../node/features/configuration/document.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
 import { Attacker, ATTACKS, REPLAY } from './document-attacks.ts'
-import { applyOn, documentOf, keyOf, marked, markOn, storedOn, TRUST, untilMark } from './documents.ts'
+import { applyOn, codesOn, documentOf, keyOf, marked, markOn, storedOn, TRUST, untilMark } from './documents.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
 
 const FILE = '/var/lib/dpr/document.json'
+const COPY = '/var/lib/dpr/document-copy.json'
 const THREE: Setup = { services: ['web'], config: TRUST }
 const TWO: Setup = { ...THREE, nodes: 2 }
 const OTHER = keyOf('other')
 const TRUST_OTHER = { operatorKeys: [publicKeyOf(OTHER)] }
-
-async function codesOn(c: Cluster, name: string): Promise<string[]> {
-  return (await c.status(name)).conditions!.map(({ code }) => code).filter((code) => code.startsWith('document-'))
-}
 
 /** Returns the time from the opening of the control socket until the daemon serves, and the mark at that moment. */
 async function observeStart(c: Cluster, name: string): Promise<{ ms: number; mark: number | undefined }> {
@@ -64,6 +61,10 @@ describe('distribution', { tags: 'long' }, () => {
         'does not list the key': documentOf(marked(3), second, { key: OTHER }).signed,
         'has version 1, and is older than version 2': first.signed,
         'conflicts with the concurrent version 2': documentOf(marked(3), first, { signedAtMs: 8e15 }).signed,
+        'is of another cluster: it names the cluster key 0badc0de': documentOf(marked(3), second, {
+          cluster: '0badc0de',
+        }).signed,
+        'is of another cluster: it names no cluster key': documentOf(marked(3), undefined, { cluster: null }).signed,
         'too large': documentOf(['x'.repeat(SERVICES_BYTES_MAX)], second).signed,
       }
       for (const [text, document] of Object.entries(rows))
@@ -101,7 +102,9 @@ describe('a start', { tags: 'long' }, () => {
       await applyOn(c, 'h1', marked(1))
       await untilMark(c, 2_000, 1)
       const powerOn = c.powerOff('h3')
-      if (kind === 'fresh') for (const path of [FILE, '/var/lib/dpr/members.json']) c.node('h3').disk.delete(path)
+      if (kind === 'fresh')
+        for (const path of [FILE, COPY, '/var/lib/dpr/cluster.json', '/var/lib/dpr/members.json'])
+          c.node('h3').disk.delete(path)
       c.node('h3').config['gossip'] = { mdns: false, seeds: ['10.1.0.2:7600'] }
       await c.reload('h2', TRUST_OTHER)
       await applyOn(c, 'h1', marked(2))
@@ -153,20 +156,6 @@ describe('a start', { tags: 'long' }, () => {
       new Attacker(peer).run(ATTACKS['withholds the body']!, documentOf(marked(1)))
       c.powerOff('h1')()
       expect((await observeStart(c, 'h1')).ms).toBeCloseTo(5_000, -3)
-    }))
-
-  it('reports a damaged file until a peer supplies the document', () =>
-    inCluster(TWO, async (c) => {
-      const { hash } = await applyOn(c, 'h1', marked(1))
-      await untilMark(c, 2_000, 1)
-      const [heal, { disk }] = [c.partition(['h1']), c.node('h1')]
-      disk.set(FILE, Buffer.from(String(disk.get(FILE)).replace(':80', ':22')))
-      c.powerOff('h1')()
-      expect(await observeStart(c, 'h1')).toMatchObject({ mark: 0 })
-      expect(await codesOn(c, 'h1')).toEqual(['document-damaged'])
-      heal()
-      await c.within(10_000, () => storedOn(c, 'h1')?.hash === hash)
-      expect(await codesOn(c, 'h1')).toEqual([])
     }))
 })
 

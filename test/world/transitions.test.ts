@@ -109,7 +109,8 @@ function untilInForce(c: Cluster, ms: number, hash: string): Promise<number> {
 
 /** Delivers a document to one node after the other. Until its turn, a node does not trust the key. */
 async function applyInOrder(c: Cluster, order: readonly string[], services: object[]): Promise<void> {
-  const document = documentOf(services, storedOn(c, 'h1'))
+  const parent = storedOn(c, 'h1')!
+  const document = documentOf(services, parent, { cluster: parent.cluster })
   for (const name of order) await c.reload(name, { operatorKeys: undefined })
   for (const name of order) {
     await c.pass(330)

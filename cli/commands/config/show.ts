@@ -28,7 +28,7 @@ export default class ConfigShow extends Command {
       const file = loadValidSections(flags.config ?? configFileOf(process.env), process.env)
       if (file.kubernetes !== undefined) throw error
       const { stored, problem } = loadDocument(linuxFiles, file.stateDirectory)
-      if (problem !== undefined) {
+      if (stored === undefined && problem !== undefined) {
         const remedy = `run the command ${process.getuid!() === 0 ? '' : 'as root, or '}on a node whose daemon runs`
         throw new NodeError(
           'E_SOCKET_UNREACHABLE',

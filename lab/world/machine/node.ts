@@ -59,6 +59,9 @@ export class SimulatedNode {
     this.disk.set('/etc/dpr/cluster.key', Buffer.from(clusterKey))
     const identity = identityOf(`${spec.name} ${world.seed}`)
     this.disk.set('/var/lib/dpr/identity.key', identity)
+    // The site has served before, so no daemon waits for peers as at a first start.
+    const past = { clusterKeys: [], hasServed: true, source: 'unknown', hasLists: false }
+    this.disk.set('/var/lib/dpr/cluster.json', Buffer.from(JSON.stringify({ version: 1, value: past })))
     world.names.set(parseIdentity(identity).id, spec.name)
     this.#boot()
   }

@@ -544,6 +544,11 @@ export const RAISED_CONDITIONS = {
     'The stored shared document is unusable, and no peer has supplied it yet',
     'start a peer, or run `dpr config apply`',
   ),
+  'document-foreign': warning(
+    'node',
+    'The node ignores a shared document of another cluster',
+    'check `dpr config show`, then run `dpr config apply`, which replaces the document on all nodes',
+  ),
   'document-signer-removed': warning(
     'node',
     'The key that signed the shared document is no longer trusted',
@@ -553,6 +558,12 @@ export const RAISED_CONDITIONS = {
     'node',
     'The node cannot fully apply the shared document',
     "correct the node's configuration and reload it, or apply other services",
+  ),
+  'document-unconfirmed': warning(
+    'node',
+    'The stored shared document may be of another cluster, so the node offers it to no peer',
+    'start a peer, or check `dpr config show` and run `dpr config apply`',
+    { delayMs: 5_000 },
   ),
   'document-unfetched': warning(
     'node',

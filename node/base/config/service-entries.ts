@@ -29,7 +29,7 @@ const SHARED: {
   },
   checkTypes: { tcp: true, web: true, http: true, https: true, udp: true, dns: true, program: false, missing: false },
 }
-const ALL_CLIENTS = ['0.0.0.0/0', '::/0']
+export const ALL_CLIENTS = ['0.0.0.0/0', '::/0']
 const schema = servicesSchema.element
 /** The lists of addresses, with their maximum lengths. */
 const ADDRESS_LISTS = [

@@ -9,6 +9,8 @@ export interface ConfigJson {
   node: string
   /** The node's id. Absent from a daemon that cannot try a change. */
   id?: string
+  /** Fingerprint of the cluster key, which the next document must name. */
+  cluster: string
   operatorKeys: readonly string[]
   document: { header: { text: string; signer: string; signature: string }; body: string } | null
   /** What the next document must follow. */

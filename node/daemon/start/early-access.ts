@@ -7,7 +7,7 @@ import { hostAddress } from '../../base/config/placeholder.ts'
 import { blockContains } from '../../base/config/rule.ts'
 import { NodeError, sentenceOf } from '../../base/errors.ts'
 import { accessPlanOf, readAccessPlan, saveAccessPlan } from '../../features/access/access-file.ts'
-import { readDocument, withStoredDocument } from '../../features/configuration/document-file.ts'
+import { withStoredDocument } from '../../features/configuration/document-file.ts'
 import type { AccessPlan } from '../../host/boot/access-plan.ts'
 import { accessTable, areListsHeld, hasAccessScript, setBpfListsLifted } from '../../host/linux/access-table.ts'
 import { linuxFiles as files } from '../../host/linux/files.ts'
@@ -31,7 +31,7 @@ export async function installAccessLists(
     const saved = readAccessPlan(files, stateDirectory)
     let plan = saved
     if ('valid' in config) plan = planOf(withStoredDocument(files, config.valid), saved)
-    else if (!saved && !readDocument(files, stateDirectory)?.services) plan = planOf(config.broken, saved)
+    else if (!saved) plan = planOf(withStoredDocument(files, config.broken), saved)
     // With a broken file, any table stays, because it may be newer than the saved plan.
     if (plan && (await areListsHeld(runtimeDirectory, 'valid' in config ? plan : undefined))) return true
     if (plan) await install(runtimeDirectory, plan)

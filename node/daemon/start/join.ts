@@ -3,6 +3,7 @@ import { generateIdentity, parseIdentity } from '../../../gossip/members/identit
 import type { Config } from '../../base/config/keys.ts'
 import { hasPort } from '../../base/config/ports.ts'
 import { NodeError } from '../../base/errors.ts'
+import type { ClusterFile } from '../../features/configuration/cluster-file.ts'
 import { Documents } from '../../features/configuration/documents.ts'
 import { type ClusterKeys, readClusterKeys } from '../../features/members/cluster-keys.ts'
 import { Cluster } from '../../features/members/cluster.ts'
@@ -29,6 +30,7 @@ import { ownRecord, STARTING } from '../../state/own-record.ts'
 import type { DaemonContext } from '../context.ts'
 import type { OwnersWatch } from '../watches/owners-watch.ts'
 import { PublicIpWatch } from '../watches/public-ip-watch.ts'
+import { openClusterFile } from './cluster-past.ts'
 import { interfacesAtStart } from './interface-start.ts'
 
 /** Startup state after the node has joined the cluster. */
@@ -43,6 +45,7 @@ export interface Joined {
   encryption: EncryptionSwitch
   cluster: Cluster
   reach: PublicIpWatch
+  clusterFile: ClusterFile
   documents: Documents
   /** Whether a seed has accepted this node's cluster key. */
   hasSeed: boolean
@@ -59,15 +62,16 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   const { asked } = context.exits
   const reachedBefore = isReachOpen(reloader.config) ? readReach(files, reloader.config) : undefined
   if (reachedBefore !== undefined) reloader.learnReach(reachedBefore)
-  const documents = new Documents({ files, reloader, eventLog, log, warnings })
+  const keys = readClusterKeys(files, reloader.config)
+  for (const directory of [reloader.config.stateDirectory, reloader.config.runtimeDirectory])
+    await host.directories.removeHalfWritten(directory).catch(() => undefined)
+  const clusterFile = await openClusterFile(context, keys.fingerprints)
+  const documents = new Documents({ files, keys: keys.fingerprints, clusterFile, reloader, eventLog, log, warnings })
   undo.add('document file', () => documents.close())
   const vips = storedVips({ files, stateDirectory: reloader.config.stateDirectory, log, warnings })
   undo.add('kept VIPs', () => vips.close())
   if (vips.value?.length) reloader.keepVips(vips.value)
   const { config } = reloader
-  for (const directory of [config.stateDirectory, config.runtimeDirectory])
-    await host.directories.removeHalfWritten(directory).catch(() => undefined)
-  const keys = readClusterKeys(files, config)
   const table = host.interfaces.table(config)
   table.open()
   undo.add('link table', () => table.close())
@@ -144,6 +148,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     encryption,
     cluster,
     reach,
+    clusterFile,
     documents,
     hasSeed: isAnybodyThere,
     isNewId: identity.created,

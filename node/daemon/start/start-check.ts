@@ -1,10 +1,9 @@
 /** Runs the steps of a start that depend on the configuration and change nothing. */
-import { hostOf } from '../../../gossip/endpoint.ts'
 import { probeSeeds } from '../../../gossip/links/seeds.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
-import { hostAddress } from '../../base/config/placeholder.ts'
 import { readDocument } from '../../features/configuration/document-file.ts'
 import { checkStartFiles } from '../../features/configuration/start-files.ts'
+import { otherSeeds } from './cluster-past.ts'
 import { checkSeeds } from './join.ts'
 import { resolveSeeds } from '../../features/members/seed-names.ts'
 import { attachmentsAtStart } from '../../host/links/host-facts.ts'
@@ -24,7 +23,5 @@ export async function checkStart(config: ConfigFile): Promise<void> {
     table.close()
   }
   const { endpoints } = await resolveSeeds(config.gossip.seeds, lookupName)
-  const own = [hostAddress(config), config.nodeAddressIpv6, config.reachedAt]
-  const seeds = endpoints.filter((seed) => !own.includes(hostOf(seed)))
-  await checkSeeds({ probeSeeds }, seeds, config, keys.contents)
+  await checkSeeds({ probeSeeds }, otherSeeds(config, endpoints), config, keys.contents)
 }

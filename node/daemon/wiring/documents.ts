@@ -1,13 +1,19 @@
 /** Wires the distribution of the shared document. */
 import { catchUp } from '../../features/configuration/catch-up.ts'
 import { DocumentSync } from '../../features/configuration/document-sync.ts'
+import { requireTrustedDocument } from '../../features/configuration/first-start.ts'
+import type { Forgetting } from '../../features/members/forgetting.ts'
+import { waitForPropagation } from '../graceful-stop.ts'
+import { otherSeeds } from '../start/cluster-past.ts'
 import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
 
-export function wireDocuments(wiring: Wiring, { control }: Core) {
-  const { host, config, reloader, cluster, membership, documents, hasSeed, isNewId, exits, log } = wiring
+export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: Forgetting) {
+  const { host, config, reloader, cluster, membership, clusterFile, documents, hasSeed, exits, log } = wiring
   const now = host.clock.boottimeMs
-  const sync = new DocumentSync(membership, documents, now)
+  const hasFiles = config.kubernetes === undefined
+  const isFirstStart = hasFiles && !clusterFile.facts.hasServed
+  const sync = new DocumentSync(cluster, documents, isFirstStart, now)
   const follow = (): void => {
     sync.follow()
     try {
@@ -18,14 +24,37 @@ export function wireDocuments(wiring: Wiring, { control }: Core) {
   }
   documents.onChange(follow)
   reloader.onReload(follow)
+  if (hasFiles) {
+    cluster.onKeys(() => {
+      documents.useKeys(cluster.keys.fingerprints)
+      return documents.flush()
+    })
+  }
   return {
     documents,
     documentSync: sync,
-    /** Call it once all RPC handlers exist, because peers take a missing handler for an older version. */
+    /**
+     * Call it once all RPC handlers exist, because peers take a missing handler for an older version.
+     * @throws NodeError E_DOCUMENT_UNTRUSTED, after which the node must leave the cluster
+     */
     async awaitDocument(): Promise<void> {
-      if (!config.operatorKeys?.length || config.kubernetes !== undefined) return
-      if (!(await catchUp({ cluster, sync, hasSeed, isNewId, now, signal: exits.asked })))
+      if (!hasFiles) return
+      const hasKeys = Boolean(config.operatorKeys?.length)
+      const mayHavePeers = isFirstStart || wiring.isNewId || (documents.current !== undefined && !documents.isConfirmed)
+      const options = { cluster, sync, hasSeed, isFirstStart, mayHavePeers, now, signal: exits.asked }
+      if ((hasKeys || isFirstStart) && !(await catchUp(options)))
         log.warn({ event: 'document' }, "timed out waiting for the peers' shared document; starting without it")
+      try {
+        if (isFirstStart) await requireTrustedDocument(membership, documents, hasKeys)
+      } catch (error) {
+        forgetting.forgetSelf()
+        await waitForPropagation(membership.members())
+        throw error
+      }
+      sync.start(otherSeeds(config, config.gossip.seeds).length > 0)
+    },
+    noteServing(): void {
+      if (hasFiles) clusterFile.update({ hasServed: true, clusterKeys: [...cluster.keys.fingerprints] })
     },
   }
 }

@@ -8,6 +8,8 @@ import type { Cluster } from '../members/cluster.ts'
 import type { DocumentSync } from './document-sync.ts'
 
 const WAIT_MS_MAX = 5_000
+/** A node that has never served keeps no client waiting, and has no stored lists to fall back on. */
+const FIRST_WAIT_MS_MAX = 15_000
 /** Time to meet a member that is not listed: through a saved address, through mDNS, or when the member redials. */
 const CONTACT_MS = 2_600
 /** Time for a serving peer's member list to arrive. Members that are not live by then are not waited for. */
@@ -21,20 +23,23 @@ interface CatchUpOptions {
   sync: DocumentSync
   /** Whether a seed has accepted this node's cluster key. */
   hasSeed: boolean
-  /** Whether this is the node's first start, at which it cannot know whether it is alone. */
-  isNewId: boolean
+  /** Whether the node has never served in this cluster. */
+  isFirstStart: boolean
+  /** Whether the node cannot know if it is alone. */
+  mayHavePeers: boolean
   now: () => number
   signal: AbortSignal
 }
 
 /** @returns false if the time ran out */
-export async function catchUp({ cluster, sync, hasSeed, isNewId, now, signal }: CatchUpOptions): Promise<boolean> {
+export async function catchUp(options: CatchUpOptions): Promise<boolean> {
+  const { cluster, sync, hasSeed, isFirstStart, mayHavePeers, now, signal } = options
   const { membership, knownBefore } = cluster
   const startMs = now()
   const asked = new Set<string>()
   const settled = new Set<string>()
   let listedAtMs = Infinity
-  while (now() - startMs <= WAIT_MS_MAX - POLL_MS) {
+  while (now() - startMs <= (isFirstStart ? FIRST_WAIT_MS_MAX : WAIT_MS_MAX) - POLL_MS) {
     const peers = membership.members().filter(({ self }) => !self)
     const live = peers.filter(present)
     // A member that had left when this node stopped may be back.
@@ -52,7 +57,7 @@ export async function catchUp({ cluster, sync, hasSeed, isNewId, now, signal }: 
     const listed = new Set(peers.map(({ record }) => record.id))
     const mayMissMembers =
       knownBefore.length === 0
-        ? hasSeed || isNewId
+        ? hasSeed || mayHavePeers
         : others.length > ASKED_MAX || knownBefore.some((id) => !listed.has(id))
     const isSearching = (hasSeed && live.length === 0) || (mayMissMembers && !isListed && now() - startMs < CONTACT_MS)
     if (!isSearching && awaited.every((id) => settled.has(id)) && !sync.isBehind && !sync.hasOffer) return true

@@ -1,7 +1,7 @@
 /**
  * The RPC messages that transfer the shared document.
  *
- *     document.header   request: empty                                response: the signed header as JSON; empty if none
+ *     document.header   request: empty, or 1 for an unconfirmed one   response: the signed header as JSON; empty if none
  *     document.page     request: hash (16 bytes), page number (1)     response: that part of the body
  */
 import type { Topic } from '../../../gossip/topic.ts'
@@ -17,11 +17,14 @@ const HEADER_LIMITS = { bytes: 8_192, values: 64 }
 /** A header with a correct signature, whose signer may be untrusted. */
 export type VerifiedHeader = DocumentHeader & { readonly signed: SignedText }
 
-export const TOPIC_DOCUMENT_HEADER: Topic<true> = {
+/** Also asks for a document that the peer has in force, but does not know to be of this cluster. */
+export const REQUEST_UNCONFIRMED = Uint8Array.of(1)
+
+export const TOPIC_DOCUMENT_HEADER: Topic<{ takesUnconfirmed: boolean }> = {
   name: 'document.header',
   requestBytes: 64,
   responseBytes: HEADER_LIMITS.bytes,
-  read: () => true,
+  read: (bytes) => ({ takesUnconfirmed: bytes[0] === REQUEST_UNCONFIRMED[0] }),
 }
 
 export const TOPIC_DOCUMENT_PAGE: Topic<{ hash: string; page: number }> = {

@@ -11,15 +11,18 @@ import { errnoOf } from '../../base/errors.ts'
 import { someOf } from '../../base/format.ts'
 import { doubledMs } from '../../base/backoff.ts'
 import { present } from '../../state/claims.ts'
+import type { Cluster } from '../members/cluster.ts'
 import {
   encodePageRequest,
   PAGE_BYTES,
   readHeader,
+  REQUEST_UNCONFIRMED,
   TOPIC_DOCUMENT_HEADER,
   TOPIC_DOCUMENT_PAGE,
   type VerifiedHeader,
 } from './document-messages.ts'
-import { describeDocument, parseSignedDocument } from './document.ts'
+import type { Holders } from './document-origin.ts'
+import { describeDocument, parseSignedDocument, type DocumentHeader } from './document.ts'
 import type { Documents } from './documents.ts'
 
 const HEADER_TIMEOUT_MS = 2_000
@@ -46,7 +49,13 @@ interface Peer {
   readonly id: string
   readonly places: ReturnType<typeof ringPositionsOf>
   readonly pages: TokenBucket
+  /** Whether the peer was unknown before this start. */
+  readonly isNew: boolean
+  /** Wall-clock time since which the peer is live. */
+  readonly sinceWallMs: number
   name: string
+  /** Whether the peer has finished its catch-up, so that it would have a document if the cluster had one. */
+  hasStarted: boolean
   /** Undefined if the peer's release has no shared document. */
   advertised: DocumentRecord | undefined
   /** When to fetch the advertised document if the peer is not a neighbor. */
@@ -60,6 +69,7 @@ interface Peer {
 export class DocumentSync {
   readonly #membership: Membership
   readonly #documents: Documents
+  readonly #knownBefore: ReadonlySet<string>
   readonly #now: () => number
   readonly #peers = new Map<string, Peer>()
   /** The last header that each member has sent. */
@@ -68,19 +78,29 @@ export class DocumentSync {
   /** Shared by all hosts that are not members yet, as in `dpr join`. */
   readonly #guestPages: TokenBucket
   readonly #ends: (() => void)[]
+  /** Whether this node would rather take a peer's unconfirmed document than begin to serve without any. */
+  #isFirstStart: boolean
   #lastFetchMs = -Infinity
   #timer: NodeJS.Timeout | undefined
   #soon: NodeJS.Immediate | undefined
 
-  constructor(membership: Membership, documents: Documents, now: () => number) {
+  constructor(
+    { membership, knownBefore }: Pick<Cluster, 'membership' | 'knownBefore'>,
+    documents: Documents,
+    isFirstStart: boolean,
+    now: () => number,
+  ) {
+    this.#knownBefore = new Set(knownBefore)
+    this.#isFirstStart = isFirstStart
     this.#membership = membership
     this.#documents = documents
     this.#now = now
     this.#guestPages = new TokenBucket(PAGES_PER_SECOND_MAX, PAGES_BURST, now())
     this.#ends = [
-      membership.onAsk(TOPIC_DOCUMENT_HEADER, () =>
-        Buffer.from(JSON.stringify(documents.current?.signed.header) ?? ''),
-      ),
+      membership.onAsk(TOPIC_DOCUMENT_HEADER, (_from, { takesUnconfirmed }) => {
+        const document = documents.isConfirmed || takesUnconfirmed ? documents.current : undefined
+        return Buffer.from(JSON.stringify(document?.signed.header) ?? '')
+      }),
       membership.onAsk(TOPIC_DOCUMENT_PAGE, (from, { hash, page }) => this.#page(from, hash, page)),
       membership.onEvent((event) => {
         if (event.type === 'forgotten') this.#forget(event.id)
@@ -99,12 +119,37 @@ export class DocumentSync {
 
   /** Whether a member has proven that a newer document exists. */
   get isBehind(): boolean {
-    return this.#headers.values().some((header) => this.#documents.wants(header))
+    return this.#headers.values().some((header) => this.#wants(header))
   }
 
   /** Whether a peer advertises a document that may be newer, and has not failed to deliver it. */
   get hasOffer(): boolean {
     return this.#sources().some(({ failures }) => failures === 0)
+  }
+
+  /** Whether a peer has a document that this node refuses as one of another cluster. The next apply replaces both. */
+  get isDisputed(): boolean {
+    return !this.#documents.isProven && this.#foreignOffers().length > 0
+  }
+
+  /** Whether this node refuses a trusted document, because it is not known to be of this cluster. */
+  isForeign(header: DocumentHeader): boolean {
+    const documents = this.#documents
+    if (!documents.trusts(header) || header.hash === documents.current?.hash) return false
+    return !documents.isOfCluster(header, () => this.#holdersOf(header))
+  }
+
+  /**
+   * Ends the catch-up.
+   * @param hasSeeds whether the configuration names another node as a seed
+   */
+  start(hasSeeds: boolean): void {
+    const documents = this.#documents
+    this.#isFirstStart = false
+    this.#settle()
+    // A node that seeks and finds no other cluster is still in the one in which 0.4.0 has stored its document.
+    const isAlone = !hasSeeds && !this.#peers.values().some(({ isNew }) => isNew)
+    if (documents.current && !documents.isConfirmed && documents.origin === 'unknown' && isAlone) documents.confirm()
   }
 
   /** The pending work, for `dpr status --wait`. A peer without a document reports that itself. */
@@ -125,7 +170,18 @@ export class DocumentSync {
       const text = `cannot fetch the shared document that ${namesOf(failed)} advertised: ${failed[0]!.failure}`
       all.push({ code: 'document-unfetched', text })
     }
-    const untrusted = this.#offers().filter(({ header }) => header && !documents.trusts(header))
+    const foreign = this.#foreignOffers()
+    if (foreign.length > 0) {
+      const header = foreign[0]!.header!
+      const holders = namesOf(foreign.filter((one) => one.header === header).map(({ peer }) => peer))
+      const text = `ignoring ${describeDocument(header)} of the shared document on ${holders}: it is a document of another cluster`
+      all.push({ code: 'document-foreign', key: 'peer', text })
+    }
+    const { current } = documents
+    const lowest = current && documents.isConfirmed && documents.trusts(current) ? current.version : 1
+    const untrusted = this.#offers().filter(
+      ({ header }) => header && header.version >= lowest && !documents.trusts(header),
+    )
     if (untrusted.length > 0) {
       const header = untrusted[0]!.header!
       const holders = namesOf(untrusted.filter((one) => one.header === header).map(({ peer }) => peer))
@@ -144,27 +200,73 @@ export class DocumentSync {
   follow(): void {
     this.#soon ??= setImmediate(() => {
       this.#soon = undefined
+      this.#settle()
       this.#schedule()
     })
   }
 
   /** @returns undefined if the member has no document, or sends a forged header @throws GossipError */
   async askHeader(id: string): Promise<VerifiedHeader | undefined> {
-    const header = readHeader(
-      await this.#membership.ask(id, TOPIC_DOCUMENT_HEADER, new Uint8Array(), HEADER_TIMEOUT_MS),
-    )
+    const request = this.#takesUnconfirmed ? REQUEST_UNCONFIRMED : new Uint8Array()
+    const header = readHeader(await this.#membership.ask(id, TOPIC_DOCUMENT_HEADER, request, HEADER_TIMEOUT_MS))
     if (header !== undefined) this.#headers.set(id, header)
     return header
   }
 
+  get #takesUnconfirmed(): boolean {
+    return this.#isFirstStart && this.#documents.current === undefined
+  }
+
+  #wants(header: DocumentHeader): boolean {
+    return this.#documents.wants(header, () => this.#holdersOf(header))
+  }
+
+  #holdersOf({ hash, signedAtMs }: DocumentHeader): Holders {
+    const holders = [...this.#peers.values()].filter(
+      ({ advertised }) => advertised?.version && advertised.hash === hash,
+    )
+    return {
+      areMajority: 2 * holders.length > this.#membership.members().length,
+      includeNewPeer: holders.some((peer) => this.#isOfOtherCluster(peer)),
+      werePresent: holders.some(({ sinceWallMs }) => sinceWallMs <= signedAtMs),
+    }
+  }
+
+  /** Whether a peer cannot have been in the cluster in which this node got its unconfirmed document. */
+  #isOfOtherCluster({ isNew }: Peer): boolean {
+    return isNew || this.#documents.origin === 'none'
+  }
+
+  /** Learns from the peers' records whether an unconfirmed document is of this cluster, or the cluster has none. */
+  #settle(): void {
+    const documents = this.#documents
+    const { current } = documents
+    if (current === undefined ? !documents.isUninformed : documents.isConfirmed) return
+    const peers = [...this.#peers.values()]
+    const isSame = ({ id, advertised }: Peer): boolean =>
+      advertised?.hash === current!.hash ||
+      (current!.cluster !== undefined && this.#headers.get(id)?.cluster === current!.cluster)
+    if (current && peers.some((peer) => peer.advertised?.version && isSame(peer))) return documents.confirm()
+    if (this.#membership.members().some(({ self, record }) => !self && record.document?.version)) return
+    const bare = peers.filter((peer) => peer.hasStarted && peer.advertised?.hash === '')
+    const witnesses = current === undefined ? bare : bare.filter((peer) => this.#isOfOtherCluster(peer))
+    if (2 * witnesses.length > peers.length && !this.#takesUnconfirmed) documents.useFiles()
+  }
+
+  #foreignOffers() {
+    return this.#offers().filter(({ header }) => header && this.isForeign(header))
+  }
+
   #note(member: Member): void {
-    const { id, name, document: advertised } = member.record
+    const { id, name, hashKey, document: advertised } = member.record
     if (member.self || !present(member)) return this.#forget(id)
     const nowMs = this.#now()
-    const peer = this.#peers.get(id) ?? newPeer(id, nowMs)
+    const peer = this.#peers.get(id) ?? newPeer(id, !this.#knownBefore.has(id), nowMs)
     const isChanged = peer.advertised?.hash !== advertised?.hash
-    this.#peers.set(id, Object.assign(peer, { name, advertised }))
-    if (!isChanged || !advertised?.version) return
+    this.#peers.set(id, Object.assign(peer, { name, advertised, hasStarted: hashKey !== undefined }))
+    const { current, isConfirmed, isUninformed } = this.#documents
+    if (current === undefined ? isUninformed : !isConfirmed) this.follow()
+    if (!isChanged || !advertised?.hash) return
     peer.distantAtMs = nowMs + DISTANT_DELAY_MS * (1 + Math.random())
     peer.retryAtMs = Math.min(peer.retryAtMs, nowMs + RETRY_MS_MIN)
     this.follow()
@@ -177,16 +279,17 @@ export class DocumentSync {
 
   /** The peers whose document may be newer, each with its header if any member has sent that. */
   #offers(): { peer: Peer; header: VerifiedHeader | undefined }[] {
-    const { current } = this.#documents
-    const lowest = current && this.#documents.trusts(current) ? current.version : 1
+    const { current, isProven } = this.#documents
+    const lowest =
+      current && isProven && this.#documents.trusts(current) ? current.version : this.#takesUnconfirmed ? 0 : 1
     const headers = new Map(this.#headers.values().map((header) => [header.hash, header]))
     return [...this.#peers.values()]
-      .filter(({ advertised }) => advertised && advertised.version >= lowest && advertised.hash !== current?.hash)
+      .filter(({ advertised }) => advertised?.hash && advertised.version >= lowest && advertised.hash !== current?.hash)
       .map((peer) => ({ peer, header: headers.get(peer.advertised!.hash) }))
   }
 
   #sources(): Peer[] {
-    return this.#offers().flatMap(({ peer, header }) => (!header || this.#documents.wants(header) ? peer : []))
+    return this.#offers().flatMap(({ peer, header }) => (!header || this.#wants(header) ? peer : []))
   }
 
   #schedule(): void {
@@ -225,16 +328,17 @@ export class DocumentSync {
     const documents = this.#documents
     const header = await this.askHeader(id)
     if (header === undefined) return 'the header has no valid signature'
-    if (!documents.wants(header)) return header.hash === advertised?.hash ? undefined : 'another document was sent'
+    this.#settle()
+    if (!this.#wants(header)) return header.hash === advertised?.hash ? undefined : 'another document was sent'
     const pages: Uint8Array[] = []
     while (pages.length * PAGE_BYTES < header.bodyBytes) {
       const request = encodePageRequest(header.hash, pages.length)
       pages.push(Buffer.from(await this.#membership.ask(id, TOPIC_DOCUMENT_PAGE, request, PAGE_TIMEOUT_MS)))
-      if (!this.#peers.has(id) || !documents.wants(header)) return undefined
+      if (!this.#peers.has(id) || !this.#wants(header)) return undefined
     }
     const document = parseSignedDocument({ header: header.signed, body: Buffer.concat(pages).toString() })
     if (document === undefined) return 'the content does not match its signature'
-    documents.receive(document)
+    documents.receive(document, () => this.#holdersOf(header), advertised?.version !== 0)
     return undefined
   }
 
@@ -246,13 +350,16 @@ export class DocumentSync {
   }
 }
 
-function newPeer(id: string, nowMs: number): Peer {
+function newPeer(id: string, isNew: boolean, nowMs: number): Peer {
   const pages = new TokenBucket(PAGES_PER_SECOND_MAX, PAGES_BURST, nowMs)
   return {
     id,
     places: ringPositionsOf(id),
     pages,
+    isNew,
+    sinceWallMs: Date.now(),
     name: '',
+    hasStarted: false,
     advertised: undefined,
     distantAtMs: 0,
     retryAtMs: 0,

@@ -14,8 +14,16 @@ export const BODY_BYTES_MAX = 2 * SERVICES_BYTES_MAX + 64
 /** A node that is further behind cannot tell whether its document was an ancestor. */
 export const ANCESTORS_MAX = 32
 
+/** The beginning of the body of a document that returns to each node's file. */
+export const RESET_BODY_START = '{"services":null,'
+
 const hash = z.string().regex(/^[0-9a-f]{32}$/u)
 export const headerSchema = z.object({
+  /** Fingerprint of the cluster key at the time of signing. Absent if 0.4.0 has signed the document. */
+  cluster: z
+    .string()
+    .regex(/^[0-9a-f]{8}$/u)
+    .optional(),
   version: z.int().min(1),
   /** The signer's wall clock, which orders concurrent changes. */
   signedAtMs: z.int().min(0).max(8.64e15),
@@ -47,10 +55,11 @@ export function signDocument(
   key: KeyObject,
   { services, previous }: DocumentBody,
   parent: Pick<DocumentHeader, 'version' | 'hash' | 'ancestors'> | undefined,
-  { by, signedAtMs }: Pick<DocumentHeader, 'by' | 'signedAtMs'>,
+  { cluster, by, signedAtMs }: Pick<DocumentHeader, 'cluster' | 'by' | 'signedAtMs'>,
 ): SignedDocument {
   const body = JSON.stringify({ services, previous })
   const header = {
+    cluster,
     version: (parent?.version ?? 0) + 1,
     signedAtMs,
     by,

@@ -160,6 +160,18 @@ export class Forgetting {
     }
   }
 
+  /** Makes the peers forget this node once it has left. For a node that has never served. */
+  forgetSelf(): void {
+    // This node would refute its own removal.
+    this.close()
+    try {
+      this.#remove(this.#parts.membership.members().filter(({ self }) => self))
+    } catch (error) {
+      // A malicious member can block the setting. The node then stays listed as `left`.
+      if (!(error instanceof GossipError)) throw error
+    }
+  }
+
   #remove(gone: readonly Member[]): void {
     const { membership } = this.#parts
     const members = membership.members()

@@ -83,6 +83,12 @@ const fileSchema = z.object({
 })
 type KnownFile = z.infer<typeof fileSchema>
 
+/** Returns the fingerprint of the cluster key under which the members were saved, if the file has it. */
+export function readSavedKey(files: Files, stateDirectory: string): string | undefined {
+  const { value } = readJsonFile(files, join(stateDirectory, MEMBERS_FILE), FILE_BYTES_MAX, fileSchema)
+  return (value?.absent ?? value?.forgotten)?.key
+}
+
 export class MembersFile {
   readonly #files: Files
   readonly #path: string

@@ -17,7 +17,8 @@ import {
   type DocumentReport,
   type ValidateJson,
 } from '../../base/schema/config-api.ts'
-import { BODY_BYTES_MAX, signedDocumentSchema } from '../../features/configuration/document.ts'
+import type { DocumentSync } from '../../features/configuration/document-sync.ts'
+import { BODY_BYTES_MAX, parseHeader, signedDocumentSchema } from '../../features/configuration/document.ts'
 import type { Documents } from '../../features/configuration/documents.ts'
 import { signedTextSchema, verifyText } from '../../features/configuration/operator-key.ts'
 import type { Host } from '../../host/host.ts'
@@ -56,6 +57,7 @@ export interface ConfigSources extends TrialSources {
   host: Pick<Host, 'files' | 'clock'>
   membership: Pick<Membership, 'id' | 'ask' | 'onAsk' | 'members'>
   documents: Documents
+  documentSync: Pick<DocumentSync, 'isDisputed' | 'isForeign'>
   health: TrialSources['health'] & { readonly unsettled: readonly string[]; isTested: (service: string) => boolean }
   /** The configuration file as it was last loaded. */
   file: () => ConfigFile
@@ -113,10 +115,11 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
         return {
           node: file().name,
           id: membership.id,
+          cluster: documents.cluster,
           operatorKeys: file().operatorKeys ?? [],
           document: current?.signed ?? null,
           parent: parent ?? null,
-          fileServices: fileServices(),
+          fileServices: documents.recovered ?? fileServices(),
         }
       },
       post: (body) => documents.accept(parseBody(publishBody, body).document).then(() => ({})),
@@ -153,12 +156,12 @@ function report(sources: ConfigSources): DocumentReport {
     if (!isInstalled()) return 'still updating its datapath'
     return documents.isSaved ? null : 'in force, but not stored'
   }
-  const { current, needsApply } = documents
+  const current = documents.isConfirmed ? documents.current : undefined
   return {
     header: current?.signed.header ?? null,
     operatorKeys: file().operatorKeys ?? [],
     pending: pending(),
-    needsApply,
+    needsApply: documents.needsApply || sources.documentSync.isDisputed,
     passing: passingServices(sources).map(serviceTag).join(),
   }
 }
@@ -172,8 +175,15 @@ function passingServices({ clusterState, health }: ConfigSources): string[] {
   })
 }
 
-async function queryReports({ host, membership }: ConfigSources, skip: string[]): Promise<ConfigNodesJson> {
-  const query = { topic: TOPIC_CONFIG_REPORT, requests: [new Uint8Array()], read: readDocumentReport, skip }
+async function queryReports(sources: ConfigSources, skip: string[]): Promise<ConfigNodesJson> {
+  const { host, membership, documentSync } = sources
+  // The version of another cluster's document must neither delay a change nor count as its rival.
+  const read = (bytes: Uint8Array): DocumentReport | undefined => {
+    const response = readDocumentReport(bytes)
+    const header = response?.header && parseHeader(response.header)
+    return header && documentSync.isForeign(header) ? { ...response, header: null } : response
+  }
+  const query = { topic: TOPIC_CONFIG_REPORT, requests: [new Uint8Array()], read, skip }
   const nodes = await queryNodes(membership, host.clock.boottimeMs, query)
   const versions = membership.members().map(({ record }) => [record.id, record.document?.version ?? 0] as const)
   return { nodes, advertised: Object.fromEntries(versions) }

@@ -17,6 +17,17 @@ export interface StateOptions {
   warnings: Warnings
 }
 
+/** @returns the value, or the reason for ignoring the file */
+export function readStoredState<Value>(
+  file: string,
+  schema: z.ZodType<Value>,
+  { files, stateDirectory }: Pick<StateOptions, 'files' | 'stateDirectory'>,
+): { value: Value | undefined; problem: string | undefined } {
+  const fileSchema = z.object({ version: z.literal(1), value: schema.optional() })
+  const { value, problem } = readJsonFile(files, join(stateDirectory, file), BYTES_MAX, fileSchema)
+  return { value: value?.value, problem }
+}
+
 export class StoredState<Value> {
   readonly #files: Files
   readonly #path: string
@@ -27,10 +38,9 @@ export class StoredState<Value> {
   constructor(file: string, schema: z.ZodType<Value>, { files, stateDirectory, log, warnings }: StateOptions) {
     this.#files = files
     this.#path = join(stateDirectory, file)
-    const fileSchema = z.object({ version: z.literal(1), value: schema.optional() })
-    const { value, problem } = readJsonFile(this.#files, this.#path, BYTES_MAX, fileSchema)
+    const { value, problem } = readStoredState(file, schema, { files, stateDirectory })
     if (problem !== undefined) log.warn({ event: 'state-file' }, problem)
-    this.#value = value?.value
+    this.#value = value
     const harm = `${file} is out of date`
     this.#saver = new Saver({ write: () => this.#write(this.#value), about: file, harm, log, warnings })
   }

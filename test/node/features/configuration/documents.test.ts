@@ -4,7 +4,7 @@ import { Warnings } from '../../../../node/base/warnings.ts'
 import { readDocument } from '../../../../node/features/configuration/document-file.ts'
 import { Documents } from '../../../../node/features/configuration/documents.ts'
 import { linuxFiles } from '../../../../node/host/linux/files.ts'
-import { documentOf, marked, TRUST } from '../../../world/documents.ts'
+import { CLUSTER, documentOf, marked, TRUST } from '../../../world/documents.ts'
 
 const OWN = documentOf(marked(1), undefined, { signedAtMs: 2 })
 const ignore = (): void => undefined
@@ -25,7 +25,10 @@ test.each([
   }
   const documents: Documents = new Documents({
     files,
+    keys: [CLUSTER],
+    clusterFile: { facts: { clusterKeys: [], hasServed: false, source: 'unknown', hasLists: false }, update: ignore },
     reloader: {
+      file: { stateDirectory: '/state', services: [] },
       config: { ...TRUST, stateDirectory: '/state' },
       isInForce: true,
       sharedProblems: [],

@@ -2,16 +2,19 @@
 import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { writeFileSync } from 'node:fs'
+import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { enterOwnNetworkNamespace } from '../../../../lab/harness/own-namespace.ts'
 import { loadConfig } from '../../../../node/base/config/config.ts'
 import { installAccessLists } from '../../../../node/daemon/start/early-access.ts'
+import { COPY_FILE, DOCUMENT_FILE, saveDocument } from '../../../../node/features/configuration/document-file.ts'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { acquireSingleInstance } from '../../../../node/host/process/single-instance.ts'
 import { runDpr, startDpr } from '../../../cli/run-dpr.ts'
 import { eventually } from '../../../patience.ts'
 import { scratchDirectory } from '../../../scratch.ts'
+import { documentOf } from '../../../world/documents.ts'
 
 const CLIENTS = `access${process.pid}`
 const [NODE, NODE6, OTHER, VIP, OPEN_VIP] = ['10.1.0.1', '2001:db8::1', '10.1.0.2', '10.1.0.101', '10.1.0.102']
@@ -88,6 +91,28 @@ it('drops only excluded clients, behind 1:1 NAT and before a DNAT rule', async (
   expect([await passes(OFFICE, NODE), await passes(PUBLIC, NODE)]).toEqual([true, false])
   // In nft 0.9.8, a single word such as `in` may be a keyword.
   expect(sh('nft list table inet dpr_access').match(/(?<=chain )[a-z]+(?= )/gu)).toEqual(['arriving'])
+})
+
+it.each([
+  ['document.json', ['document.json'], true],
+  ['both copies of the document', ['document.json', 'document-copy.json'], true],
+  ['the document and the saved lists', ['document.json', 'document-copy.json', 'access.json'], false],
+])('opens nothing after damage to %s', { tags: 'long' }, async (_, damaged, isAdmitted) => {
+  configure('{ protocol: tcp, port: 80 }')
+  const state = join(directory, 'state')
+  const services = [80, 81].map((port) => ({ protocol: 'tcp', port, allow: [OFFICE] }))
+  mkdirSync(state)
+  writeFileSync(join(state, 'members.json'), '')
+  for (const file of [DOCUMENT_FILE, COPY_FILE] as const)
+    await saveDocument(linuxFiles, state, { document: documentOf(services), highest: {} }, file)
+  await dpr('node boot')
+  for (const file of damaged) writeFileSync(join(state, file), '{')
+  for (let boot = 0; boot < 2; boot++) {
+    sh(`nft flush ruleset; rm -r ${directory}/run`)
+    await dpr('node boot')
+    expect([await passes(OFFICE, NODE), await passes(UNLISTED, NODE)]).toEqual([isAdmitted, false])
+    if (isAdmitted) expect(await passes(UNLISTED, NODE, 81)).toBe(false)
+  }
 })
 
 it('filters only the service ports of the node IPs', { tags: 'long' }, async () => {
