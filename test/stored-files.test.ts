@@ -255,7 +255,10 @@ function fuzzOnDisk(name: string, valid: Uint8Array, code: string, read: (path: 
 
 describe('a damaged file', { tags: 'long' }, () => {
   test.each(Object.entries(FILES))('%s', (_, { content, use }) =>
-    fuzz({ valid: [json(content)], parse: (bytes) => use({ read: () => Buffer.from(bytes), exists: () => false } as unknown as Files) }),
+    fuzz({
+      valid: [json(content)],
+      parse: (bytes) => use({ read: () => Buffer.from(bytes), exists: () => false } as unknown as Files),
+    }),
   )
 
   test('operator.key', () => {

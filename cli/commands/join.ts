@@ -33,6 +33,7 @@ import { readHostNetwork } from '../host-guesses.ts'
 import { lockCommand } from '../join/command-lock.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig, withFlags } from '../join/joined-config.ts'
+import { mayLackOperatorKeys, trustOperatorKeys } from '../join/operator-trust.ts'
 import { redeem } from '../join/redemption.ts'
 import { obstaclesOf, servedServices, STARTING, type Obstacle } from '../join/serving.ts'
 import { takeToken } from '../join/token-input.ts'
@@ -71,7 +72,7 @@ export default class Join extends Command {
   static override description =
     'Exchanges the token for the cluster key and the settings of its issuer, writes both, runs the checks of dpr doctor, starts the ' +
     'daemon, and waits until the node serves. Reads the token from the argument, --token-file, DPR_TOKEN or standard ' +
-    'input. Never overwrites a file, and can be repeated. Exits with 0 if the node is ready for all its services, even if no probe can verify them.'
+    'input. Changes only operatorKeys in an existing file, and can be repeated. Exits with 0 if the node is ready for all its services, even if no probe can verify them.'
   static override examples = [
     '<%= config.bin %> join',
     'ssh root@203.0.113.7 dpr token | <%= config.bin %> join',
@@ -148,12 +149,15 @@ export default class Join extends Command {
     }
     sameAnswers(configFile, answers, withFlags(configFile, config, answers, env), { env, remedy })
     this.log(`${configFile} kept: it already has the key of this cluster`)
-    // The grant only names what the file still lacks.
+    // The grant only supplies the operator keys, and names what the file still lacks.
     const grant = await this.#redeem(token, answers, 0).catch((error: unknown) => {
-      if (!(error instanceof NodeError)) throw error
+      if (!(error instanceof NodeError) || mayLackOperatorKeys(config)) throw error
       this.log(`note: ${error.message}; continuing, because this host has the key`)
     })
-    return { config, written: [], omitted: grant?.omitted ?? [] }
+    const trusting = grant && trustOperatorKeys(configFile, config, grant.settings['operatorKeys'])
+    const reload = trusting && (await isInstanceAlive()) ? '; run dpr node reload' : ''
+    if (trusting) this.log(`operatorKeys in ${configFile} is now that of ${token.from}${reload}`)
+    return { config: trusting ?? config, written: [], omitted: grant?.omitted ?? [] }
   }
 
   async #redeem(token: Token, answers: FlagValues, timeoutMs: number): Promise<Grant> {

@@ -49,7 +49,7 @@ it('a node that was stopped fetches the document before it serves, and keeps it'
   for (const file of ['document.json', 'document-copy.json']) truncateSync(join(lab.paths('h2').state, file), 100)
   await start()
   const { serviceSettings, conditions } = await lab.status('h2')
-  expect(serviceSettings).toMatchObject([{ service: 'web', denyEntries: 2 }])
+  expect(serviceSettings).toMatchObject([{ service: 'tcp/80', denyEntries: 2 }])
   expect(conditions!.map(({ code }) => code)).toContain('document-damaged')
 })
 
