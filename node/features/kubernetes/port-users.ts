@@ -1,5 +1,6 @@
 /** What the configuration and the API objects say about the ports of the node IPs, and the guard that follows. Pure. */
 import type { PortGuard } from '../../../datapath/host/plan.ts'
+import { encryptionOf } from '../../base/config/encryption.ts'
 import { parseIp } from '../../base/config/ip.ts'
 import type { Config } from '../../base/config/keys.ts'
 import type { KubernetesConfig } from '../../base/config/kubernetes-keys.ts'
@@ -15,7 +16,7 @@ import type { Steps } from './time-slices.ts'
 
 export type PortsConfig = Pick<
   Config,
-  'name' | 'gossip' | 'tunnels' | 'encryption' | 'wireguard' | 'metrics' | 'console'
+  'name' | 'gossip' | 'tunnels' | 'encryption' | 'publishNodeAddress' | 'wireguard' | 'metrics' | 'console'
 > & { readonly kubernetes: KubernetesConfig }
 
 export function ipsOfNodes(nodes: readonly KubeNode[]): Set<string> {
@@ -24,7 +25,7 @@ export function ipsOfNodes(nodes: readonly KubeNode[]): Set<string> {
 
 /** Returns the users of the ports that must stay free even while their server restarts, by port id. */
 export function reservedPorts(config: PortsConfig, { nodes, slices }: KubeObjects): Map<string, string> {
-  const { gossip, tunnels, encryption, wireguard, metrics, console, kubernetes } = config
+  const { gossip, tunnels, wireguard, metrics, console, kubernetes } = config
   const nodeIps = ipsOfNodes(nodes)
   const users = new Map([['tcp/22', 'SSH']])
   for (const { kubeletPort } of nodes) users.set(`tcp/${kubeletPort}`, 'the kubelet')
@@ -37,7 +38,7 @@ export function reservedPorts(config: PortsConfig, { nodes, slices }: KubeObject
   }
   users.set(`tcp/${gossip.port}`, 'DPR')
   if (tunnels === 'udp') users.set(`udp/${gossip.port}`, 'DPR')
-  if ((encryption ?? 'none') !== 'none') users.set(`udp/${wireguard.port}`, 'WireGuard')
+  if (encryptionOf(config) !== 'none') users.set(`udp/${wireguard.port}`, 'WireGuard')
   for (const port of kubernetes.reservedPorts)
     for (const protocol of ['tcp', 'udp']) users.set(`${protocol}/${port}`, 'an entry of reservedPorts')
   return users
