@@ -57,7 +57,8 @@ export function* assignNodeIps(services: readonly KubeService[], inputs: NodeIpI
   const [reserved, proxied] = [reservedPorts(config, objects), yield* proxiedPorts(config, objects)]
   // A Service keeps WireGuard's port in a cluster that does not encrypt yet.
   const wireguardPort = `udp/${config.wireguard.port}`
-  const isPending = config.encryption === undefined && inputs.members.some(({ record }) => isBeforeSwitch(record.encryptionStage))
+  const isPending =
+    config.encryption === undefined && inputs.members.some(({ record }) => isBeforeSwitch(record.encryptionStage))
   if (isPending && reserved.get(wireguardPort) === 'WireGuard') reserved.delete(wireguardPort)
   const [nodes, nodeIps] = [entryNodes(inputs), ipsOfNodes(objects.nodes)]
   const families = new Set(objects.nodes.flatMap((node) => nodeIpsOf(node, config.kubernetes).map(familyOf)))

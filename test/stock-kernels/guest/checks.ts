@@ -106,7 +106,10 @@ export const CLUSTER_CHECKS: readonly Check[] = [
   {
     name: 'a kill and a restart with the other datapath lose no connection',
     on: WITH_DATAPATH,
-    run: ({ stage }) => keptThrough(stage, () => stage.again('h1', 'SIGKILL', ENCRYPTED)),
+    run: ({ stage }) =>
+      keptThrough(stage, async () => {
+        for (const host of ['h3', 'h1']) await stage.again(host, 'SIGKILL', ENCRYPTED)
+      }),
   },
   {
     name: 'a kill loses no connection',
@@ -205,7 +208,7 @@ async function opened(stage: Stage): Promise<void> {
   await stage.run('h3', 'sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.opener.rp_filter=0')
   await kept.goOn()
   await stage.run('h3', 'ip link del opener')
-  await stage.start(['h3'], ENCRYPTED)
+  await stage.start(['h3'])
   await kept.end()
 }
 

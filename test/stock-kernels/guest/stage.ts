@@ -32,6 +32,7 @@ export class Stage {
   readonly lab: Lab
   readonly #daemons = new Map<string, TestDaemon>()
   /** VIPs in each host's configuration, IPv4 first. Each address family fails back separately. */
+  readonly #encryption = new Map<string, unknown>()
   readonly #vips = new Map<string, readonly string[]>()
   /** Pictures of the hosts before the first daemon. */
   readonly #pictures: ReadonlyMap<string, object>
@@ -72,6 +73,7 @@ export class Stage {
       const plan = this.lab.host(host)
       const settings = typeof changes === 'function' ? changes(host) : changes
       this.#vips.set(host, (settings['published'] as string[] | undefined) ?? serviceAddressesOf(plan))
+      this.#encryption.set(host, settings['encryption'] ?? this.lab.spec.encryption)
       writeFileSync(file, hostConfig(this.lab.spec, plan))
       const config = writeConfig(this.lab, host, file, { policy, datapath: {}, ...settings })
       this.#daemons.set(host, startNode(this.lab, host, { ...SUPERVISED, config }))
@@ -90,7 +92,7 @@ export class Stage {
 
   /**
    * Asserts that every daemon steers, announces its own address, which others may have had meanwhile, and may send new flows to
-   * every other.
+   * every other with the same encryption.
    */
   async #assertReady(): Promise<void> {
     for (const [host, daemon] of this.#daemons) {
@@ -99,7 +101,8 @@ export class Stage {
       for (const address of this.#vips.get(host)!) assert.ok(announces.includes(address), `${host}: ${address}`)
       const others = (await this.lab.peers(host)).filter(({ self }) => !self)
       const ready = others.filter(({ status, eligible }) => status === 'alive' && eligible)
-      assert.equal(ready.length, this.#daemons.size - 1, `${host} may send flows to ${ready.length} others`)
+      const alike = [...this.#daemons.keys()].filter((one) => this.#encryption.get(one) === this.#encryption.get(host))
+      assert.equal(ready.length, alike.length - 1, `${host} may send flows to ${ready.length} others`)
     }
   }
 
