@@ -121,14 +121,14 @@ describe('a staging host that moves to production', () => {
     }),
   )
 
-  it('brings no bans and no policy', { tags: 'long' }, () =>
+  it.each(['this release', '0.4.0'])('brings no bans and no policy from %s', { tags: 'long' }, (release) =>
     inCluster(WITH_STAGING, async (c) => {
       const { policy } = await c.status('h1')
       await c.post('h3', 'policy', { change: { name: 'above-average' }, force: false })
       await c.post('h3', 'ban', { blocks: ['192.0.2.10'], forMs: 3_600_000, reason: 'test' })
       await c.pass(3_000)
       expect(String(c.node('h3').disk.get(`${STATE}/bans.json`))).toContain('192.0.2.10')
-      await reboot(c, 'h3', () => move(c))
+      await reboot(c, 'h3', () => [move(c), release === '0.4.0' && c.node('h3').disk.delete(`${STATE}/cluster.json`)])
       await c.pass(10_000)
       expect((await c.status('h1')).policy).toEqual(policy)
       expect(await c.request()).toBeDefined()
@@ -201,6 +201,18 @@ describe('a new cluster key', { tags: 'long' }, () => {
       await expectSettled(c, mark)
     }),
   )
+
+  it('that a node gets by copy does not cost it the peers that have outlived its seeds', () =>
+    inCluster(THREE, async (c) => {
+      const powerOn = c.powerOff('h3')
+      await c.pass(10_000)
+      await rotate(c, 'h1', { force: true, without: 'h3' })
+      await c.post('h1', 'peers/forget', { name: 'h3', force: true })
+      c.node('h3').disk.set(KEY_FILE, c.node('h1').disk.get(KEY_FILE)!)
+      c.node('h3').config['gossip'] = seeds(9)
+      powerOn()
+      await c.within(20_000, async () => (await c.get<unknown[]>('h1', 'peers')).length === 3)
+    }))
 
   it('that is rotated by hand keeps the document, also for a new node', () =>
     inCluster(THREE, async (c) => {

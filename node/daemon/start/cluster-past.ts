@@ -6,10 +6,13 @@ import { hostAddress } from '../../base/config/placeholder.ts'
 import { STORED_FILES } from '../../base/stored-files.ts'
 import { ClusterFile } from '../../features/configuration/cluster-file.ts'
 import { haveCommonKey } from '../../features/configuration/document-origin.ts'
+import type { ClusterKeys } from '../../features/members/cluster-keys.ts'
 import { MEMBERS_FILE, MembersFile } from '../../features/members/members-file.ts'
 import { resolveSeeds } from '../../features/members/seed-names.ts'
 import type { Files } from '../../host/files.ts'
 import type { DaemonContext } from '../context.ts'
+
+const PROBED_PEERS_MAX = 8
 
 /** Access lists and encryption must not lapse, and the key files recognize their cluster themselves. */
 const KEPT_AFTER_MOVE: readonly string[] = [
@@ -23,8 +26,7 @@ const KEPT_AFTER_MOVE: readonly string[] = [
   'lost-services.yaml',
 ]
 
-/** @param keys fingerprints of the cluster keys */
-export async function openClusterFile(context: DaemonContext, keys: readonly string[]): Promise<ClusterFile> {
+export async function openClusterFile(context: DaemonContext, keys: ClusterKeys): Promise<ClusterFile> {
   const { host, reloader, undo, log, warnings } = context
   const { files } = host
   const { stateDirectory, kubernetes } = reloader.config
@@ -36,16 +38,15 @@ export async function openClusterFile(context: DaemonContext, keys: readonly str
     if (!file.facts.hasServed) removeFiles(files, stateDirectory, [MEMBERS_FILE, 'cluster.json'])
   })
   const { clusterKeys, hasServed, source } = file.facts
-  if (clusterKeys.length === 0 || haveCommonKey(clusterKeys, keys)) {
-    file.update({})
-    return file
-  }
-  const hasMoved = await hasOnlyNewSeeds(context)
-  // The node may have missed both a rotation and the first document.
-  file.update({ hasServed: hasServed && !hasMoved, source: source === 'files' ? 'unknown' : source })
   const outdated = STORED_FILES.cluster.filter((name) => !KEPT_AFTER_MOVE.includes(name))
+  const isKeyNew = clusterKeys.length > 0 && !haveCommonKey(clusterKeys, keys.fingerprints)
+  // On a node without peers, 0.4.0 has left no trace of its key.
+  const isKeyUnknown = clusterKeys.length === 0 && hasServed && files.exists(join(stateDirectory, MEMBERS_FILE))
+  const hasMoved = (isKeyNew || isKeyUnknown) && (await hasLeftItsPeers(context, keys, isKeyNew))
+  // With a new key, the node may have missed both a rotation and the first document.
+  file.update(isKeyNew ? { hasServed: hasServed && !hasMoved, source: source === 'files' ? 'unknown' : source } : {})
   if (hasMoved && removeFiles(files, stateDirectory, outdated))
-    log.warn({ event: 'state-file' }, "the cluster key and all seeds are new; deleted the previous cluster's state")
+    log.warn({ event: 'state-file' }, "this node has moved to another cluster; deleted the previous cluster's state")
   return file
 }
 
@@ -55,13 +56,21 @@ export function otherSeeds(config: Config, seeds: readonly string[]): string[] {
   return seeds.filter((seed) => !own.includes(hostOf(seed)))
 }
 
-/** A node that has missed a rotation has a new key too, but it knows its seeds. */
-async function hasOnlyNewSeeds({ host, reloader: { config } }: DaemonContext): Promise<boolean> {
-  const { endpoints } = await resolveSeeds(config.gossip.seeds, host.gossip.lookup)
-  const [members] = await MembersFile.load(host.files, config.stateDirectory, Date.now, host.clock.boottimeMs)
-  const known = new Set(members.addresses().map(hostOf))
-  const seeds = otherSeeds(config, endpoints)
-  return seeds.length > 0 && !seeds.some((seed) => known.has(hostOf(seed)))
+/** A node that has missed a rotation has a new key too, but it knows a seed, or finds a former peer with that key. */
+async function hasLeftItsPeers(context: DaemonContext, keys: ClusterKeys, isKeyNew: boolean): Promise<boolean> {
+  const { files, gossip, clock } = context.host
+  const { config } = context.reloader
+  const seeds = otherSeeds(config, (await resolveSeeds(config.gossip.seeds, gossip.lookup)).endpoints)
+  const [members] = await MembersFile.load(files, config.stateDirectory, Date.now, clock.boottimeMs)
+  const peers = members.addresses()
+  if (seeds.length === 0 || !new Set(peers.map(hostOf)).isDisjointFrom(new Set(seeds.map(hostOf)))) return false
+  const accept = async (some: string[]): Promise<boolean> => {
+    const outcomes = some.length > 0 ? await gossip.probeSeeds({ seeds: some, clusterKeys: keys.contents }) : []
+    return outcomes.some(({ outcome }) => outcome === 'joined')
+  }
+  const [bySeed, byPeer] = await Promise.all([accept(seeds), accept(peers.slice(0, PROBED_PEERS_MAX))])
+  // A former peer may have moved too.
+  return isKeyNew ? bySeed || !byPeer : bySeed && !byPeer
 }
 
 function removeFiles(files: Files, stateDirectory: string, names: readonly string[]): boolean {

@@ -65,7 +65,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   const keys = readClusterKeys(files, reloader.config)
   for (const directory of [reloader.config.stateDirectory, reloader.config.runtimeDirectory])
     await host.directories.removeHalfWritten(directory).catch(() => undefined)
-  const clusterFile = await openClusterFile(context, keys.fingerprints)
+  const clusterFile = await openClusterFile(context, keys)
   const documents = new Documents({ files, keys: keys.fingerprints, clusterFile, reloader, eventLog, log, warnings })
   undo.add('document file', () => documents.close())
   const vips = storedVips({ files, stateDirectory: reloader.config.stateDirectory, log, warnings })
