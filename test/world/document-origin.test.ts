@@ -203,16 +203,19 @@ describe('a new cluster key', { tags: 'long' }, () => {
   )
 
   it('that a node gets by copy does not cost it the peers that have outlived its seeds', () =>
-    inCluster(THREE, async (c) => {
-      const powerOn = c.powerOff('h3')
-      await c.pass(10_000)
-      await rotate(c, 'h1', { force: true, without: 'h3' })
-      await c.post('h1', 'peers/forget', { name: 'h3', force: true })
-      c.node('h3').disk.set(KEY_FILE, c.node('h1').disk.get(KEY_FILE)!)
-      c.node('h3').config['gossip'] = seeds(9)
-      powerOn()
-      await c.within(20_000, async () => (await c.get<unknown[]>('h1', 'peers')).length === 3)
-    }))
+    inCluster(
+      { ...THREE, prepare: (c) => c.names.map((name) => (c.node(name).config['gossip'] = seeds(1))) },
+      async (c) => {
+        const powerOn = c.powerOff('h3')
+        await c.pass(10_000)
+        await rotate(c, 'h1', { force: true, without: 'h3' })
+        await c.post('h1', 'peers/forget', { name: 'h3', force: true })
+        c.node('h3').disk.set(KEY_FILE, c.node('h1').disk.get(KEY_FILE)!)
+        c.node('h3').config['gossip'] = seeds(9)
+        powerOn()
+        await c.within(20_000, async () => (await c.get<unknown[]>('h1', 'peers')).length === 3)
+      },
+    ))
 
   it('that is rotated by hand keeps the document, also for a new node', () =>
     inCluster(THREE, async (c) => {
