@@ -67,7 +67,8 @@ function intentOf(formulas: Formulas, side: Side, client: Comparison, drop: Step
       earlier.some((step) => step.verdict !== 'drop' && testsOf(step, 'saddr').length > 0)
     const isForClients = testsOf(drop, 'saddr').some(({ negated }) => isNamed || !negated) || (isNamed && hasExceptions)
     if (!side.mayBeClosed || !isOpened || isForClients) return { is: 'block', by: drop }
-    if (isNamed || (drop.when !== ALWAYS && causeOf(client, drop))) return { is: 'unsure', by: drop }
+    const isSelective = testsOf(drop, 'saddr').length > 0 || (drop.when !== ALWAYS && causeOf(client, drop))
+    if (isNamed || isSelective) return { is: 'unsure', by: drop }
   }
   // The rules that come after an accept for some clients make it an allow list.
   if (other.dropped === ALWAYS) return undefined

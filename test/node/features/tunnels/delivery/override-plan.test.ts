@@ -182,6 +182,12 @@ it.each<[string, Translation, string[], string]>([
     'lost block 0',
   ],
   ['the same for dpr0', OTHER, ['-i dpr0 --dport 80 -j ACCEPT', '--dport 8080 -j ACCEPT', '-j DROP'], ''],
+  [
+    'low ports that are open to one network',
+    OTHER,
+    [`! -s ${NET} --dport 1:1023 -j DROP`, '--dport 8080 -j ACCEPT'],
+    'lost block 0',
+  ],
   ['closed low ports', OTHER, ['--dport 8080 -j ACCEPT', '--dport 1:1023 -j DROP'], ''],
   ['only an open target port', OTHER, ['--dport 8080 -j ACCEPT', '-j DROP'], ''],
   ['an open target port and a closed VIP', OTHER, ['--dport 8080 -j ACCEPT', `-d ${VIP} -j DROP`], 'lost block 1'],
