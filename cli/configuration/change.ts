@@ -24,6 +24,7 @@ import {
   requireSupport,
   requireTrust,
   resetObstacles,
+  unseenLists,
   validationProblems,
   warningsOf,
 } from './preconditions.ts'
@@ -45,7 +46,7 @@ export interface ChangeOptions extends Patience {
   /** Reads the operator key. Only for a dry run may there be none. */
   key: () => Promise<KeyObject | undefined>
   dryRun?: boolean
-  /** Accepts the loss of a working service, and for a reset also files that differ. */
+  /** Accepts the loss of a working service, and of what only the file of a peer has. */
   force?: boolean
   skip?: readonly string[]
   /** Called before the validation. */
@@ -110,9 +111,11 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
   const problems = validationProblems(nodes)
   const obstacles = services === null && before !== null ? resetObstacles(nodes) : []
   if (changed) refuse(change.kind === 'reset' && !force ? [...problems, ...obstacles] : problems)
+  const isFirst = before === null && services !== null
+  if (isFirst && !force) refuse(unseenLists(nodes))
   const { outages = [] } = validation
   if (changed && !force && outages.length > 0) throw outageError(outages)
-  const files = before === null && services !== null ? differingFiles(nodes) : []
+  const files = isFirst ? differingFiles(nodes) : []
   const warnings = [
     ...validation.warnings,
     ...outages.map(outageText),

@@ -22,7 +22,9 @@ const AWAY_NAMES_MAX = 32
 
 export const changeFlags = {
   'dry-run': Flags.boolean({ summary: 'show the difference and validate it on every node, but change nothing' }),
-  force: Flags.boolean({ summary: 'proceed even if a working service would lose all its nodes' }),
+  force: Flags.boolean({
+    summary: "proceed even if a working service would lose all its nodes, or a peer's file its access lists",
+  }),
   key: operatorKeyFlag,
   skip: Flags.string({
     summary: 'neither ask nor wait for this node',

@@ -87,6 +87,18 @@ export function differingFiles(nodes: ValidateJson['nodes']): NodeProblem[] {
   })
 }
 
+/** Finds the access lists in the peers' files that a first apply would relax, although the printed difference does not. */
+export function unseenLists(nodes: ValidateJson['nodes']): NodeProblem[] {
+  const responded = nodes.filter((node) => node.state === 'responded')
+  const own = responded.find(({ self }) => self)?.response
+  return responded.flatMap(({ name, response: { fileHash, relaxed = [] } }) => {
+    const unseen = fileHash === own?.fileHash ? [] : relaxed.filter((service) => !own?.relaxed?.includes(service))
+    if (unseen.length === 0) return []
+    const message = `the access lists of ${someOf(unseen)} in its file exclude clients that this change would admit`
+    return { name, message, remedy: 'copy the lists from dpr config show on that node, or use --force' }
+  })
+}
+
 type Versioned = { version: number } | undefined
 
 function awayAndAhead({ nodes, advertised }: ConfigNodesJson, current: Versioned): string[] {

@@ -165,10 +165,13 @@ describe('dpr config apply', { tags: 'long' }, () => {
       expect(await run(c, 2, { publish: (send) => (c.crash('h1'), send()) })).toMatch(/E_APPLY_UNCONFIRMED.*unknown/u)
     }))
 
-  test('names files that differ, and a rollback returns to them', () =>
+  test('names files that differ, keeps their lists unless forced, and a rollback returns to them', () =>
     inCluster(TWO, async (c) => {
       await c.reload('h2', { services: marked(5) })
-      expect(await run(c, 1)).toMatchObject({ warnings: [expect.stringMatching(/^h2: .*web \(deny\)/u)] })
+      expect(await run(c, 1)).toMatch(/E_APPLY_REFUSED: h2: the access lists of web /u)
+      const warnings = [expect.stringMatching(/^h2: .*web \(deny\)/u)]
+      expect(await run(c, 6, { dryRun: true })).toMatchObject({ warnings })
+      expect(await run(c, 1, { force: true })).toMatchObject({ warnings })
       expect(await run(c, ROLLBACK)).toMatchObject({ source: 'files' })
       expect(await marks(c)).toEqual([0, 5])
     }))

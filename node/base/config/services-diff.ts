@@ -88,6 +88,18 @@ export function diffSummary({ added, removed, changed }: ServicesDiff, ifRemoved
   ]
 }
 
+/** Names the services that lose a `deny` entry or their `allow` list, or gain an `allow` entry. */
+export function relaxedServices({ removed, changed }: ServicesDiff): string[] {
+  const isRelaxed = ({ key, before, after, added = [], removed: gone = [] }: KeyChange): boolean =>
+    (key === 'allow' || key === 'deny') &&
+    before !== undefined &&
+    (after === undefined || (key === 'allow' ? added : gone).length > 0)
+  return [
+    ...removed.filter(({ service }) => 'allow' in service || 'deny' in service),
+    ...changed.filter(({ keys }) => keys.some(isRelaxed)),
+  ].map(({ name }) => name)
+}
+
 /** Returns no lines if nothing differs. */
 export function diffLines({ added, removed, changed, isReordered }: ServicesDiff): string[] {
   const some = <Item>(items: readonly Item[], sign: string, lines: (item: Item) => string[]): string[] => [

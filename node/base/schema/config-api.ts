@@ -51,6 +51,8 @@ export interface Validation {
   isFileEdited?: boolean | undefined
   /** The first services and keys in which the node's file differs from the validated services. */
   fileDifferences: string[]
+  /** The first services of the file whose access lists the validated services relax. */
+  relaxed?: string[] | undefined
 }
 
 /** How a node's servers fare with a change. The lists have comma-separated hashes of the services after the change. */

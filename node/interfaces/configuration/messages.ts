@@ -103,6 +103,7 @@ const validationSchema = z.object({
   fileHash: text,
   isFileEdited: z.boolean().optional(),
   fileDifferences: z.array(text).max(ITEMS_MAX),
+  relaxed: z.array(text).max(ITEMS_MAX).optional(),
 })
 const trialSchema = z.object({
   atRisk: tags,

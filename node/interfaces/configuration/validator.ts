@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { CpuAccount } from '../../../gossip/topic.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { readEntriesInSteps } from '../../base/config/service-entries.ts'
-import { diffServices, diffSummary } from '../../base/config/services-diff.ts'
+import { diffServices, diffSummary, relaxedServices } from '../../base/config/services-diff.ts'
 import { problemsOf, type Problem } from '../../base/errors.ts'
 import type { Validation } from '../../base/schema/config-api.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
@@ -116,8 +116,8 @@ export class Validator {
     const fileHash = createHash('sha256').update(JSON.stringify(own)).digest('hex')
     // A request is never compared with resolved checks, or a member could test guesses of their secrets.
     const [file, shared] = page.toFiles ? resolved() : [own, services]
-    const fileDifferences =
-      problems.length > 0 ? [] : diffSummary(diffServices(file, shared), 'only in the file', 'not in the file')
+    const diff = problems.length > 0 ? diffServices([], []) : diffServices(file, shared)
+    const fileDifferences = diffSummary(diff, 'only in the file', 'not in the file')
     const startMs = this.#of.nowMs()
     const hidden = problems.length === 0 ? this.#of.checkFirewall?.(page.toFiles ? null : services) : undefined
     if (hidden !== undefined) problems = await hidden.finally(() => cpu.add(this.#of.nowMs() - startMs))
@@ -134,6 +134,7 @@ export class Validator {
       fileHash,
       isFileEdited: isFileEdited(),
       fileDifferences: fileDifferences.slice(0, ITEMS_MAX).map(printable),
+      relaxed: relaxedServices(diff).slice(0, ITEMS_MAX),
     }
   }
 
