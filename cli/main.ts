@@ -7,6 +7,7 @@ import { extname } from 'node:path'
 import { inspect } from 'node:util'
 import { Config, Errors, run, settings } from '@oclif/core'
 import { NodeError, errorJson, errorLines, exitCodeOf } from '../node/base/errors.ts'
+import { withoutCredentials } from '../node/base/secrets.ts'
 import { escapeInvisible } from '../node/base/text.ts'
 import { VERSION } from '../node/base/version.ts'
 import { typeable } from './called-as.ts'
@@ -91,7 +92,7 @@ function fail(error: unknown): never {
 
 function printError(error: unknown): void {
   for (const line of errorLines(error)) console.error(escapeInvisible(withoutToken(typeable(line, process.env))))
-  if (process.env['DPR_DEBUG'] === '1') console.error(withoutToken(inspect(error)))
+  if (process.env['DPR_DEBUG'] === '1') console.error(withoutToken(withoutCredentials(inspect(error))))
   if (wantsJson(process.argv.slice(2))) console.error(escapeInvisible(withoutToken(errorJson(error))))
 }
 

@@ -3,6 +3,7 @@
  * per problem: `dpr: E_CODE: problem; remedy`.
  */
 import { ERROR_CODES, isErrorCode, type ErrorCode } from './error-codes.ts'
+import { withoutCredentials } from './secrets.ts'
 
 /** A single problem. One error can report several, as configuration validation does. */
 export interface Problem {
@@ -19,7 +20,10 @@ export interface NodeErrorOptions {
   problems?: readonly Problem[]
 }
 
-/** An operational error. Its exit code and default remedy come from the table in error-codes.ts. */
+/**
+ * An operational error. Its exit code and default remedy come from the table in error-codes.ts. Its texts may quote
+ * input, so evident credentials are removed.
+ */
 export class NodeError extends Error {
   readonly code: ErrorCode
   readonly remedy: string
@@ -27,12 +31,16 @@ export class NodeError extends Error {
   readonly problems: readonly Problem[]
 
   constructor(code: ErrorCode, message: string, options: NodeErrorOptions = {}) {
-    super(message, options.cause === undefined ? undefined : { cause: options.cause })
+    super(withoutCredentials(message), options.cause === undefined ? undefined : { cause: options.cause })
     this.name = 'NodeError'
     this.code = code
-    this.remedy = options.remedy ?? ERROR_CODES[code].remedy
+    this.remedy = withoutCredentials(options.remedy ?? ERROR_CODES[code].remedy)
     this.exitCode = ERROR_CODES[code].exitCode
-    this.problems = options.problems ?? [{ message, remedy: this.remedy }]
+    this.problems = (options.problems ?? [{ message, remedy: this.remedy }]).map((problem) => ({
+      ...problem,
+      message: withoutCredentials(problem.message),
+      remedy: withoutCredentials(problem.remedy),
+    }))
   }
 }
 

@@ -18,14 +18,19 @@ export interface DprResult {
   stderr: string[]
 }
 
-let shared: ChildProcess | undefined
-let last: Promise<unknown> = Promise.resolve()
-
 /** Runs a command line in the shared process. @param env the only variables besides PATH that the command sees */
-export function runDpr(args: readonly string[], env: Record<string, string> = {}): Promise<DprResult> {
-  const answer = last.then(() => ask({ args: [...args], env: { PATH: process.env['PATH']!, ...env } }))
-  last = answer.catch(() => undefined)
-  return answer
+export const runDpr = sharedDpr()
+
+/** Returns a `runDpr` with a process of its own, optionally in a network namespace. */
+export function sharedDpr(namespace?: string) {
+  let shared: ChildProcess | undefined
+  let last: Promise<unknown> = Promise.resolve()
+  const child = () => (shared ??= startShared(namespace).once('exit', () => (shared = undefined)))
+  return (args: readonly string[], env: Record<string, string> = {}): Promise<DprResult> => {
+    const answer = last.then(() => ask(child(), { args: [...args], env: { PATH: process.env['PATH']!, ...env } }))
+    last = answer.catch(() => undefined)
+    return answer
+  }
 }
 
 /** Runs a command line in a process of its own. */
@@ -38,8 +43,7 @@ export function runScript(script: string, env: Record<string, string> = {}): Pro
   return run('sh', ['-c', script], { DPR, ...env })
 }
 
-function ask(line: CommandLine): Promise<DprResult> {
-  const child = (shared ??= startShared())
+function ask(child: ChildProcess, line: CommandLine): Promise<DprResult> {
   return new Promise((resolve, reject) => {
     const gone = (): void => reject(new Error(`dpr ${line.args.join(' ')}: the process is gone`))
     child.once('exit', gone)
@@ -52,10 +56,13 @@ function ask(line: CommandLine): Promise<DprResult> {
   })
 }
 
-function startShared(): ChildProcess {
+function startShared(namespace: string | undefined): ChildProcess {
   const env = { PATH: process.env['PATH'], DPR_CALLED_AS: DPR, NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'] }
-  const child = fork(join(import.meta.dirname, 'command-lines-main.ts'), [], { env, execArgv: [], stdio: 'pipe' })
-  child.once('exit', () => (shared = undefined))
+  const [execPath, ...execArgv] = [
+    ...(namespace === undefined ? [] : ['ip', 'netns', 'exec', namespace]),
+    process.execPath,
+  ]
+  const child = fork(join(import.meta.dirname, 'command-lines-main.ts'), [], { env, execPath, execArgv, stdio: 'pipe' })
   // The child ends when this process does.
   child.unref()
   child.channel!.unref()

@@ -4,6 +4,7 @@ import { accessSync, constants, statSync } from 'node:fs'
 import { constants as system } from 'node:os'
 import { delimiter, resolve } from 'node:path'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
+import { withoutArguments } from '../../../node/base/secrets.ts'
 import type { LocalPrograms } from '../../../node/host/checks/local-program.ts'
 import type { CommandResult } from '../../../node/interfaces/api/deploy-client.ts'
 import type { DeployPidFile } from '../../../node/host/process/deploy-pid-file.ts'
@@ -31,7 +32,7 @@ export class DeployCommand {
   constructor(file: string, args: readonly string[], isJson: boolean, pidFile: DeployPidFile) {
     const directories = file.includes('/') ? ['.'] : (process.env['PATH'] ?? PATH_DEFAULT).split(delimiter)
     if (!directories.some((directory) => isExecutable(resolve(directory, file)))) {
-      throw new NodeError('E_USAGE', `${JSON.stringify(file)} is not an executable program`, {
+      throw new NodeError('E_USAGE', `${JSON.stringify(withoutArguments(file))} is not an executable program`, {
         remedy: "check the name and PATH; for a shell command line, use -- sh -c 'COMMAND LINE'",
       })
     }

@@ -26,7 +26,8 @@ export { valueAt }
 
 /** Maximum file size. A configuration has only a few dozen lines, so a file above this size cannot be one. */
 const CONFIG_BYTES_MAX = 1_048_576
-const REASON_CHARACTERS_MAX = 200
+/** Where the YAML library's messages go on to quote the file, which may have a secret there. */
+const QUOTED_SOURCE = /(?:; please use|(?<=\S): |(?<=escape sequence|YAML version|unresolved plain scalar) | \S*!).*/isu
 /** Maximum depth of nested YAML aliases. A hand-written file has one or two levels. */
 const ALIAS_DEPTH_MAX = 16
 /** Maximum expansions of one YAML anchor. Every service may use the same anchor, for example for its health check. */
@@ -237,22 +238,19 @@ export function readText(
 export function parseYaml(text: string, at: At): { value: unknown; place: Place } | { problems: Problem[] } {
   const document = parseDocument(text, { prettyErrors: false, uniqueKeys: false, logLevel: 'error' })
   const broken = (offset: number, why: string): Problem => ({
-    message: `${at(offset)}: this is not valid YAML (${why})`,
+    message: `${at(offset)}: this is not valid YAML (${escapeInvisible(why.replace(QUOTED_SOURCE, ''))})`,
     remedy: 'fix the syntax: indent with spaces, and put a colon and a space after each key',
   })
   // Report only the first syntax error. Later ones usually follow from it.
   const [syntax] = document.errors
   if (syntax !== undefined) {
-    const problem = broken(
-      syntax.pos[0],
-      escapeInvisible(syntax.message.replace(/; please use .*$/u, '').slice(0, REASON_CHARACTERS_MAX)),
-    )
+    const problem = broken(syntax.pos[0], syntax.message)
     const remedy = syntax.code === 'MULTIPLE_DOCS' ? 'remove this line, and merge the documents' : problem.remedy
     return { problems: [{ ...problem, remedy }] }
   }
   const { duplicates, dangling = 0, aliases } = scan(document)
   const problems = duplicates.slice(0, PROBLEMS_SHOWN_MAX + 1).map((offset): Problem => {
-    const key = /^["']?([\w./-]+)/u.exec(text.slice(offset))?.[1] ?? 'this key'
+    const key = /^["']?([\w./-]+)["']?:/u.exec(text.slice(offset))?.[1] ?? 'this key'
     return { message: `${at(offset)}: ${shortened(key)} is a duplicate key`, remedy: 'remove one of the two' }
   })
   if (aliases > ALIASES_MAX)

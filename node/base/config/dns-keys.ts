@@ -26,11 +26,13 @@ export const namesSchema = a.section({
     },
   ),
   credentials: key(a.oneOf(['key-file', 'instance-role']).optional(), {
+    secret: 'by mistake',
     otherwise: 'the key file',
     is: '`route53`: `instance-role` uses the [IAM role of the instance](../dns-providers.md#route-53) instead of `keyFile`',
     reload: true,
   }),
   keyFile: key(a.path.default('/etc/dpr/names.key'), {
+    secret: 'by mistake',
     is: 'file with the TSIG key, Cloudflare API token or AWS credentials. Must have mode 0600',
     reload: true,
   }),
@@ -54,6 +56,7 @@ export const namesSchema = a.section({
     reload: true,
   }),
   endpoint: key(a.apiUrl.optional(), {
+    secret: 'query',
     otherwise: "the provider's API",
     is: '`cloudflare`, `route53`: base URL of the API, such as a proxy',
     reload: true,

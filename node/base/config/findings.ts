@@ -1,16 +1,19 @@
 /** Formats the errors that the schema and the rules find as `LOCATION: KEY is VALUE; FIX`. Pure. */
 import type { z } from 'zod'
 import type { Problem } from '../errors.ts'
+import { HIDDEN, withoutArguments } from '../secrets.ts'
 import { escapeInvisible } from '../text.ts'
 import { nearest } from './did-you-mean.ts'
 import { knownKeys } from './keys.ts'
 import type { KeyPath, RuleProblem } from './rule.ts'
-import { isMapping } from './spellings.ts'
+import { isUnquotable, quotableText, secrecyAt } from './secret-values.ts'
 import { valueAt } from './tree.ts'
 
 /** Maximum number of errors shown. More errors usually mean that the wrong file was given. */
 export const PROBLEMS_SHOWN_MAX = 50
 const VALUE_CHARACTERS_MAX = 60
+/** A credential that begins in the shown part of a text is recognized by what follows within this length. */
+const SEARCHED_CHARACTERS_MAX = 1_024
 
 export interface Place {
   /** Returns the location of a value: `FILE:LINE:COLUMN`, `from DPR_NAME` or `from --name`. */
@@ -48,13 +51,15 @@ export function describeFindings(findings: readonly Finding[], tree: unknown, pl
 /** Converts one schema issue to errors. An issue about unknown keys yields one error per key. */
 function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, place: Place): Problem[] {
   if (issue.code === 'unrecognized_keys') {
-    return issue.keys.slice(0, PROBLEMS_SHOWN_MAX + 1).map((key) => unknownKeyProblem(key, path, place))
+    return issue.keys.slice(0, PROBLEMS_SHOWN_MAX + 1).map((key) => unknownKeyProblem(key, path, tree, place))
   }
   const value = valueAt(tree, path)
   const key = keyText(path)
   if (value === null) {
     const isSection = knownKeys(path).length > 0
-    const message = `${place.whereKey(path)}: ${key} has ${isSection ? 'no nested keys' : 'no value'}`
+    // A name under `checks` may be the rest of an unquoted payload.
+    const name = isSection && path[0] === 'checks' && path.length === 2 ? `checks.${HIDDEN}` : key
+    const message = `${place.whereKey(path)}: ${name} has ${isSection ? 'no nested keys' : 'no value'}`
     return [{ message, remedy: isSection ? 'indent its keys below it, or remove the line' : issue.message }]
   }
   const what =
@@ -62,7 +67,7 @@ function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, pl
       ? `${key} is missing`
       : path.length === 0
         ? 'this is not a YAML mapping'
-        : `${key} is ${shown(value)}`
+        : `${key} is ${isUnquotable(path) ? 'invalid' : shown(value)}`
   return [{ message: `${place.where(path)}: ${what}`, remedy: issue.message }]
 }
 
@@ -78,18 +83,31 @@ function ruleProblem(found: RuleProblem, tree: unknown, place: Place): Problem {
         : `set by the check ${shown(use)}, ${because}`
       : value === undefined && because === ''
         ? 'missing'
-        : `${shown(value)}, ${because}`
+        : `${validText(path, value)}, ${because}`
   return { message: `${place.where(path)}: ${keyText(path)} is ${what}`, remedy }
 }
 
-function unknownKeyProblem(key: string, parent: KeyPath, place: Place): Problem {
+/** Quotes a value that the schema has accepted, and so is no key or token that was given by mistake. */
+function validText(path: KeyPath, value: unknown): string {
+  if (secrecyAt(path) === 'by mistake' && typeof value === 'string') return shown(withoutArguments(value))
+  return isUnquotable(path) ? 'set' : shown(value)
+}
+
+function unknownKeyProblem(key: string, parent: KeyPath, tree: unknown, place: Place): Problem {
   const known = [...knownKeys(parent), ...(parent[2] === 'check' ? ['use'] : [])]
   const guess = nearest(key, known)
   const path = [...parent, key]
   const decimal = place.decimal(path)
-  if (decimal !== undefined) {
+  const followsSecret = Object.keys(valueAt(tree, parent) ?? {}).some((one) => secrecyAt([...parent, one]))
+  if (decimal !== undefined && !followsSecret) {
     const message = `${place.whereKey(path)}: ${key} is parsed as a separate key because it follows a comma`
     return { message, remedy: `use a decimal point: ${decimal}` }
+  }
+  // YAML also makes a key of `send:TEXT`, and of the part of an unquoted value that follows a comma.
+  if (/[\s:=]/u.test(key) || (valueAt(tree, path) === null && guess === undefined)) {
+    const [word = ''] = key.split(/[\s:=]/u, 1)
+    const message = `${place.whereKey(path)}: ${keyText([...parent, known.includes(word) ? word + HIDDEN : HIDDEN])} is not a known key`
+    return { message, remedy: 'put a colon and a space after each key, and quotes around a value with a comma' }
   }
   const sections = parent.length > 0 ? [] : known.filter((section) => knownKeys([section]).includes(key))
   const [section, ...inner] = key.split('.')
@@ -111,6 +129,7 @@ export function keyText(path: KeyPath): string {
     .join('')
 }
 
+/** Quotes a value for an error. A mapping may be a misplaced check, so its content is left out. */
 export function shown(value: unknown): string {
   if (typeof value === 'number') return String(value)
   // Each value takes a character, so the rest is never shown. It may be circular, or nested too deeply for the stack.
@@ -118,10 +137,10 @@ export function shown(value: unknown): string {
   const head = (one: unknown): unknown => {
     if (count++ > VALUE_CHARACTERS_MAX) return 0
     if (Array.isArray(one)) return one.slice(0, VALUE_CHARACTERS_MAX).map(head)
-    if (!isMapping(one)) return one
-    return Object.fromEntries(Object.entries(one).map(([key, child]) => [key, head(child)]))
+    if (typeof one === 'string') return quotableText(one.slice(0, SEARCHED_CHARACTERS_MAX))
+    return typeof one === 'object' && one !== null ? {} : one
   }
-  return shortened(JSON.stringify(head(value)) ?? 'undefined')
+  return shortened(JSON.stringify(head(value))?.replaceAll('{}', `{${HIDDEN}}`) ?? 'undefined')
 }
 
 export function shortened(whole: string): string {

@@ -61,6 +61,7 @@ export const floatingIpsSchema = a.section({
     },
   ),
   credentials: key(a.oneOf(['key-file', 'instance-role']).optional(), {
+    secret: 'by mistake',
     otherwise: 'the key file',
     is: '`aws`: `instance-role` uses the [IAM role of the instance](../floating-ips.md#aws) instead of `keyFile`',
     flag: {
@@ -71,6 +72,7 @@ export const floatingIpsSchema = a.section({
     },
   }),
   keyFile: key(a.path.default('/etc/dpr/provider.key'), {
+    secret: 'by mistake',
     is: 'file with the API token or the AWS credentials. Must have mode 0600. It is read for every request',
     flag: {
       name: 'provider-key-file',
@@ -89,6 +91,7 @@ export const floatingIpsSchema = a.section({
     flag: { name: 'region', commands: ['init'], kind: 'text', summary: 'AWS region of the instances' },
   }),
   endpoint: key(a.apiUrl.optional(), {
+    secret: 'query',
     otherwise: "the provider's API",
     is: 'base URL of the API, such as a proxy',
     flag: {
@@ -99,6 +102,7 @@ export const floatingIpsSchema = a.section({
     },
   }),
   hook: key(a.path.optional(), {
+    secret: 'by mistake',
     otherwise: 'required for `hook`',
     is: '`hook`: [program](../floating-ips.md#other-providers) that reads and changes an assignment',
     flag: {

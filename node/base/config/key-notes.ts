@@ -8,6 +8,11 @@ export interface KeyNotes {
   otherwise?: string
   /** Whether SIGHUP and `dpr node reload` apply a new value. Other keys need a restart. */
   reload?: true | 'not with nat'
+  /**
+   * What no output may show of the value (secret-values.ts): all of it, or a URL's query and userinfo. `by mistake`
+   * marks a key that users confuse with a secret or a command line. No error quotes a marked key's value.
+   */
+  secret?: true | 'query' | 'by mistake'
   /** Command-line flag and environment variable that override the key. */
   flag?: KeyFlag
 }

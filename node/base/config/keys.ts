@@ -140,6 +140,7 @@ export const configSchema = a.section({
     reload: true,
   }),
   clusterKeyFile: key(a.path.default('/etc/dpr/cluster.key'), {
+    secret: 'by mistake',
     is: 'file that contains the shared cluster key. Must have mode 0600 and the same content on every node',
     reload: true,
   }),
@@ -149,6 +150,7 @@ export const configSchema = a.section({
       .max(OPERATOR_KEYS_MAX, { error: `list at most ${OPERATOR_KEYS_MAX} keys` })
       .optional(),
     {
+      secret: 'by mistake',
       otherwise: 'none; `dpr init` writes one on the first node, and `dpr join` copies the list',
       is:
         'public [operator keys](../operator-key.md) whose holders may change the services and the cluster key of this ' +
@@ -212,6 +214,7 @@ export const configSchema = a.section({
           .max(OTHER_KEYS_MAX, { error: `list at most ${OTHER_KEYS_MAX} additional keys` })
           .default([]),
         {
+          secret: 'by mistake',
           is:
             'additional cluster key files, for key rotation. The node accepts these keys too, and tries them ' +
             'when a peer rejects the key in `clusterKeyFile`. Must have mode 0600',
@@ -355,6 +358,7 @@ export const configSchema = a.section({
         reload: true,
       }),
       url: key(a.url.optional(), {
+        secret: 'query',
         otherwise: 'none',
         is: '`http`: URL that returns status 200 and the load value',
         reload: true,
@@ -529,16 +533,19 @@ export const configSchema = a.section({
   hooks: a
     .section({
       announce: key(a.path.optional(), {
+        secret: 'by mistake',
         otherwise: 'none',
         is: 'program that moves a VIP to this node, run when this node starts announcing it. It must succeed within 2 s',
         reload: true,
       }),
       release: key(a.path.optional(), {
+        secret: 'by mistake',
         otherwise: 'none',
         is: 'program to run when this node stops announcing a VIP',
         reload: true,
       }),
       notifyMaster: key(a.path.optional(), {
+        secret: 'by mistake',
         otherwise: 'none',
         is:
           '[notification program](../vip-failover.md#notification-hooks) to run when this node becomes the owner of a ' +
@@ -546,6 +553,7 @@ export const configSchema = a.section({
         reload: true,
       }),
       notifyBackup: key(a.path.optional(), {
+        secret: 'by mistake',
         otherwise: 'none',
         is: 'like `notifyMaster`, when this node stops being the owner of a VIP, or starts while a peer owns it',
         reload: true,
@@ -557,6 +565,7 @@ export const configSchema = a.section({
         reload: true,
       }),
       names: key(a.path.optional(), {
+        secret: 'by mistake',
         otherwise: 'none',
         is:
           'program that [sets the DNS record](../dns-providers.md#hook) to the working service addresses. One of the ' +
@@ -699,15 +708,22 @@ function keysOf(schema: unknown, path: readonly string[]): Key[] {
   return [...own, ...Object.entries(value.shape).flatMap(([name, child]) => keysOf(child, [...path, name]))]
 }
 
+/** Returns the schema at a configuration path, or undefined if no key has that path. */
+export function schemaAt(at: readonly PropertyKey[]): z.core.$ZodType | undefined {
+  let schema: z.core.$ZodType | undefined = configSchema
+  for (const step of at) {
+    const parent = bare(schema)
+    if (parent instanceof z.ZodObject) schema = parent.shape[String(step)] as z.core.$ZodType | undefined
+    else if (parent instanceof z.ZodArray) schema = parent.element
+    else if (parent instanceof z.ZodRecord) schema = parent.valueType
+    else return undefined
+  }
+  return schema
+}
+
 /** Returns the valid keys at a configuration path, or an empty list if the path is not a mapping. */
 export function knownKeys(at: readonly PropertyKey[]): string[] {
-  let schema = bare(configSchema)
-  for (const step of at) {
-    if (schema instanceof z.ZodObject) schema = bare(schema.shape[String(step)])
-    else if (schema instanceof z.ZodArray) schema = bare(schema.element)
-    else if (schema instanceof z.ZodRecord) schema = bare(schema.valueType)
-    else return []
-  }
+  const schema = bare(schemaAt(at))
   return schema instanceof z.ZodObject ? Object.keys(schema.shape) : []
 }
 

@@ -54,6 +54,7 @@ export const kubernetesSchema = a.section({
     is: 'TCP port on 127.0.0.1 for `GET /livez` and `GET /readyz`',
   }),
   server: key(a.apiUrl.optional(), {
+    secret: 'query',
     otherwise: 'from `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`',
     is: 'URL of the API server',
   }),

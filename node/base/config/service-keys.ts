@@ -35,7 +35,7 @@ export const checkSchema = a.section({
     otherwise: '`false`; `dpr init` writes `true`',
     is: '`tcp`: reset the connection before the handshake is complete, so that the server does not see or log the check',
   }),
-  path: key(a.httpPath.optional(), { otherwise: '`/`', is: '`web`, `http`, `https`: request path' }),
+  path: key(a.httpPath.optional(), { secret: 'query', otherwise: '`/`', is: '`web`, `http`, `https`: request path' }),
   host: key(a.hostName.optional(), {
     otherwise:
       "the IP address; `web` first tries the names in `names.records` and in the server's certificate; `dns` resolves no name",
@@ -74,22 +74,27 @@ export const checkSchema = a.section({
     is: '`https`: PEM file with the CA certificate, or with the server certificate itself',
   }),
   send: key(a.payloadText.optional(), {
+    secret: true,
     otherwise: 'none',
     is: '`tcp`, `udp`: request payload, sent as UTF-8. `udp` requires either `send` or `sendHex`',
   }),
   sendHex: key(a.payloadHex.optional(), {
+    secret: true,
     otherwise: 'none',
     is: '`tcp`, `udp`: binary request payload. Spaces between bytes are allowed',
   }),
   expect: key(a.payloadText.optional(), {
+    secret: true,
     otherwise: 'any response',
     is: '`tcp`, `udp`: text that the response must contain',
   }),
   expectHex: key(a.payloadHex.optional(), {
+    secret: true,
     otherwise: 'any response',
     is: '`tcp`, `udp`: bytes that the response must contain',
   }),
   command: key(a.command.optional(), {
+    secret: 'by mistake',
     otherwise: 'none',
     is: "`program`: the [check program](../health-checks.md#check-with-a-program), required. Runs with the daemon's privileges",
   }),
@@ -98,7 +103,7 @@ export const checkSchema = a.section({
       .list(`list of at most ${ARGUMENTS_MAX} strings`, a.argument, '["--timeout", "1"]')
       .max(ARGUMENTS_MAX, { error: `use at most ${ARGUMENTS_MAX} arguments` })
       .optional(),
-    { otherwise: 'none', is: '`program`: arguments of `command`, passed unchanged and without a shell' },
+    { secret: true, otherwise: 'none', is: '`program`: arguments of `command`, passed unchanged and without a shell' },
   ),
 })
 

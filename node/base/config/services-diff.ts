@@ -1,7 +1,8 @@
-/** The difference between two lists of canonical services, as data and as text. Pure. */
+/** The difference between two lists of canonical services, as data and as text, without secrets. Pure. */
 import { isDeepStrictEqual } from 'node:util'
 import { z } from 'zod'
 import { nameOfEntry } from './ports.ts'
+import { secrecyAt, withoutSecrets } from './secret-values.ts'
 import { servicesSchema } from './service-keys.ts'
 import { inlineYaml } from './services-yaml.ts'
 import { isMapping, type Mapping } from './spellings.ts'
@@ -30,6 +31,8 @@ export interface ServicesDiff {
   isReordered: boolean
 }
 
+const SERVICE = ['services', 0]
+
 const naming = z
   .object(servicesSchema.element.shape)
   .pick({ name: true, protocol: true, port: true, ports: true, vips: true })
@@ -48,9 +51,10 @@ function byName(services: readonly unknown[]): Map<string, Mapping> {
 export function diffServices(before: readonly unknown[], after: readonly unknown[]): ServicesDiff {
   const [old, next] = [byName(before), byName(after)]
   const { added, removed, isReordered } = diffLists([...old.keys()], [...next.keys()])
+  const shown = (service: unknown) => withoutSecrets(SERVICE, service) as Mapping
   return {
-    added: added.map((name) => ({ name, service: next.get(name)! })),
-    removed: removed.map((name) => ({ name, service: old.get(name)! })),
+    added: added.map((name) => ({ name, service: shown(next.get(name)) })),
+    removed: removed.map((name) => ({ name, service: shown(old.get(name)) })),
     changed: [...next]
       .map(([name, service]) => ({ name, keys: diffValues([], old.get(name) ?? service, service) }))
       .filter(({ keys }) => keys.length > 0),
@@ -73,8 +77,13 @@ function diffValues(path: readonly string[], before: unknown, after: unknown): K
       diffValues([...path, key], old.get(key), next.get(key)),
     )
   }
-  const change = { key: path.join('.'), ...(before !== undefined && { before }), ...(after !== undefined && { after }) }
-  if (!Array.isArray(before) || !Array.isArray(after)) return [change]
+  const at = [...SERVICE, ...path]
+  const change = {
+    key: path.join('.'),
+    ...(before !== undefined && { before: withoutSecrets(at, before) }),
+    ...(after !== undefined && { after: withoutSecrets(at, after) }),
+  }
+  if (!Array.isArray(before) || !Array.isArray(after) || secrecyAt(at) === true) return [change]
   const { added, removed, isReordered } = diffLists<unknown>(before, after)
   return [{ ...change, added, removed, ...(isReordered && { isReordered }) }]
 }

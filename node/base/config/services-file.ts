@@ -1,5 +1,6 @@
 /** The services file, which `dpr config apply` reads and `dpr config show` writes: `services` in YAML or JSON. */
 import { someOf } from '../format.ts'
+import { HIDDEN } from '../secrets.ts'
 import { invalid, locator, parseYaml, type At } from './config.ts'
 import { nearest } from './did-you-mean.ts'
 import { describeFindings, keyText, type Place } from './findings.ts'
@@ -43,7 +44,7 @@ function examine({ text, origin }: RepairedText, name: string, at: At): Verdict 
   // JSON has no comments, so `dpr config show --json` names the version in a key.
   const keys = Object.keys(others).filter((key) => key !== 'basedOn')
   if (keys.length > 0) {
-    const names = someOf(keys.map((key) => keyText([key])))
+    const names = someOf(keys.map((key) => (/^[\p{L}\d.-]+$/u.test(key) ? keyText([key]) : HIDDEN)))
     return refusal(
       `${place.whereKey([keys[0]!])}: a services file has only the key services, not ${names}`,
       remedyForKeys(keys),

@@ -22,6 +22,7 @@ import { open } from 'node:fs/promises'
 import { httpGet } from './http-get.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { errnoOf } from '../../base/errors.ts'
+import { withoutEcho } from '../../base/secrets.ts'
 import { decodeText } from '../../base/text.ts'
 
 export type LoadReading = { value: number } | { problem: string }
@@ -43,6 +44,7 @@ const SOURCES: Readonly<Record<Exclude<Load['source'], 'flows' | 'requests'>, (l
 
 /** Maximum input size: enough for a number or a small JSON object. */
 const TEXT_BYTES_MAX = 4_096
+const EXCERPT_CHARACTERS_MAX = 24
 /**
  * Number of bytes read from a kernel file. /proc/stat is long on a host with many cores, but only its first line is
  * needed.
@@ -166,7 +168,7 @@ function urlReader({ url: text, key, timeoutMs }: Load): Read {
     if (answer === undefined) return { problem: `timed out after ${timeoutMs} ms` }
     if (answer.status !== 200) return { problem: `status ${answer.status}` }
     if (answer.cut) return { problem: `more than ${TEXT_BYTES_MAX} bytes` }
-    return readNumber(decodeText(answer.body), key)
+    return readNumber(decodeText(answer.body), key, [url.search.slice(1), ...url.searchParams.values()])
   }
 }
 
@@ -231,8 +233,12 @@ class Meter {
 /**
  * Parses a server's load value: a plain number, or JSON with the number at `key`.
  * @param key dot-separated path into the JSON object
+ * @param secrets what the server may repeat of the request
  */
-export function readNumber(text: string, key: string | undefined): LoadReading {
+export function readNumber(text: string, key: string | undefined, secrets: readonly string[] = []): LoadReading {
+  const shortened = (some: string): string =>
+    withoutEcho(some.slice(0, EXCERPT_CHARACTERS_MAX), secrets) + (some.length > EXCERPT_CHARACTERS_MAX ? '…' : '')
+  const excerpt = (some: string): string => JSON.stringify(shortened(some))
   if (text.trim() === '') return { problem: 'the content is empty' }
   if (key === undefined) {
     const number = text.trim()
@@ -255,12 +261,4 @@ export function readNumber(text: string, key: string | undefined): LoadReading {
     problem:
       value === undefined ? `key ${key} not found` : `key ${key} is ${shortened(JSON.stringify(value))}, not a number`,
   }
-}
-
-function excerpt(text: string): string {
-  return JSON.stringify(shortened(text))
-}
-
-function shortened(text: string): string {
-  return text.length > 24 ? `${text.slice(0, 24)}…` : text
 }

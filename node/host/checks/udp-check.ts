@@ -48,9 +48,10 @@ function udpVerdictOn(error: Error): CheckResult {
   return result.outcome === 'refused' ? PORT_UNREACHABLE : result
 }
 
-export function verdictOnResponse(response: Buffer, { expectHex = '' }: CheckSpec): CheckResult {
+export function verdictOnResponse(response: Buffer, { sendHex = '', expectHex = '' }: CheckSpec): CheckResult {
   if (response.includes(Buffer.from(expectHex, 'hex'))) {
     return { outcome: 'passed', answer: `${response.length}-byte response` }
   }
-  return { outcome: 'failed', why: `unexpected response: ${responseExcerpt(response)}` }
+  const payloads = [sendHex, expectHex].flatMap((hex) => (hex === '' ? [] : [Buffer.from(hex, 'hex')]))
+  return { outcome: 'failed', why: `unexpected response: ${responseExcerpt(response, payloads)}` }
 }

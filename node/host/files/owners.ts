@@ -8,6 +8,7 @@ import { dirname, join, resolve } from 'node:path'
 import { nameBefore, quarantineFile, trustedUsers } from '../../../system/files/stored-file.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { someOf } from '../../base/format.ts'
+import { withoutArguments } from '../../base/secrets.ts'
 import { STORED_FILES } from '../../base/stored-files.ts'
 
 const { secret: SECRETS, boot: RUNTIME } = STORED_FILES
@@ -73,7 +74,7 @@ export function checkParentDirectories(paths: readonly string[], owners: readonl
     }
   }
   return [...parentFindings.values()].map(({ found, remedy, to }) => ({
-    found: `${found}: other users can replace ${someOf(to)}`,
+    found: `${found}: other users can replace ${someOf(to.map(withoutArguments))}`,
     remedy,
   }))
 }

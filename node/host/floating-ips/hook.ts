@@ -7,6 +7,7 @@
 import { isServerId } from '../../base/config/floating-ip-keys.ts'
 import type { FloatingIpSettings } from '../../base/config/keys.ts'
 import { NodeError } from '../../base/errors.ts'
+import { withoutArguments } from '../../base/secrets.ts'
 import { runHookProgram } from '../process/hook-program.ts'
 import { errorDetail } from '../provider-api/errors.ts'
 import type { Assignment, Assignments, FloatingIpProvider, HostIdentity } from './provider.ts'
@@ -70,8 +71,12 @@ export class HookProvider implements FloatingIpProvider {
     const program = { path, args: args as string[], env, timeoutMs, signal, onOutput }
     const failure = signal.aborted ? 'canceled' : await runHookProgram(program)
     if (failure === undefined) return output
-    return new NodeError('E_PROVIDER_API', `the hook ${path} ${args.join(' ')} failed: ${errorDetail(failure, [])}`, {
-      remedy: 'run the hook by hand to see why',
-    })
+    return new NodeError(
+      'E_PROVIDER_API',
+      `the hook ${withoutArguments(path)} ${args.join(' ')} failed: ${errorDetail(failure, [])}`,
+      {
+        remedy: 'run the hook by hand to see why',
+      },
+    )
   }
 }

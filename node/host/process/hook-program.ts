@@ -6,6 +6,7 @@ import { spawn, type ChildProcess } from 'node:child_process'
 import { closeSync, constants, openSync, readSync } from 'node:fs'
 import type { Readable } from 'node:stream'
 import { errnoOf } from '../../base/errors.ts'
+import { withoutArguments } from '../../base/secrets.ts'
 
 /** Number of bytes of a shebang line that the kernel reads (BINPRM_BUF_SIZE). */
 const INTERPRETER_BYTES_MAX = 256
@@ -89,7 +90,8 @@ export function runProgram(program: HookProgram): Promise<ProgramFailure | undef
       resolve(how === undefined ? undefined : { why: text === undefined ? how : `${how}: ${text}${hint}`, errno })
     }
     child.once('error', (error) => {
-      end(`${error.message}${errnoOf(error) === 'ENOENT' ? interpreterFault(path) : ''}`, errnoOf(error))
+      const message = error.message.replace(path, () => withoutArguments(path))
+      end(`${message}${errnoOf(error) === 'ENOENT' ? interpreterFault(path) : ''}`, errnoOf(error))
     })
     child.once('exit', (code, signal) => {
       if (killsLeftovers) killGroup(child.pid)

@@ -29,10 +29,10 @@ export class AddressLocked extends NodeError {
   }
 }
 
-/** Prepares a provider's error text for a warning. An error text may quote the request, including its credentials. */
+/** Prepares a provider's error text for a warning. An error text may quote the request, with its credentials and query. */
 export function errorDetail(text: string, secrets: readonly (string | undefined)[]): string {
   const redacted = secrets.reduce<string>((rest, secret) => (secret ? rest.replaceAll(secret, '…') : rest), text)
-  return escapeInvisible(redacted.replaceAll(/\s+/gu, ' ').slice(0, DETAIL_CHARACTERS_MAX))
+  return escapeInvisible(redacted.replaceAll(/\?\S+/gu, '?…').replaceAll(/\s+/gu, ' ').slice(0, DETAIL_CHARACTERS_MAX))
 }
 
 export function serverFailure(provider: string, status: number, code: ApiErrorCode = 'E_PROVIDER_API'): NodeError {

@@ -7,6 +7,7 @@ import { readCaFile } from '../../base/config/ca-file.ts'
 import { configFileOf, loadConfig, type Environment } from '../../base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
+import { secrecyAt } from '../../base/config/secret-values.ts'
 import { resolveServices } from '../../base/config/shared-services.ts'
 import { SERVICES_NOT_IN_FORCE } from '../../base/constants.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
@@ -71,7 +72,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     ...shared.problems.map(
       ({ message }) => `the file does not fit this host's shared document, so a reload may fail: ${message}`,
     ),
-    ...invisibleCharacterNotes(config, ''),
+    ...invisibleCharacterNotes(config, []),
     ...others.flatMap((each) => each.notes),
     ...[...new Set(services.flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
     ...config.attachments
@@ -99,17 +100,15 @@ function programNotes(path: string): string[] {
  * Reports values that contain invisible characters. A path may contain such characters by accident, or because the file
  * was not saved as UTF-8.
  */
-function invisibleCharacterNotes(value: unknown, key: string): string[] {
-  // UDP payloads often contain line endings on purpose.
-  if (/\.check\.(?:send|expect)(?:Hex)?$/u.test(key)) return []
+function invisibleCharacterNotes(value: unknown, path: readonly string[]): string[] {
   if (typeof value === 'string') {
     const shown = escapeInvisible(value)
-    return shown === value ? [] : [`${key} is "${shown}", which contains invisible characters`]
+    // Payloads and arguments often contain line endings on purpose.
+    if (shown === value || secrecyAt(path) === true) return []
+    return [`${path.join('.')} ${secrecyAt(path) ? '' : `is "${shown}", which `}contains invisible characters`]
   }
   if (typeof value !== 'object' || value === null) return []
-  return Object.entries(value).flatMap(([name, child]) =>
-    invisibleCharacterNotes(child, key === '' ? name : `${key}.${name}`),
-  )
+  return Object.entries(value).flatMap(([name, child]) => invisibleCharacterNotes(child, [...path, name]))
 }
 
 /**

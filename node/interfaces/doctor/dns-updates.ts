@@ -20,7 +20,7 @@ export async function checkDnsFailover(config: Config): Promise<readonly CheckRe
   )
   if (names !== undefined) return [...(await checkProvider(names)), ...running]
   if (running.length > 0) return running
-  if (hooks.names !== undefined) return [ok(`the hook ${hooks.names} is configured; this check does not run it`)]
+  if (hooks.names !== undefined) return [ok(`hooks.names is configured; this check does not run it`)]
   return publishNodeAddress === true ? [warning(NO_DNS_FAILOVER, NO_DNS_FAILOVER_REMEDY)] : []
 }
 

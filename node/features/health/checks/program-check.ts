@@ -4,6 +4,7 @@
  */
 import type { RunProgram } from '../../../host/host.ts'
 import type { ProgramFailure } from '../../../host/process/hook-program.ts'
+import { withoutEcho } from '../../../base/secrets.ts'
 import { escapeInvisible } from '../../../base/text.ts'
 import { timedOut, type CheckSpec, type CheckResult } from '../../../host/checks/check-basics.ts'
 import { checkedPort } from './checked-port.ts'
@@ -72,7 +73,8 @@ function verdictOnExit(failure: ProgramFailure | undefined, spec: CheckSpec): Ch
   if (failure === undefined) return { outcome: 'passed', answer: 'exit code 0' }
   const { errno = '', why } = failure
   if (RESOURCE_ERRORS.has(errno)) return { outcome: 'unknown', why: `cannot run the check (${errno})` }
-  const line = escapeInvisible(why.replaceAll(/\s+/gu, ' '))
+  const hidden = why.replace(/(?<=: ).*/su, (output) => withoutEcho(output, spec.args ?? []))
+  const line = escapeInvisible(hidden.replaceAll(/\s+/gu, ' '))
   const isTimeout = why.startsWith(timedOut(spec).why)
   return {
     outcome: 'failed',

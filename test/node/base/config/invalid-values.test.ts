@@ -93,9 +93,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   [
     'a string longer than the list limit instead of a list of key files',
     'gossip: { otherClusterKeyFiles: /etc/dpr/cluster.key.new }',
-    [
-      'c.yaml:5:33: gossip.otherClusterKeyFiles is "/etc/dpr/cluster.key.new"; use a list: ["/etc/dpr/cluster.key.new"]',
-    ],
+    ['c.yaml:5:33: gossip.otherClusterKeyFiles is invalid; use a list: ["/etc/dpr/cluster.key.new"]'],
   ],
   [
     'an empty string as the allow list',
@@ -129,7 +127,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   [
     'too many keys',
     'gossip: { otherClusterKeyFiles: [/a, /b, /c, /d] }',
-    ['c.yaml:5:33: gossip.otherClusterKeyFiles is ["/a","/b","/c","/d"]; list at most 3 additional keys'],
+    ['c.yaml:5:33: gossip.otherClusterKeyFiles is invalid; list at most 3 additional keys'],
   ],
   ['metrics without a port', 'metrics: { listen: 10.1.0.1 }', [`c.yaml:5:20: metrics.listen is "10.1.0.1"; ${LISTEN}`]],
   [
@@ -282,7 +280,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   [
     'an address that YAML parses as a key',
     'published: [2001:db8::]',
-    ['c.yaml:5:13: published[0] is {"2001:db8:":null}; put it in quotes, since it ends in a colon: "2001:db8::"'],
+    ['c.yaml:5:13: published[0] is {…}; put it in quotes, since it ends in a colon: "2001:db8::"'],
   ],
   [
     'an IPv6 address twice, in two spellings',
@@ -349,7 +347,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'a check key that the check type does not use',
     'services: [{ protocol: tcp, port: 80, check: { type: tcp, path: / } }]',
     [
-      'c.yaml:4:65: services[0].check.path is "/", but check type tcp does not use this key; remove it, or use type web, http or https',
+      'c.yaml:4:65: services[0].check.path is set, but check type tcp does not use this key; remove it, or use type web, http or https',
     ],
   ],
   [
@@ -362,7 +360,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   [
     'a service twice',
     'services: [{ protocol: tcp, port: 80 }, { protocol: tcp, port: 81 }, { protocol: tcp, port: 80 }]',
-    ['c.yaml:4:70: services[2] is {"protocol":"tcp","port":80}, listed twice; remove one of the two'],
+    ['c.yaml:4:70: services[2] is {…}, listed twice; remove one of the two'],
   ],
   [
     'an unknown protocol',
@@ -504,7 +502,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   [
     'an API endpoint without TLS',
     'names: { provider: route53, endpoint: "http://10.1.0.9", records: [www.example.org], keyFile: /k }',
-    ['c.yaml:5:39: names.endpoint is "http://10.1.0.9"; use an https URL; http is allowed only for 127.0.0.1'],
+    ['c.yaml:5:39: names.endpoint is invalid; use an https URL; http is allowed only for 127.0.0.1'],
   ],
   [
     'a DNS server given as a host name, and other invalid DNS settings',

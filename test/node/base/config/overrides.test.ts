@@ -92,7 +92,7 @@ describe('variables override the file, and flags override variables', () => {
 
   test('a section that is not a mapping is reported once, at its location', () => {
     expect(refusals(withLine('gossip: 5'), { DPR_GOSSIP_PORT: '7600' })).toEqual([
-      'c.yaml:5:9: gossip is 5; use a mapping with the keys port, seeds, mdns, preset, allow, otherClusterKeyFiles',
+      'c.yaml:5:9: gossip is invalid; use a mapping with the keys port, seeds, mdns, preset, allow, otherClusterKeyFiles',
     ])
   })
 })

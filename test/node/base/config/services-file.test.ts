@@ -114,7 +114,13 @@ describe('the difference', () => {
       'a payload',
       [tcp(1, { check: { send: 'a' } })],
       [tcp(1, { check: { send: '\u009b' } })],
-      ['~ tcp/1', String.raw`check.send: a -> "\u009b"`],
+      ['~ tcp/1', 'check.send: "…" -> "…"'],
+    ],
+    [
+      'a query',
+      [tcp(1, { check: { path: '/a?b' } })],
+      [tcp(1, { check: { path: '/\u009b?c' } })],
+      ['~ tcp/1', String.raw`check.path: "/a?…" -> "/\u009b?…"`],
     ],
     ['an unreadable entry', [{ port: 'x' }], [], ['- services[0]']],
   ])('in %s', (_name, before, after, lines) => {

@@ -1,0 +1,48 @@
+/**
+ * Removes secrets from texts that DPR prints. config/secret-values.ts decides which configuration values may be
+ * quoted. Pure.
+ */
+
+export const HIDDEN = '…'
+
+/** Credentials that are evident from their form. The repetitions are limited, because the text can be any input. */
+const CREDENTIALS = [
+  // The userinfo and the query of a URL.
+  /(?<=:\/\/)[^\s/]{1,1024}(?=@)/gu,
+  /(?<=\?)(?<=:\/\/[^\s?]{1,1024}\?)[^\s"]+/gu,
+  // The content of a key file, given in place of its path: an operator key, or a cluster key.
+  /(?<=BEGIN PRIVATE KEY-{5})[^-]+/gu,
+  /(?<=\/base16\/.{0,12})[\da-f]{32,}/gisu,
+]
+
+export function withoutCredentials(text: string): string {
+  return CREDENTIALS.reduce((rest, pattern) => rest.replaceAll(pattern, HIDDEN), text)
+}
+
+/** Hides all after the first word. A program that cannot be found may be a command line with a password. */
+export function withoutArguments(program: string): string {
+  return program.replace(/\s.*/su, ` ${HIDDEN}`)
+}
+
+/** A text that shares this many consecutive characters with a secret repeats it. Fewer often match by chance. */
+const ECHO_CHARACTERS = 6
+
+/**
+ * Hides what a server or program repeats of the secrets that it was given, also in part or in another case. A shorter
+ * word of a secret is hidden where it stands alone.
+ */
+export function withoutEcho(text: string, secrets: readonly string[]): string {
+  const fold = (some: string): string => some.replaceAll(/[A-Z]/gu, (letter) => letter.toLowerCase())
+  const [folded, all] = [fold(text), secrets.map(fold)]
+  const isEcho = new Uint8Array(text.length)
+  for (let from = 0; from + ECHO_CHARACTERS <= text.length; from++) {
+    const part = folded.slice(from, from + ECHO_CHARACTERS)
+    if (all.some((secret) => secret.includes(part))) isEcho.fill(1, from, from + ECHO_CHARACTERS)
+  }
+  for (const word of new Set(all.flatMap((secret) => secret.match(/[^\s=&]+/gu) ?? []))) {
+    if (word.length >= ECHO_CHARACTERS) continue
+    const alone = new RegExp(`(?<![a-z\\d])${RegExp.escape(word)}(?![a-z\\d])`, 'gu')
+    for (const { index } of folded.matchAll(alone)) isEcho.fill(1, index, index + word.length)
+  }
+  return Array.from(isEcho, (flag, at) => (flag === 0 ? text[at] : isEcho[at - 1] === 1 ? '' : HIDDEN)).join('')
+}
