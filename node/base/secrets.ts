@@ -26,6 +26,8 @@ export function withoutArguments(program: string): string {
 
 /** A text that shares this many consecutive characters with a secret repeats it. Fewer often match by chance. */
 const ECHO_CHARACTERS = 6
+/** One or two characters are no secret. */
+const WORD = /[^\s=&]{3,}/gu
 
 /**
  * Hides what a server or program repeats of the secrets that it was given, also in part or in another case. A shorter
@@ -39,7 +41,7 @@ export function withoutEcho(text: string, secrets: readonly string[]): string {
     const part = folded.slice(from, from + ECHO_CHARACTERS)
     if (all.some((secret) => secret.includes(part))) isEcho.fill(1, from, from + ECHO_CHARACTERS)
   }
-  for (const word of new Set(all.flatMap((secret) => secret.match(/[^\s=&]+/gu) ?? []))) {
+  for (const word of new Set(all.flatMap((secret) => secret.match(WORD) ?? []))) {
     if (word.length >= ECHO_CHARACTERS) continue
     const alone = new RegExp(`(?<![a-z\\d])${RegExp.escape(word)}(?![a-z\\d])`, 'gu')
     for (const { index } of folded.matchAll(alone)) isEcho.fill(1, index, index + word.length)

@@ -7,7 +7,7 @@ import { readCaFile } from '../../base/config/ca-file.ts'
 import { configFileOf, loadConfig, type Environment } from '../../base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
-import { secrecyAt } from '../../base/config/secret-values.ts'
+import { secrecyAt, withoutSecrets } from '../../base/config/secret-values.ts'
 import { resolveServices } from '../../base/config/shared-services.ts'
 import { SERVICES_NOT_IN_FORCE } from '../../base/constants.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
@@ -20,6 +20,7 @@ import { checkCredentials as checkProviderKey } from '../../host/floating-ips/op
 import { localServices } from '../../features/health/checks/service-addresses.ts'
 import { linuxFiles } from '../../host/linux/files.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
+import { withoutArguments } from '../../base/secrets.ts'
 import { escapeInvisible } from '../../base/text.ts'
 
 export interface FileVerdict {
@@ -102,10 +103,10 @@ function programNotes(path: string): string[] {
  */
 function invisibleCharacterNotes(value: unknown, path: readonly string[]): string[] {
   if (typeof value === 'string') {
-    const shown = escapeInvisible(value)
     // Payloads and arguments often contain line endings on purpose.
-    if (shown === value || secrecyAt(path) === true) return []
-    return [`${path.join('.')} ${secrecyAt(path) ? '' : `is "${shown}", which `}contains invisible characters`]
+    if (escapeInvisible(value) === value || secrecyAt(path) === true) return []
+    const shown = secrecyAt(path) ? withoutArguments(String(withoutSecrets(path, value))) : value
+    return [`${path.join('.')} is "${escapeInvisible(shown)}", which contains invisible characters`]
   }
   if (typeof value !== 'object' || value === null) return []
   return Object.entries(value).flatMap(([name, child]) => invisibleCharacterNotes(child, [...path, name]))

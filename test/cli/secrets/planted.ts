@@ -13,7 +13,7 @@ export const CHECKS = {
   text: { type: 'tcp', send: `AUTH ${SECRET}\r\nPING\r\n`, expect: `+OK ${SECRET}\r\n` },
   binary: { type: 'tcp', sendHex: `00${HEX.slice(0, 16)}00${HEX.slice(16)}`, expectHex: `01${HEX}` },
   datagram: { type: 'udp', send: `${SECRET}\n`, expect: `ok ${SECRET}` },
-  page: { type: 'http', path: `/health?token=${SECRET}` },
+  page: { type: 'web', path: `/health?token=${SECRET}` },
   program: { type: 'program', command: '/bin/sh', args: ['-c', 'echo "denied: $0"; exit 1', `--password=${SECRET}\n`] },
 }
 

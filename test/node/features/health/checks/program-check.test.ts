@@ -29,7 +29,7 @@ function run(
 }
 
 function script(text: string, ...args: string[]): Partial<CheckSpec> {
-  return { args: ['-c', text, 'check', ...args] }
+  return { args: ['-c', text, 'sh', ...args] }
 }
 
 function pidIn(file: string): Promise<string> {
@@ -47,13 +47,14 @@ async function expectEnded(pid: string): Promise<void> {
 
 describe('a check program', () => {
   it.each([
-    ['an error message', script('echo ignored; printf "no\\nquorum\\n" >&2; exit 2'), 'exit code 2: no quorum'],
+    ['an error message', script('echo ignored; printf "no\\nlead%s\\n" er >&2; exit 2'), 'exit code 2: no leader'],
+    ['no argument', script('echo "no $1"; exit 1', '-ps3cret'), 'exit code 1: no …'],
     ['a signal', script('kill -TERM $$'), 'killed by SIGTERM'],
     ['a timeout', { ...script('sleep 600'), timeoutMs: 10 }, 'timed out after 10 ms'],
     ['a missing program', { command: '/nonexistent/check' }, 'spawn /nonexistent/check ENOENT'],
     ['control characters', script('printf "\\033[2J"; exit 1'), String.raw`exit code 1: \u001b[2J`],
     ['long output', script('printf %0200000d 0; exit 1'), `exit code 1: ${'0'.repeat(187)}…`],
-    ['shell syntax in an argument', script('echo "$1"; exit 1', '$DPR_PORT; *'), 'exit code 1: $DPR_PORT; *'],
+    ['shell syntax in an argument', script('echo "${#1}"; exit 1', '$DPR_PORT; *'), 'exit code 1: 12'],
     [
       'the target in its environment',
       { ...script('echo $DPR_HOOK $DPR_NODE $DPR_SERVICE $DPR_PROTOCOL $DPR_ADDRESS $DPR_PORT; exit 1'), port: 54 },
