@@ -39,6 +39,9 @@ export async function readOperatorKey(path = operatorKeyFileBeside()): Promise<K
 
 /** Generates the key if the file is missing, and otherwise reads it. @throws NodeError */
 export function ensureOperatorKey(path: string): { key: KeyObject; isNew: boolean } {
+  // The key would become the name of a file.
+  if (path.includes('PRIVATE KEY-----'))
+    throw new NodeError('E_USAGE', '--key takes a path, not a key', { remedy: 'pass the key on stdin with --key -' })
   if (!existsSync(path)) {
     try {
       const key = generateKeyPairSync('ed25519').privateKey

@@ -35,13 +35,14 @@ const WORD = /[^\s=&]{3,}/gu
  */
 export function withoutEcho(text: string, secrets: readonly string[]): string {
   const fold = (some: string): string => some.replaceAll(/[A-Z]/gu, (letter) => letter.toLowerCase())
-  const [folded, all] = [fold(text), secrets.map(fold)]
+  const folded = fold(text)
+  const words = [...new Set(secrets.flatMap((secret) => fold(secret).match(WORD) ?? []))]
   const isEcho = new Uint8Array(text.length)
   for (let from = 0; from + ECHO_CHARACTERS <= text.length; from++) {
     const part = folded.slice(from, from + ECHO_CHARACTERS)
-    if (all.some((secret) => secret.includes(part))) isEcho.fill(1, from, from + ECHO_CHARACTERS)
+    if (words.some((word) => word.includes(part))) isEcho.fill(1, from, from + ECHO_CHARACTERS)
   }
-  for (const word of new Set(all.flatMap((secret) => secret.match(WORD) ?? []))) {
+  for (const word of words) {
     if (word.length >= ECHO_CHARACTERS) continue
     const alone = new RegExp(`(?<![a-z\\d])${RegExp.escape(word)}(?![a-z\\d])`, 'gu')
     for (const { index } of folded.matchAll(alone)) isEcho.fill(1, index, index + word.length)

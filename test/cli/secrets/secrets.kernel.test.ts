@@ -199,7 +199,7 @@ it('no command, route or log of a running cluster prints a secret', async () => 
     expect(await apply(list)).toMatchObject({ exitCode: 0, stdout: expect.stringContaining('…') })
   }
   expect((await apply([{ ...SERVICES[0], check: CHECKS.text }])).exitCode).toBe(ERROR_CODES.E_CONFIG_INVALID.exitCode)
-  await dpr('config', 'keygen', `--key=${planted.OPERATOR_KEY}`)
+  for (const command of ['keygen', 'rollback']) await dpr('config', command, `--key=${planted.OPERATOR_KEY}`)
   for (const content of planted.KEY_FILES) await dpr('config', 'rollback', '--key', fileWith('bad.key', content))
 
   const valid = readFileSync(config, 'utf8')

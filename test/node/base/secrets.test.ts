@@ -3,8 +3,8 @@ import { withoutCredentials, withoutEcho } from '../../../node/base/secrets.ts'
 
 it.each([
   ['an unrelated error', '-NOAUTH Authentication required.', '-NOAUTH Authentication required.'],
-  ['a whole echo', "unknown command 'AUTH ann s3cret-word'", "unknown command '…'"],
-  ['a part in another case', 'bad: S3CRET-W...', 'bad:…...'],
+  ['a whole echo', "unknown command 'AUTH ann s3cret-word'", "unknown command '… … …'"],
+  ['a part in another case', 'bad: S3CRET-W...', 'bad: …...'],
   ['a short word', "no user 'ann' in channel", "no user '…' in channel"],
 ])('a response with %s', (_, response, shown) => {
   expect(withoutEcho(response, ['AUTH ann s3cret-word\r\n'])).toBe(shown)

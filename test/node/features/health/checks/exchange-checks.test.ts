@@ -64,12 +64,12 @@ describe('a UDP check', () => {
     ['UTF-8 text', 'send: é, expectHex: 3ec3a9', { outcome: 'passed', answer: '3-byte response' }],
     ['binary data', 'sendHex: "00 FF 80", expectHex: "ff 80"', { outcome: 'passed', answer: '4-byte response' }],
     ['the largest request', `send: ${'x'.repeat(1_400)}`, { outcome: 'passed', answer: '1401-byte response' }],
-    ['other text', 'send: PING, expect: PONG', { outcome: 'failed', why: 'unexpected response: ">PING"' }],
-    ['half bytes', 'sendHex: 0ff0, expectHex: ff', { outcome: 'failed', why: 'unexpected response: hex 3e0ff0' }],
+    ['other text', 'send: PING, expect: PONG', { outcome: 'failed', why: 'unexpected response: ">…"' }],
+    ['half bytes', 'sendHex: 0ff0, expectHex: ff', { outcome: 'failed', why: 'unexpected response: 3 bytes of binary data' }],
     [
       'a long response',
       `send: ${'x'.repeat(299)}, expect: y`,
-      { outcome: 'failed', why: `unexpected response: ">${'x'.repeat(199)}"…` },
+      { outcome: 'failed', why: 'unexpected response: ">…"…' },
     ],
   ])('evaluates %s', async (_name, keys, result) => {
     const server = await udpServer((request) => Buffer.concat([Buffer.from('>'), request]))
