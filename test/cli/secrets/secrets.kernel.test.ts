@@ -119,7 +119,8 @@ it('no command, route or log of a running cluster prints a secret', async () => 
     port: type === 'udp' ? ECHO_PORT : 7100 + place,
     check: { use },
   }))
-  const portOf = (type: string) => (type === 'program' ? {} : { port: ['web', 'http'].includes(type) ? HTTP_PORT : ECHO_PORT })
+  const portOf = (type: string) =>
+    type === 'program' ? {} : { port: ['web', 'http'].includes(type) ? HTTP_PORT : ECHO_PORT }
   const checks = Object.entries(CHECKS).map(([name, check]) => [name, { ...check, ...portOf(check.type) }])
   const tsig = `key "dpr" { algorithm hmac-sha256; secret "${Buffer.from(SECRET).toString('base64')}"; };`
   const names = {

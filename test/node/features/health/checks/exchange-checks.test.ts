@@ -65,7 +65,11 @@ describe('a UDP check', () => {
     ['binary data', 'sendHex: "00 FF 80", expectHex: "ff 80"', { outcome: 'passed', answer: '4-byte response' }],
     ['the largest request', `send: ${'x'.repeat(1_400)}`, { outcome: 'passed', answer: '1401-byte response' }],
     ['other text', 'send: PING, expect: PONG', { outcome: 'failed', why: 'unexpected response: ">…"' }],
-    ['half bytes', 'sendHex: 0ff0, expectHex: ff', { outcome: 'failed', why: 'unexpected response: 3 bytes of binary data' }],
+    [
+      'half bytes',
+      'sendHex: 0ff0, expectHex: ff',
+      { outcome: 'failed', why: 'unexpected response: 3 bytes of binary data' },
+    ],
     [
       'a long response',
       `send: ${'x'.repeat(299)}, expect: y`,
