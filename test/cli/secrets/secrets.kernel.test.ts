@@ -255,6 +255,5 @@ it('no command, route or log of a running cluster prints a secret', async () => 
   const logs = ['h1', 'h2'].map((host) => readFileSync(lab.paths(host).daemonLog, 'utf8'))
   expect(logs.join()).toMatch(/"level":"debug"/u)
   const output = [...printed, ...logs, ...daemons.map((daemon) => daemon.stderr())].join('\n')
-  if (process.env['KEEP']) writeFileSync(process.env['KEEP'], output)
   expect(leaks(output, secrets)).toEqual([])
 })
