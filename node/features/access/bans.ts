@@ -231,11 +231,11 @@ export class Bans {
     }
     const before = this.#ends
     this.#ends = ends
-    if (ends.size !== before.size || ends.keys().some((block) => !before.has(block))) enforce([...ends.keys()])
     if (ends.size !== before.size || ends.entries().some(([block, untilMs]) => before.get(block) !== untilMs)) {
       const offsetMs = wall() - nowMs
       this.#enforced = Array.from(ends, ([block, untilMs]) => [block, Math.ceil(untilMs + offsetMs)])
     }
+    if (ends.size !== before.size || ends.keys().some((block) => !before.has(block))) enforce([...ends.keys()])
     if (suspended.length === 0) warnings.clear('bans-suspended')
     else
       warnings.raise('bans-suspended', `bans that cover a node are not enforced: ${someOf(suspended)}. Run dpr unban.`)

@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { mkdirSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { enterOwnNetworkNamespace } from '../../../../lab/harness/own-namespace.ts'
@@ -181,6 +181,22 @@ describe('without a daemon', { tags: 'long' }, () => {
     })
     socket.close()
     expect([await passes(UNLISTED, NODE, 123, 'udp'), await passes(DENIED, NODE, 123, 'udp')]).toEqual([true, false])
+  })
+
+  it('a boot restores the bans that have not ended, also without a list', async () => {
+    configure(WEB)
+    await dpr('node boot')
+    const path = join(directory, 'state/access.json')
+    const bans = [
+      [`${OFFICE}/32`, Date.now() + 3_600_000],
+      [`${UNLISTED}/32`, Date.now() - 1],
+    ]
+    writeFileSync(path, JSON.stringify({ ...(JSON.parse(readFileSync(path, 'utf8')) as object), bans }))
+    configure('{ protocol: tcp, port: 80 }')
+    await expectVerdicts([
+      [false, OFFICE, NODE],
+      [true, UNLISTED, NODE],
+    ])
   })
 
   it('the largest configuration fits', async () => {
