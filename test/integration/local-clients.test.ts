@@ -172,7 +172,9 @@ function testMode([mode, shape, others]: (typeof MODES)[number]): void {
     await untilServed('h1')
     await expectServed('exchange', { port: SERVICE }, 'h1', 4_001)
     await configure({ allow: ['192.0.2.1'] })
-    await untilServed()
+    // A drained node must not serve the service with a target port.
+    await untilPasses(() => expectServed('ask', { port: SERVICE }))
+    await expectServed('exchange', { port: SERVICE })
     for (const host of others) await post(host, '/v1/undrain')
     await configure({})
     await untilServed()
