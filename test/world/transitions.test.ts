@@ -109,8 +109,8 @@ function untilInForce(c: Cluster, ms: number, hash: string): Promise<number> {
 
 /** Delivers a document to one node after the other. Until its turn, a node does not trust the key. */
 async function applyInOrder(c: Cluster, order: readonly string[], services: object[]): Promise<void> {
-  const parent = storedOn(c, 'h1')!
-  const document = documentOf(services, parent, { cluster: parent.cluster })
+  const { cluster } = await c.get<{ cluster: string }>('h1', 'config')
+  const document = documentOf(services, storedOn(c, 'h1'), { cluster })
   for (const name of order) await c.reload(name, { operatorKeys: undefined })
   for (const name of order) {
     await c.pass(330)
