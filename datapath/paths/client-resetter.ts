@@ -7,7 +7,8 @@
  *   ACK     ──▶ client ── RST ──▶ server                         on the path of the client's other packets
  *
  * The segments are sent as the server's, so conntrack undoes any NAT. It passes a SYN-ACK whatever its numbers are. The
- * client's packets are captured before and after NAT, because those from a tunnel are readable only afterwards.
+ * client's packets are captured before and after NAT, because those from a tunnel are readable only afterwards. The
+ * datapath does not undo its own NAT for a raw socket, so such a connection's segments have the addresses on the wire.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { put32, u32 } from '../../system/ip/bytes.ts'
@@ -19,6 +20,7 @@ import { openRawSocket } from '../linux/raw-sockets.ts'
 import { isIpv6Packet } from '../packet/checksum.ts'
 import { type ClientSegment, writeClientProbe } from '../packet/client-probe.ts'
 import { IPV6_HEADER_BYTES, IPV6_SOURCE, TCP_ACK, TCP_RST } from '../packet/ip-view.ts'
+import { ClientProber } from './client-prober.ts'
 
 const ETH_P_ALL = 3
 const SO_RCVBUFFORCE = 33
@@ -46,6 +48,7 @@ interface Sockets {
   capture: number
   ipv4: number
   ipv6: number
+  prober: ClientProber
 }
 
 /**
@@ -67,6 +70,7 @@ export async function resetClients(connections: readonly TranslatedConnection[],
     left = open
   }
   for (const fd of [sockets.capture, sockets.ipv4, sockets.ipv6]) if (fd >= 0) libc.closeInPool(fd)
+  sockets.prober.close()
   return connections.length - left.length
 }
 
@@ -79,7 +83,7 @@ function openSockets(priority: number): Sockets {
   libc.bind(capture, memory.address, ADDRESS_BYTES)
   const [ipv4, ipv6] = [openRawSocket(libc.IPPROTO_RAW), openRawSocket(libc.IPPROTO_RAW, libc.AF_INET6)]
   for (const fd of [ipv4, ipv6]) libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_PRIORITY, priority)
-  return { capture, ipv4, ipv6 }
+  return { capture, ipv4, ipv6, prober: new ClientProber(priority) }
 }
 
 function capturePorts(fd: number, connections: readonly TranslatedConnection[]): void {
@@ -120,7 +124,8 @@ async function resetBurst(
   return [...open]
 }
 
-function send(sockets: Sockets, { translated }: TranslatedConnection, segment: ClientSegment): void {
+function send(sockets: Sockets, { translated, onWire }: TranslatedConnection, segment: ClientSegment): void {
+  if (onWire) return void sockets.prober.ask(onWire, segment)
   const { bytes, address } = memory
   const length = writeClientProbe(bytes, translated, segment)
   const to = bytes.subarray(PACKET_BYTES).fill(0)

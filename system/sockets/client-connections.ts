@@ -29,9 +29,13 @@ export interface Ends {
   ports: number
 }
 
+export type AddressedEnds = Ends & { ipv6?: { client: Uint8Array; vip: Uint8Array } }
+
 export interface TranslatedConnection extends Ends {
   /** The ends after netfilter's NAT. */
-  translated: Ends & { ipv6?: { client: Uint8Array; vip: Uint8Array } }
+  translated: AddressedEnds
+  /** The ends before the datapath's own NAT, if that has changed them. */
+  onWire?: AddressedEnds
 }
 
 export interface ClientConnection extends TranslatedConnection {

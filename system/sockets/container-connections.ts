@@ -1,5 +1,7 @@
 /** Lists the open TCP connections that DNAT sends to a server without a socket here, such as a container. */
-import { translatedOf, type TranslatedConnection } from './client-connections.ts'
+import { networkInterfaces } from 'node:os'
+import { ipBytes, ipNumber } from '../ip/ip-text.ts'
+import { translatedOf, type AddressedEnds, type TranslatedConnection } from './client-connections.ts'
 import { selectConnections } from './conntrack.ts'
 import { isCheckSocket, SocketList, TCP_ESTABLISHED, type SocketScope } from './local-sockets.ts'
 import { CLIENT_LABELS } from './routed-connections.ts'
@@ -23,5 +25,22 @@ export async function containerConnections(
     return false
   })
   const { client, vip, ports } = list.finish()
-  return found.filter((_, i) => !isCheckSocket(scope.own, client[i]!, vip[i]!) && isSelected(client[i]!, ports[i]!))
+  const nodeIps = new Map(scope.own.entries().map(([nodeIp, alias]) => [alias, nodeIp]))
+  let ipv6Addresses: Map<number, Uint8Array> | undefined
+  return found.flatMap((connection, i) => {
+    if (isCheckSocket(scope.own, client[i]!, vip[i]!) || !isSelected(client[i]!, ports[i]!)) return []
+    const onWire: AddressedEnds = { client: client[i]!, vip: nodeIps.get(vip[i]!) ?? vip[i]!, ports: ports[i]! }
+    if (onWire.vip === connection.vip && onWire.ports === connection.ports) return connection
+    const { ipv6 } = connection.translated
+    const address = ipv6 && (ipv6Addresses ??= localIpv6Addresses()).get(onWire.vip)
+    return { ...connection, onWire: address ? { ...onWire, ipv6: { client: ipv6.client, vip: address } } : onWire }
+  })
+}
+
+/** A scope has only the numbers of its addresses. */
+function localIpv6Addresses(): Map<number, Uint8Array> {
+  const all = Object.values(networkInterfaces()).flatMap((addresses = []) => addresses)
+  return new Map(
+    all.flatMap(({ family, address }) => (family === 'IPv6' ? [[ipNumber(address), ipBytes(address)] as const] : [])),
+  )
 }
