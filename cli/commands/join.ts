@@ -288,9 +288,6 @@ export default class Join extends Command {
       const isReady = obstacles.every(({ isFinal }) => isFinal) && !peers.some(({ self, draining }) => self && draining)
       const { clause, details } = isReady ? await verify(socket, view) : { clause: '', details: [] }
       for (const line of [`${status.name} ${place}${clause}`, ...details]) this.log(escapeInvisible(line))
-      const { evaluateNormalResponses } = await import('../../node/interfaces/doctor/blind-checks.ts')
-      const { checks } = (await viewOf(socket))?.status ?? status
-      for (const { found, remedy } of evaluateNormalResponses(checks)) this.log(`note: ${found}; ${remedy}`)
     }
     if (obstacles.length > 0)
       throw new NodeError('E_JOIN_INCOMPLETE', 'the node does not serve', { problems: obstacles })
