@@ -28,6 +28,7 @@ import type { ServiceStates } from './service-states.ts'
 import type { AnnouncedAddress, VipOwnerChange, VipOwners } from './vip-owners.ts'
 import { commonSegment, isClaimed, vipView, sharedAddresses, type Rendezvous } from './claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
+import { isBarred } from '../base/config/encryption.ts'
 import type { IpBlock } from '../base/config/ip.ts'
 import type { Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
@@ -44,7 +45,6 @@ import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import {
   carriesIpv6,
   choosePath,
-  isBarred,
   lastPathReplyMs,
   workedUntilMs,
   probeOf,

@@ -137,11 +137,6 @@ type PathRecord = Pick<MemberRecord, 'restores' | 'own' | 'floatingIps' | 'tunne
   EncryptionFields &
   Partial<AdvertisedAddresses>
 
-/** Whether the peer gets no new flows, because its flows take a cleartext path and one node requires encryption. */
-export function isBarred({ barred }: AllowedPaths, mode: ProbedMode | 'self' | undefined): boolean {
-  return barred?.modes.some((one) => one === mode) === true
-}
-
 function possiblePathsTo(
   common: AllowedPaths['link'],
   terms: PathConfig,

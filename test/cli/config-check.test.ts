@@ -22,7 +22,7 @@ publishedRanges: ["10.1.0.96/28"]
 services: [{ protocol: tcp, port: 80 }]
 clusterKeyFile: ${key}
 ${more}`
-  writeFileSync(file, text)
+  writeFileSync(file, `${text}\nstateDirectory: ${join(dir, 'state')}\n`)
 }
 
 describe('dpr config check', () => {

@@ -1,4 +1,4 @@
-/** The default of the `encryption` key, which depends on the address mode. Pure. */
+/** What the `encryption` key means: its default, which depends on the address mode, and the paths that it bars. Pure. */
 import type { Config } from './keys.ts'
 
 export type EncryptionScope = NonNullable<Config['encryption']>
@@ -12,4 +12,9 @@ export function encryptionOf({ encryption, publishNodeAddress, floatingIps }: En
 /** Whether the node encrypts although its file has no `encryption` key. Its cluster may then not have switched yet. */
 export function encryptsByDefault(config: EncryptionKeys): boolean {
   return config.encryption === undefined && encryptionOf(config) !== 'none'
+}
+
+/** Whether a peer gets no new flows, because its flows take a cleartext path and one node requires encryption. */
+export function isBarred({ barred }: { barred?: { modes: readonly string[] } }, mode: string | undefined): boolean {
+  return barred?.modes.some((one) => one === mode) === true
 }

@@ -1,7 +1,7 @@
 /** Applies `keepStickyClients` to all affinity tables of this node (pinned-table.ts), also across a daemon restart. */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { isBarred } from '../../../state/path-choice.ts'
+import { isBarred } from '../../../base/config/encryption.ts'
 import type { HandshakeCounts } from '../../../../datapath/datapath.ts'
 import type { SnapshotTable } from '../../../../datapath/snapshot.ts'
 import type { Membership } from '../../../../gossip/types.ts'

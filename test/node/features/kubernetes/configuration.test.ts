@@ -36,7 +36,7 @@ it.each([
   ['pools: [{ name: a, addresses: [] }, { name: a, addresses: [] }]', 'pools[1].name is "a", listed twice'],
   ['probePort: 0', 'probePort is 0; use an integer from 1 to 65535'],
   ['probeport: 1', 'probeport is not a known key; did you mean kubernetes.probePort?'],
-  ['server: "http://10.0.0.1"', 'server is "http://10.0.0.1"; use an https URL'],
+  ['server: "http://10.0.0.1"', 'server is invalid; use an https URL'],
   ['credentialsDirectory: here', 'credentialsDirectory is "here"; use an absolute path'],
 ])('refuses %s', (keys, message) => {
   expect(refusals(`${BASE}\n${POOL}\nkubernetes: { ${keys} }`)).toEqual([
@@ -57,7 +57,7 @@ it.each([
 
 it.each([
   [`${POOL}\nkubernetes:`, 'kubernetes has no nested keys'],
-  [`${POOL}\nkubernetes: true`, 'kubernetes is true; use a mapping'],
+  [`${POOL}\nkubernetes: true`, 'kubernetes is invalid; use a mapping'],
   ['publishedRanges: []\nkubernetes: {}', 'publishedRanges is [], but publishNodeAddress is not true'],
   [POOL, 'services is missing'],
 ])('refuses %j', (text, message) => {

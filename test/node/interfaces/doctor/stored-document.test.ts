@@ -23,6 +23,6 @@ it('names a check that the document uses and the file lacks', async () => {
     expect(problems).toEqual([])
     return notes.join('\n')
   }
-  expect(notesWith('database')).not.toContain('shared document')
-  expect(notesWith('renamed')).toMatch(/shared document.*database/u)
+  expect(notesWith('database')).not.toContain('does not fit')
+  expect(notesWith('renamed')).toMatch(/does not fit .* shared document.*database/u)
 })
