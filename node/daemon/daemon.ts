@@ -90,6 +90,7 @@ export async function runDaemon(
   await aborted(exits.asked)
   const failures = await daemon.end()
   if (failures.length > 0) throw failures[0]
+  if (exits.request?.error !== undefined) throw exits.request.error
   return supervised && exits.request?.exit === 'stop' ? STOPPED_EXIT_CODE : 0
 }
 

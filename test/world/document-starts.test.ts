@@ -53,6 +53,24 @@ describe('the first start', () => {
     }),
   )
 
+  it('without a peer in reach ends when the node meets its peers', () =>
+    inCluster(THREE, async (c) => {
+      await addHost(c, marked(1), undefined)
+      const heal = c.partition(['h3'])
+      const node = c.node('h3')
+      await c.within(40_000, () => c.running.includes('h3') && node.daemon!.isReady)
+      await c.pass(30_000)
+      heal()
+      await c.within(40_000, () => c.site.world.errors.length > 0)
+      expect(await c.watch(10_000, () => c.running.includes('h3') && node.daemon!.isReady)).toEqual([false])
+      await c.within(5_000, () => !c.running.includes('h3'))
+      const start = node.hold('daemon')
+      for (const refusal of c.site.world.errors.splice(0)) expect(refusal).toMatch(/would ignore/u)
+      Object.assign(node.config, TRUST)
+      start()
+      await c.within(10_000, () => c.running.includes('h3') && node.daemon!.isReady)
+    }))
+
   it('without an operator key serves after a reset', { tags: 'long' }, () =>
     inCluster(THREE, async (c) => {
       await addHost(c, null, undefined)

@@ -575,7 +575,7 @@ export const RAISED_CONDITIONS = {
   'document-untrusted': warning(
     'node',
     "A peer's shared document is signed with a key that the node does not trust",
-    'only if the key is yours, add it to `operatorKeys` and run `dpr node reload`',
+    'only if the key is yours, run `dpr join` or add the key to `operatorKeys`, and run `dpr node reload`',
   ),
   'config-invalid': warning(
     'node',

@@ -1,7 +1,7 @@
 /** Wires the distribution of the shared document. */
 import { catchUp } from '../../features/configuration/catch-up.ts'
 import { DocumentSync } from '../../features/configuration/document-sync.ts'
-import { requireTrustedDocument } from '../../features/configuration/first-start.ts'
+import { requireTrustedDocument, watchFirstMeeting } from '../../features/configuration/first-start.ts'
 import type { Forgetting } from '../../features/members/forgetting.ts'
 import { waitForPropagation } from '../graceful-stop.ts'
 import { otherSeeds } from '../start/cluster-past.ts'
@@ -9,7 +9,7 @@ import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
 
 export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: Forgetting) {
-  const { host, config, reloader, cluster, membership, clusterFile, documents, hasSeed, exits, log } = wiring
+  const { host, config, reloader, cluster, membership, clusterFile, documents, hasSeed, exits, undo, log } = wiring
   const now = host.clock.boottimeMs
   const hasFiles = config.kubernetes === undefined
   const isFirstStart = hasFiles && !clusterFile.facts.hasServed
@@ -30,6 +30,10 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
       return documents.flush()
     })
   }
+  const refuseLate = (error: unknown): void => {
+    exits.ask({ exit: 'stop', by: "the peers' shared document", drainMs: 0, error }, 'same')
+    if (exits.request?.error !== undefined) clusterFile.update({ hasServed: false })
+  }
   return {
     documents,
     documentSync: sync,
@@ -44,8 +48,11 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
       const options = { cluster, sync, hasSeed, isFirstStart, mayHavePeers, now, signal: exits.asked }
       if ((hasKeys || isFirstStart) && !(await catchUp(options)))
         log.warn({ event: 'document' }, "timed out waiting for the peers' shared document; starting without it")
+      const requireTrust = () =>
+        requireTrustedDocument(membership, documents, Boolean(reloader.config.operatorKeys?.length))
+      if (isFirstStart) undo.add('first meeting', watchFirstMeeting(membership, requireTrust, refuseLate))
       try {
-        if (isFirstStart) await requireTrustedDocument(membership, documents, hasKeys)
+        if (isFirstStart) await requireTrust()
       } catch (error) {
         forgetting.forgetSelf()
         await waitForPropagation(membership.members())
@@ -54,7 +61,8 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
       sync.start(otherSeeds(config, config.gossip.seeds).length > 0)
     },
     noteServing(): void {
-      if (hasFiles) clusterFile.update({ hasServed: true, clusterKeys: [...cluster.keys.fingerprints] })
+      if (hasFiles && exits.request?.error === undefined)
+        clusterFile.update({ hasServed: true, clusterKeys: [...cluster.keys.fingerprints] })
     },
   }
 }

@@ -1,6 +1,6 @@
 /**
  * Keeps a node from serving at its first start if it would ignore its peers' shared document, and so their access
- * lists. A member can refuse only a node that has never served, which costs no client anything.
+ * lists. A member can refuse a node only at that start, so it cannot keep an established node down.
  */
 import type { Member, Membership } from '../../../gossip/types.ts'
 import { NodeError } from '../../base/errors.ts'
@@ -19,6 +19,8 @@ import type { Documents } from './documents.ts'
 const TIMEOUT_MS = 2_000
 /** Peers to ask about one document, and documents to ask about. */
 const ASKED_MAX = 4
+/** Time from the first contact with a peer in which the other members arrive. */
+const MEETING_MS = 15_000
 
 /** @param hasKeys whether the node trusts any operator key @throws NodeError E_DOCUMENT_UNTRUSTED */
 export async function requireTrustedDocument(
@@ -42,6 +44,33 @@ export async function requireTrustedDocument(
     )
   })
   await Promise.all(checks)
+}
+
+/**
+ * Repeats the check while a node meets its peers, if it has found none at its first start, as behind a closed gossip port.
+ * @returns a function that ends the watch
+ */
+export function watchFirstMeeting(
+  membership: Pick<Membership, 'members' | 'onEvent'>,
+  check: () => Promise<void>,
+  onRefused: (error: unknown) => void,
+): () => void {
+  const hasPeer = () => membership.members().some((member) => !member.self && present(member))
+  const checked = new Set<string>()
+  let timer: NodeJS.Timeout | undefined
+  const unsubscribe = membership.onEvent((event) => {
+    if (hasPeer()) timer ??= setTimeout(end, MEETING_MS)
+    const hash = 'member' in event && !event.member.self && event.member.record.document?.hash
+    if (!hash || checked.has(hash)) return
+    checked.add(hash)
+    check().catch(onRefused)
+  })
+  function end(): void {
+    clearTimeout(timer)
+    unsubscribe()
+  }
+  if (hasPeer()) end()
+  return end
 }
 
 /** Whether a peer's document has services, and a signer that this node does not trust. Rejects if that is unknown. */

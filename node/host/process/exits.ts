@@ -30,6 +30,8 @@ export interface ExitRequest {
   by: string
   /** Drain timeout of a stop; undefined uses the configured value. */
   drainMs?: number | undefined
+  /** Set if the daemon itself has decided to stop, and exits with this error. */
+  error?: unknown
 }
 
 /**
