@@ -44,8 +44,10 @@ export function withoutEcho(text: string, secrets: readonly string[]): string {
   }
   for (const word of words) {
     if (word.length >= ECHO_CHARACTERS) continue
-    const alone = new RegExp(`(?<![a-z\\d])${RegExp.escape(word)}(?![a-z\\d])`, 'gu')
-    for (const { index } of folded.matchAll(alone)) isEcho.fill(1, index, index + word.length)
+    for (let at = folded.indexOf(word); at >= 0; at = folded.indexOf(word, at + 1)) {
+      const neighbors = folded.charAt(at - 1) + folded.charAt(at + word.length)
+      if (!/[a-z\d]/u.test(neighbors)) isEcho.fill(1, at, at + word.length)
+    }
   }
   return Array.from(isEcho, (flag, at) => (flag === 0 ? text[at] : isEcho[at - 1] === 1 ? '' : HIDDEN)).join('')
 }

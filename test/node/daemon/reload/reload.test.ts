@@ -143,11 +143,11 @@ test("a failed reload is explained in systemd's status line", () => {
 })
 
 describe('a reload requested during startup', () => {
-  test('runs once after all components are connected', () => {
+  test('runs once after all components are connected', async () => {
     key('one')
     const { reloader: one, parts, heard, told } = reloader()
-    one.reloadQuietly()
-    one.reloadQuietly()
+    await one.reloadQuietly()
+    await one.reloadQuietly()
     expect(one.config.capacity).toBe(1)
     one.connect(parts)
     expect(told).toEqual(['reloaded: configuration reloaded: capacity'])
@@ -160,10 +160,10 @@ describe('a reload requested during startup', () => {
     expect([one.config.capacity, heard]).toEqual([1, []])
   })
 
-  test('does not abort startup if it fails', () => {
+  test('does not abort startup if it fails', async () => {
     // The next configuration cannot be put in force: its key file is missing.
     const { reloader: one, parts, heard } = reloader()
-    one.reloadQuietly()
+    await one.reloadQuietly()
     one.connect(parts)
     expect([one.config.capacity, heard]).toEqual([1, []])
   })
@@ -174,7 +174,7 @@ test('a withdrawn VIP stays configured while a peer announces it, because that p
   const published = ['10.1.0.101']
   const { reloader: one, parts, heard, announcedElsewhere } = reloader(config({}, { published }))
   one.connect(parts)
-  one.reloadQuietly()
+  await one.reloadQuietly()
   announcedElsewhere.push(...published)
   await one.finishWithdrawals()
   expect(heard).toEqual(['control 2 10.1.0.101', 'cluster', '1 probe keys'])
