@@ -5,7 +5,7 @@
  *     holder                                           issuer
  *             ◀── nonce 24 ─────────────────────────            as to every dialer
  *             ─── token id 12 | tag("hello") 32 ───▶            closes unless it knows the token
- *             ◀── tag(verdict) 32 ──────────────────            ends here unless the token is valid
+ *             ◀── tag(verdict) 32 ──────────────────            closes unless the token is valid
  *             ◀── Noise XX ────────────────────────▶            each end proves its key of the token
  *             ◀── length | grant ───────────────────
  *

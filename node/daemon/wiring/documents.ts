@@ -1,7 +1,7 @@
 /** Wires the distribution of the shared document. */
 import { catchUp } from '../../features/configuration/catch-up.ts'
 import { DocumentSync } from '../../features/configuration/document-sync.ts'
-import { requireTrustedDocument, watchFirstMeeting } from '../../features/configuration/first-start.ts'
+import { requireTrustedDocument, watchFirstContact } from '../../features/configuration/first-start.ts'
 import type { Forgetting } from '../../features/members/forgetting.ts'
 import { waitForPropagation } from '../graceful-stop.ts'
 import { otherSeeds } from '../start/cluster-past.ts'
@@ -50,7 +50,7 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
         log.warn({ event: 'document' }, "timed out waiting for the peers' shared document; starting without it")
       const requireTrust = () =>
         requireTrustedDocument(membership, documents, Boolean(reloader.config.operatorKeys?.length))
-      if (isFirstStart) undo.add('first meeting', watchFirstMeeting(membership, requireTrust, refuseLate))
+      if (isFirstStart) undo.add('first contact', watchFirstContact(membership, requireTrust, refuseLate))
       try {
         if (isFirstStart) await requireTrust()
       } catch (error) {

@@ -20,7 +20,7 @@ const TIMEOUT_MS = 2_000
 /** Peers to ask about one document, and documents to ask about. */
 const ASKED_MAX = 4
 /** Time from the first contact with a peer in which the other members arrive. */
-const MEETING_MS = 15_000
+const CONTACT_MS = 15_000
 
 /** @param hasKeys whether the node trusts any operator key @throws NodeError E_DOCUMENT_UNTRUSTED */
 export async function requireTrustedDocument(
@@ -50,7 +50,7 @@ export async function requireTrustedDocument(
  * Repeats the check while a node meets its peers, if it has found none at its first start, as behind a closed gossip port.
  * @returns a function that ends the watch
  */
-export function watchFirstMeeting(
+export function watchFirstContact(
   membership: Pick<Membership, 'members' | 'onEvent'>,
   check: () => Promise<void>,
   onRefused: (error: unknown) => void,
@@ -59,7 +59,7 @@ export function watchFirstMeeting(
   const checked = new Set<string>()
   let timer: NodeJS.Timeout | undefined
   const unsubscribe = membership.onEvent((event) => {
-    if (hasPeer()) timer ??= setTimeout(end, MEETING_MS)
+    if (hasPeer()) timer ??= setTimeout(end, CONTACT_MS)
     const hash = 'member' in event && !event.member.self && event.member.record.document?.hash
     if (!hash || checked.has(hash)) return
     checked.add(hash)
