@@ -11,6 +11,7 @@ import { describeFindings, PROBLEMS_SHOWN_MAX, shortened, shown, type Place } fr
 import type { KeyFlag } from './key-notes.ts'
 import { CONFIG_FILE_DEFAULT, KEYS, configSchema, kubernetesConfigSchema, type ConfigFile } from './keys.ts'
 import { withPoolRanges } from './kubernetes-keys.ts'
+import { migrateConfig } from './migration.ts'
 import { splitReference, withNamedCheck } from './named-checks.ts'
 import type { KeyPath, RuleProblem, Sections } from './rule.ts'
 import { checkRules } from './rules.ts'
@@ -71,7 +72,7 @@ export function loadValidSections(path: string, env: Environment, flags: FlagVal
       const lines = [...new Set(text.match(LOCATING_LINES))].filter((line) => 'value' in parseYaml(line, () => path))
       return sectionsOf(lines.join('\n') === text ? '{}' : lines.join('\n'))
     }
-    return readSections(withOptionalRanges(applyOverrides(file.value, file.place, env, flags).value)).sections
+    return readSections(applyOverrides(migrateConfig(file.value).value, file.place, env, flags).value).sections
   }
   const runtimeDirectory = configSchema.shape.runtimeDirectory.parse(undefined)
   const stateDirectory = configSchema.shape.stateDirectory.parse(undefined)
@@ -123,8 +124,8 @@ export function locator(text: string, name: string): At {
 function examine({ text, origin }: RepairedText, at: At, env: Environment, flags: FlagValues): Examined {
   const file = parseYaml(text, (offset) => at(origin(offset)))
   if ('problems' in file) return { ...file, isYaml: false }
-  const { value: overridden, place, unread } = applyOverrides(file.value, file.place, env, flags)
-  const value = withPoolRanges(withOptionalRanges(overridden))
+  const { value: overridden, place, unread } = applyOverrides(migrateConfig(file.value).value, file.place, env, flags)
+  const value = withPoolRanges(overridden)
   const { plain, sections, unresolved } = readSections(value)
   const whole = (valueAt(value, ['kubernetes']) === undefined ? configSchema : kubernetesConfigSchema).safeParse(plain)
   const findings = [...(whole.error?.issues ?? []), ...unresolved, ...checkRules(sections)]
@@ -159,11 +160,6 @@ function readSections(value: unknown): { plain: unknown; sections: Sections; unr
     return service
   })
   return { plain, sections, unresolved }
-}
-
-/** `publishedRanges` may be omitted if the `floatingIps` section is set. */
-function withOptionalRanges(value: unknown): unknown {
-  return valueAt(value, ['floatingIps']) === undefined ? value : { publishedRanges: [], ...(value as object) }
 }
 
 /**

@@ -81,8 +81,8 @@ function ruleProblem(found: RuleProblem, tree: unknown, place: Place): Problem {
       ? because === ''
         ? `missing in the check ${shown(use)}`
         : `set by the check ${shown(use)}, ${because}`
-      : value === undefined && because === ''
-        ? 'missing'
+      : value === undefined
+        ? `missing${because && `, ${because}`}`
         : `${validText(path, value)}, ${because}`
   return { message: `${place.where(path)}: ${keyText(path)} is ${what}`, remedy }
 }

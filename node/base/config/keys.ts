@@ -224,11 +224,10 @@ export const configSchema = a.section({
     })
     .overwrite((gossip) => ({ ...gossip, seeds: gossip.seeds.map((seed) => a.withPort(seed, gossip.port)) }))
     .prefault({}),
-  publishedRanges: key(a.list('list of CIDR blocks', a.block, '["10.1.0.96/28"]'), {
+  publishedRanges: key(a.list('list of CIDR blocks', a.block, '["10.1.0.96/28"]').default([]), {
     is:
       'VIP ranges: IPv4 and IPv6 CIDR blocks that contain all VIPs (virtual IPs) of the cluster and no other ' +
-      'addresses. Must be the same on every node. At least one block is required unless `publishNodeAddress` is true. ' +
-      'With `floatingIps`, the key may be omitted',
+      'addresses. Must be the same on every node. Required unless `publishNodeAddress` or `floatingIps` is set',
     flag: {
       name: 'published-ranges',
       commands: ['init'],

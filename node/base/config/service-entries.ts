@@ -4,6 +4,7 @@
  */
 import { z } from 'zod'
 import type { Finding } from './findings.ts'
+import { migrateService } from './migration.ts'
 import { hasCredentials, MISSING_CHECK, splitReference, type Check } from './named-checks.ts'
 import type { KeyPath, RuleProblem, ServiceEntry } from './rule.ts'
 import { PREFIXES_MAX as LIST_MAX, SERVICES_MAX, servicesSchema, VIPS_MAX } from './service-keys.ts'
@@ -71,7 +72,8 @@ export function* readEntriesInSteps(services: readonly unknown[]): Generator<voi
     findings.push({ path: ['services'], because, remedy: `list 1 to ${SERVICES_MAX} services` })
   }
   const addresses = new Map<string, string>()
-  const read = (written: unknown, index: number): Entry[] => {
+  const read = (stored: unknown, index: number): Entry[] => {
+    const written = migrateService(stored)
     const { rest, use, problems } = splitReference(written, index)
     const { lists, others, errors } = splitAddresses(rest, addresses)
     const value = upToFirstErrors(schema, others)

@@ -4,8 +4,9 @@
  */
 import { accessSync, constants } from 'node:fs'
 import { readCaFile } from '../../base/config/ca-file.ts'
-import { configFileOf, loadConfig, type Environment } from '../../base/config/config.ts'
+import { configFileOf, loadConfig, readText, type Environment } from '../../base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
+import { retiredKeyNotes } from '../../base/config/retired-notes.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
 import { secrecyAt, withoutSecrets } from '../../base/config/secret-values.ts'
 import { resolveServices } from '../../base/config/shared-services.ts'
@@ -68,6 +69,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   const problems = [...others.flatMap((each) => each.problems), ...(edits.length > 0 ? editsError(edits).problems : [])]
   const foreign = checkKeyOwnership(config, ownersOf(config))
   notes.push(
+    ...retiredKeyNotes(readText(file), file),
     ...(stored ? [`on this host, ${SERVICES_NOT_IN_FORCE}`] : []),
     // The file may be meant for another host, and a daemon starts with it.
     ...shared.problems.map(

@@ -88,8 +88,8 @@ describe('an entirely invalid file', () => {
     expect(refusals('# name: h1')).toEqual([
       expect.stringMatching(/^c\.yaml:1:1: name is missing; /u),
       `c.yaml:1:1: nodeAddress is missing; ${UNICAST}`,
-      'c.yaml:1:1: publishedRanges is missing; use a list: ["10.1.0.96/28"]',
       'c.yaml:1:1: services is missing; use a list: [{ protocol: tcp, port: 80 }]',
+      expect.stringMatching(/^c\.yaml:1:1: publishedRanges is missing, but .* or set publishNodeAddress: true$/u),
     ])
   })
 
