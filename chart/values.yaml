@@ -22,8 +22,6 @@ reservedPorts: []
 probePort: 7601
 # Which forwarded traffic WireGuard encrypts: none, cross-segment or all. Default: all without a pool, otherwise none.
 encryption: ''
-# Nodes probe each other's addresses on the clients' path, and report those that stop answering.
-probeAddresses: false
 
 # Prometheus endpoint on each node. It has no authentication.
 metrics:

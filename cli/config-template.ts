@@ -103,12 +103,6 @@ ${config.tunnels === 'udp' ? '' : '# '}tunnels: udp
 # public | auto: with auto, WireGuard tunnels between nodes behind NAT use their private network if they share one.
 tunnelNetwork: ${config.tunnelNetwork}
 
-# With affinity: client, a client stays on its node while it has open connections there, also during a drain.
-${config.keepStickyClients === undefined ? '# keepStickyClients: true' : `keepStickyClients: ${config.keepStickyClients}`}
-
-# Probe the addresses of peers on the clients' path, so that the status shows when one stops answering.
-${config.probeAddresses === undefined ? '# probeAddresses: true' : `probeAddresses: ${config.probeAddresses}`}
-
 # Treat programs, containers and routed clients on this node like other clients: they reach a node that can serve them.
 ${config.localClients === undefined ? '# localClients: true' : `localClients: ${config.localClients}`}
 
@@ -134,10 +128,6 @@ load:
   # requests: balance by requests in flight and response time; needs no tuning. flows: balance by open
   # connections alone (also set fullAt). See the reference for cpu, psi, http and file.
   source: ${load.source}${load.fullAt === undefined ? '' : `\n  fullAt: ${load.fullAt}`}
-  # With requests: also spread idle connections, such as pools and subscribers, because they are future load.
-  ${load.countConnections === undefined ? '# countConnections: true' : `countConnections: ${load.countConnections}`}
-  # With requests: send load changes to the peers at once, so that bursts of connections are split evenly.
-  ${load.push === undefined ? '# push: true' : `push: ${load.push}`}
   # Admission control: refuse excess new connections while every node takes longer than this to respond.
   # refuseAboveMs: 1000
 

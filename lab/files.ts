@@ -205,10 +205,7 @@ export function hostConfig(spec: LabSpec, host: LabHostPlan): string {
     services: [{ protocol: 'tcp', port: SERVICE_PORT }],
     attachments: [{ interface: 'eth0', ...(!isRented && { segment: host.segment }) }],
     policy: { name: spec.policy },
-    load:
-      spec.loadSource === 'flows'
-        ? { source: 'flows', fullAt: spec.fullAt }
-        : { source: spec.loadSource, countConnections: true, push: true },
+    load: { source: spec.loadSource, ...(spec.loadSource === 'flows' && { fullAt: spec.fullAt }) },
     datapath: { engine: spec.datapath },
     addressing: spec.addressing,
     encryption: spec.encryption,

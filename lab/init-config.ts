@@ -17,10 +17,8 @@ export const INIT_SECTIONS: Sections = {
   services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', learn: true, timeoutMs: 2_000 } }],
   policy: { name: 'above-average', tolerance: 0.05 },
   capacity: 1,
-  load: { source: 'requests', countConnections: true, push: true },
+  load: { source: 'requests' },
   tunnelNetwork: 'auto',
-  keepStickyClients: true,
-  probeAddresses: true,
   localClients: true,
 }
 

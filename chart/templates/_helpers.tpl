@@ -15,7 +15,10 @@ labels:
 namespace: {{ quote .Release.Namespace }}
 {{- end -}}
 
-{{/* The daemon's config.yaml. The node's name and address come from the environment. */}}
+{{/*
+The daemon's config.yaml. The node's name and address come from the environment. The load source is cpu, because kube-proxy
+may send a connection to a pod on any node, and because the weights of pods yield only to a node's saturation.
+*/}}
 {{- define "dpr.config" -}}
 {{- $pool := include "dpr.pool" . | fromJsonArray -}}
 {{- $kubernetes := pick .Values "loadBalancerClass" "includeUnclassed" "includeExcludedNodes" "nodeAddressType" "reservedPorts" "probePort" -}}
@@ -36,9 +39,6 @@ namespace: {{ quote .Release.Namespace }}
 {{- end -}}
 {{- with .Values.encryption -}}
   {{- $_ := set $config "encryption" . -}}
-{{- end -}}
-{{- if .Values.probeAddresses -}}
-  {{- $_ := set $config "probeAddresses" true -}}
 {{- end -}}
 {{- with .Values.metrics -}}
   {{- if .enabled -}}

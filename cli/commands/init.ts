@@ -85,15 +85,11 @@ export default class Init extends Command {
     const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress, network) : undefined
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked || vpn ? encryptionOf(given) : encryptionFor(given, remote)
-    const load = { ...given.load, source: 'requests', countConnections: true, push: true } as const
     const privateAddress = guessPrivateAddress()
     const newKeys = {
-      load,
       privateAddress,
       datapath: { ...given.datapath, flowTableEntries: flowTableEntriesFor(), maglevTables: 64 },
       tunnelNetwork: 'auto',
-      keepStickyClients: true,
-      probeAddresses: true,
       localClients: true,
     } as const
     const config: ConfigFile = { ...given, encryption, ...newKeys }

@@ -117,7 +117,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...selectionRows(status, paint),
     ...addressRows(status.addresses, paint),
     ...dnsRows(status, paint),
-    ['load', `${status.load.toFixed(2)} by ${status.loadSource} (cluster ${status.clusterLoad.toFixed(2)})`],
+    ['load', loadText(status)],
     ...activityRows(status, paint),
     ['new flows', `${counters.local} local, ${counters.redirected} redirected, ${counters.received} received`],
     ['packets', packetCounts(status)],
@@ -128,6 +128,11 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...conditionRows(reportedConditions(status, status), paint),
   ]
   return factTable(facts, width)
+}
+
+function loadText({ load, loadSource, loadSourceReason, clusterLoad }: StatusJson): string {
+  const reason = loadSourceReason === undefined ? '' : `; ${loadSourceReason}`
+  return `${load.toFixed(2)} by ${loadSource} (cluster ${clusterLoad.toFixed(2)})${reason}`
 }
 
 /**

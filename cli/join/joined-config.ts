@@ -57,7 +57,11 @@ export function joinedConfig(
     return parseConfig(JSON.stringify(whole), 'token', env, detected?.flags ?? flags)
   }
   try {
-    return parse(sharedSettings(parse(grant.settings), existsSync).settings)
+    // An issuer of 0.4.0 omits the source `flows`, which stands in for a load URL that is not shared.
+    const load = grant.omitted.includes('load.url') && {
+      load: { source: 'flows', ...(grant.settings['load'] as object) },
+    }
+    return parse(sharedSettings(parse({ ...grant.settings, ...load }), existsSync).settings)
   } catch (error) {
     const problems = problemsOf(error).map(({ message, remedy }) => ({
       message: message.replace(/^token:\S+ /u, `with the settings of ${grant.from}, `),

@@ -446,7 +446,7 @@ export class ControlPlane {
     const linksUp = this.record.attachments.filter(({ up }) => up)
     const hasLocalClients =
       clusterState.services.table.hasGates || clusterState.self.member.record.localClients === true
-    const hasStickyClients = clusterState.config.keepStickyClients === true && clusterState.services.table.hasAffinity
+    const hasStickyClients = clusterState.services.table.hasAffinity
     if (
       this.hosts.evaluate(clusterState, { flowMissesWait, hasLocalClients, hasStickyClients, isRestarting }, linksUp)
     ) {

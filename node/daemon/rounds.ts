@@ -35,7 +35,7 @@ import type { WireguardMesh } from '../features/tunnels/wireguard/mesh.ts'
 import type { PrivateNetwork } from '../features/tunnels/wireguard/private-network.ts'
 import { ConflictWatch } from '../features/ownership/vips/conflicts.ts'
 import { GroupWatch } from '../features/ownership/vips/neighbour-groups.ts'
-import { watchLoad, type OwnLoad } from '../features/health/load/own-load.ts'
+import { LoadWatch, type OwnLoad } from '../features/health/load/own-load.ts'
 import type { FitnessWatch } from '../features/ownership/fitness/fitness-watch.ts'
 import type { FailoverRunner } from '../features/ownership/vips/failover-runner.ts'
 import { LOAD_SAMPLE_MS } from '../base/constants.ts'
@@ -178,6 +178,7 @@ export class Rounds {
   }: RoundsParts): () => void {
     const { boottimeMs } = host.clock
     const watch = new DatapathWatch()
+    const loadWatch = new LoadWatch(warnings, eventLog)
     const groups = new GroupWatch(warnings, eventLog)
     const conflicts = new ConflictWatch(warnings, eventLog)
     const pathLog = new PathLog(log, (event) => eventLog.note(event))
@@ -188,12 +189,7 @@ export class Rounds {
       const stalledMs = watch.check(heartbeatMs, boottimeMs())
       if (stalledMs !== undefined) this.#die('engine-hung', datapathHung(stalledMs))
       resources.tick(boottimeMs())
-      watchLoad(
-        { warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) },
-        warnings,
-        eventLog,
-        boottimeMs(),
-      )
+      loadWatch.check(control.requests.fallback, control.clusterState.config.load, load.warning(boottimeMs()))
       groups.update(counters.events['groupsMissed'] ?? 0, boottimeMs())
       const { clusterState } = control
       const addressOf = (number: number) => new MemberDirectory(clusterState).addressOf(number)
@@ -230,11 +226,8 @@ export class Rounds {
 }
 
 /** Whether flow entries count as load or pin sticky clients. Only a socket scan finds those that a server has reset. */
-function doFlowsAffectPlacement({ requests, config, services }: ClusterState): boolean {
-  if (requests === undefined) return true
-  return (
-    config.keepStickyClients === true && services.table.all.some((one) => one.affinity !== undefined && isGossiped(one))
-  )
+function doFlowsAffectPlacement({ requests, services }: ClusterState): boolean {
+  return requests === undefined || services.table.all.some((one) => one.affinity !== undefined && isGossiped(one))
 }
 
 /** Returns the task that watches deadlines, interfaces and loads. Most calls find nothing to do. */

@@ -191,6 +191,7 @@ function statusOf(sources: Sources): StatusJson {
       checks: health.status(),
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
+      loadSourceReason: control.requests.fallback,
       requests: control.requests.figuresOf(control.clusterState),
       conditions: conditionsOf(sources, clusterState),
     },

@@ -176,7 +176,6 @@ export function ownRecord(
     ...(config.publishNodeAddress === true || dns !== undefined ? { witnessed: dns?.witnessed ?? [] } : {}),
     ...(own.pushNonce !== undefined &&
       own.stage === 'serving' &&
-      config.load.push === true &&
       config.load.source === 'requests' && { pushNonce: own.pushNonce }),
     ...(own.hashKey !== undefined && { hashKey: own.hashKey }),
     ...privateAddressOf(config),

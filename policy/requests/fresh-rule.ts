@@ -25,7 +25,6 @@ export interface RuleFacts {
   /** The nodes of this region that serve the service. */
   nodes: readonly RuleNode[]
   hasDistantNodes: boolean
-  countsConnections: boolean
   /** See `ConnectionOutlook`. */
   isHeavy: boolean
   /** New connections per second at this node. */
@@ -59,7 +58,7 @@ export class RuleSelector {
     if (connectionsPredictLoad(facts) && areAlike(facts.nodes)) this.#unsuitedSinceMs = undefined
     else this.#unsuitedSinceMs ??= nowMs
     const unsuitedMs = nowMs - (this.#unsuitedSinceMs ?? nowMs)
-    const isSuited = facts.countsConnections && unsuitedMs < SETTLING_MS && !hasHungNode(facts.nodes)
+    const isSuited = unsuitedMs < SETTLING_MS && !hasHungNode(facts.nodes)
     const levels = facts.nodes.map(({ connections, learned }) => connections / learned.configured)
     if (isSuited && Math.max(...levels) - Math.min(...levels) <= SPREAD_MAX) return 'connections'
     return hasFewShortRequests(facts) ? 'requests' : 'reports'

@@ -1,6 +1,5 @@
 /**
- * Adds open connections to the score as future load (`load.countConnections`; see
- * docs/design/requests.md#open-connections).
+ * Adds open connections to the score as future load (docs/design/requests.md#open-connections).
  *
  *     connection term = weight × (connections ÷ capacity − the region's average)
  *

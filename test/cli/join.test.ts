@@ -80,14 +80,13 @@ describe('the joined configuration', () => {
       'floating VIPs and tuned settings',
       `${RANGES}gossip: { port: 7700, preset: wan, mdns: true, allow: [${ID}] }
 policy: { name: ring, tolerance: 0.2, z: 0, minLoad: 0.5, slowStartMs: 0 }
-load: { source: requests, countConnections: true, refuseAboveMs: 900, fullAtFlows: 7 }
+load: { source: requests, refuseAboveMs: 900, fullAtFlows: 7 }
 addressing: ipip
 encryption: cross-segment
 tunnels: udp
 wireguard: { port: 51821 }
 datapath: { maglevTables: 100 }
 resetAfterMs: 9000
-probeAddresses: true
 localClients: true
 exits: { drainTimeoutMs: 0 }
 services:
@@ -97,6 +96,9 @@ services:
   - { protocol: udp, port: 7000, check: { type: udp, send: "PING: #\\n", expectHex: "1000" } }`,
     ],
     ['node-IP mode', `${WEB}publishedRanges: []\npublishNodeAddress: true\nencryption: all\ntunnelNetwork: auto`],
+    ['requests beside fullAt', `${RANGES + WEB}load: { source: requests, fullAt: 9 }`],
+    ['requests beside minLoad', `${RANGES + WEB}load: { source: requests }\npolicy: { minLoad: 0 }`],
+    ['the flow count', `${RANGES + WEB}load: { source: flows }`],
     ['anycast', `${RANGES + WEB}anycast: [10.1.0.100]`],
     ['NAT forwarding', `${WEB}publishedRanges: [10.1.0.101/32]\naddressing: nat`],
     ['a load URL on loopback', `${RANGES + WEB}load: { source: http, url: "http://127.0.0.1:81/load", fullAt: 9 }`],
@@ -114,6 +116,12 @@ services:
       gossip,
       datapath,
     })
+  })
+
+  test('counts flows in place of a load URL, also if the issuer omits that source', () => {
+    const content = contentOf(`${RANGES + WEB}load: { source: http, url: "http://10.1.0.1/", fullAt: 9 }`)
+    expect(content.settings['load']).toEqual({ source: 'flows' })
+    expect(configFrom({ ...content, settings: { ...content.settings, load: undefined } }).load.source).toBe('flows')
   })
 
   test('has a flow table for the memory of this host', () => {

@@ -6,21 +6,13 @@ import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
-import { olderDaemon } from '../older-version.ts'
+import { olderDaemon, PREVIOUS_RELEASE } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { untilConverged, untilPeersAreNear, writeConfig } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
 const SECTIONS = { ...INIT_SECTIONS, policy: { slowStartMs: 0 } }
-const RELEASED = {
-  ...SECTIONS,
-  services: [{ protocol: 'tcp', port: 80, check: { type: 'web', timeoutMs: 2_000 } }],
-  keepStickyClients: undefined,
-  probeAddresses: undefined,
-  localClients: undefined,
-  load: { source: 'requests' },
-}
 const name = uniqueName()
 const directory = temporaryDirectory('pools')
 let lab: Lab
@@ -30,8 +22,7 @@ beforeAll(async () => {
   lab = await labUp({
     name,
     ...shape,
-    loadSource: 'requests',
-    overrides: { ...onEveryHost(shape, SECTIONS), h2: RELEASED },
+    overrides: onEveryHost(shape, SECTIONS),
   })
 })
 afterAll(() => labDown(name))
@@ -60,10 +51,10 @@ it('a pool is spread over all nodes', async () => {
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
 })
 
-it('a node of release 0.2.0 gets its part of a pool', async () => {
+it('a node of the previous release that counts flows gets its part of a pool', async () => {
   await lab.killDaemon('h3', 'SIGTERM')
-  writeConfig(lab, 'h3', lab.paths('h3').config, RELEASED)
-  await lab.startDaemon('h3', olderDaemon(directory, 'e8f4c2e5'))
+  writeConfig(lab, 'h3', lab.paths('h3').config, { ...SECTIONS, load: {} })
+  await lab.startDaemon('h3', olderDaemon(directory, PREVIOUS_RELEASE))
   await untilConverged(lab, HOSTS)
   await untilPeersAreNear(lab, 'h1')
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)

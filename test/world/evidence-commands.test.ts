@@ -6,17 +6,13 @@ import type { EvidenceJson } from '../../node/base/schema/evidence-api.ts'
 import { clientFindings } from '../../node/interfaces/doctor/client-findings.ts'
 import { inCluster } from './cluster.ts'
 
-test.each(['floating-vip', 'node-ip'] as const)('%s: an idle cluster is unverified until a command probes it', (mode) =>
-  inCluster({ mode, config: { probeAddresses: false } }, async (cluster) => {
+test.each(['floating-vip', 'node-ip'] as const)('%s: an idle cluster is verified by the probes of a command', (mode) =>
+  inCluster({ mode }, async (cluster) => {
     const view = () => cluster.get<ClusterJson>('h2', 'cluster/status')
-    const before = await view()
-    expect(before.conditions!.filter(({ severity }) => severity === 'info')).toMatchObject([
-      { code: 'clients-unverified', text: expect.stringContaining('probeAddresses is off') },
-    ])
     const probing = cluster.post<EvidenceJson>('h2', 'evidence', {})
     await cluster.pass(1_000)
     const probed = await probing
-    const { service } = before.services!.find(({ protocol }) => protocol === 'tcp')!
+    const { service } = (await view()).services!.find(({ protocol }) => protocol === 'tcp')!
     expect(verification(await cluster.status('h2'), [service], probed).clause).toBe(`, and serves ${service}`)
     const after = await view()
     expect(new Set(after.evidence!.addresses.map(({ state }) => state))).toEqual(new Set(['answering']))

@@ -221,26 +221,29 @@ describe('probes', { tags: 'long' }, () => {
     return () => count
   }
 
-  it('are sent only on request without probeAddresses, and count as no client', () =>
-    inCluster({ nodes: 2, config: { probeAddresses: undefined } }, async (cluster) => {
+  it('count as no client', () =>
+    inCluster({ nodes: 2 }, async (cluster) => {
       const syns = countSyns(cluster)
       await cluster.pass(LIMIT_MS)
-      expect(syns()).toBe(0)
+      expect(syns()).toBeGreaterThan(0)
       for (const name of cluster.names)
         expect(statesOf(await cluster.post(name, 'evidence', {}))).toEqual(['answering', 'answering'])
       expect((await cluster.status('h1')).counters).toEqual({ local: 0, redirected: 0, received: 0, dropped: 0 })
     }))
 
   it('follow up a request that got no answer, and notice the repair', () =>
-    inCluster({ mode: 'node-ip', nodes: 2, config: { probeAddresses: undefined } }, async (cluster) => {
+    inCluster({ mode: 'node-ip', nodes: 4 }, async (cluster) => {
       // Silence is an outage only at an address that has answered before.
-      await cluster.post('h2', 'evidence', {})
+      for (const name of cluster.names) await cluster.post(name, 'evidence', {})
       const repair = closedPort(80)(cluster)
+      await cluster.pass(LIMIT_MS)
+      // Only two of the three peers probe h1 by themselves.
+      const peers = ['h2', 'h3', 'h4']
+      const reporters = async () => (await alarms(cluster, peers)).match(/h\d address-failing/gu)
+      expect(await reporters()).toHaveLength(2)
+      for (const name of peers) await cluster.post(name, 'evidence', {})
       await cluster.pass(10_000)
-      expect(await alarms(cluster)).toBe('')
-      await cluster.post('h2', 'evidence', {})
-      await cluster.pass(10_000)
-      expect(await alarms(cluster)).toContain('h2 address-failing')
+      expect(await reporters()).toHaveLength(3)
       repair()
       await cluster.pass(LIMIT_MS)
       expect(await alarms(cluster)).toBe('')

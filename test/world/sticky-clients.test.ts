@@ -1,4 +1,4 @@
-/** `keepStickyClients` with whole daemons: where a client's next connection goes while it has a session. */
+/** Client pinning with whole daemons: where a client's next connection goes while it has a session. */
 import { expect, it } from 'vitest'
 import { hasPort } from '../../lab/world/network/frames.ts'
 import { addressesOf, PORTS } from '../../lab/world/spec.ts'

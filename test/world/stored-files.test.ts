@@ -7,7 +7,7 @@ import { COUNT, fromJson, fuzz, json } from '../fuzzing.ts'
 import { inCluster, type Setup } from './cluster.ts'
 
 const DATAPATH = '/run/dpr/datapath.bin'
-const SITE: Setup = { nodes: 2, datapath: 'tun', services: ['web', 'ftp'], config: { keepStickyClients: true } }
+const SITE: Setup = { nodes: 2, datapath: 'tun', services: ['web', 'ftp'] }
 
 /** Each run has the same seed, so a file fits any run. @returns the file that the first daemon has left */
 async function restartWith(path: string, bytes?: Uint8Array, mode: Setup['mode'] = 'floating-vip') {

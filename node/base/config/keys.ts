@@ -317,8 +317,10 @@ export const configSchema = a.section({
   capacity: key(a.positive(1_000).default(1), { is: 'size of this node relative to its peers', reload: true }),
   load: a
     .section({
-      source: key(a.oneOf(LOAD_SOURCES).default('flows'), {
-        is: "metric used as this node's load. See the table below",
+      source: key(a.oneOf(LOAD_SOURCES).default('requests'), {
+        is:
+          "metric used as this node's load. See the table below. A file that sets `load.fullAt` or `policy.minLoad` " +
+          'but no source uses `flows`',
         reload: true,
       }),
       fullAt: key(a.positive(10_000_000).optional(), {
@@ -333,20 +335,6 @@ export const configSchema = a.section({
         is:
           'number of active flows that counts as full load when `load.source` is not `flows`. Used as a ' +
           'fallback before the first sample and while the load source fails',
-        reload: true,
-      }),
-      countConnections: key(a.flag.optional(), {
-        otherwise: '`false`; `dpr init` writes `true`',
-        is:
-          'with source `requests`, open connections count as future load. Connection pools and subscribers are then ' +
-          'spread over the nodes even while the cluster is idle',
-        reload: true,
-      }),
-      push: key(a.flag.optional(), {
-        otherwise: '`false`; `dpr init` writes `true`',
-        is:
-          'with source `requests`, the eBPF datapath sends its request and connection counts to its peers when they ' +
-          'change. A burst through several entry nodes is then split evenly',
         reload: true,
       }),
       refuseAboveMs: key(a.integer(1, 4_000).optional(), {
@@ -374,10 +362,6 @@ export const configSchema = a.section({
       }),
       intervalMs: key(a.integer(100, LOAD_INTERVAL_MS_MAX).default(500), {
         is: 'load sampling interval in milliseconds. A shorter interval reacts faster but is noisier',
-        reload: true,
-      }),
-      timeoutMs: key(a.integer(10, LOAD_INTERVAL_MS_MAX).default(400), {
-        is: '`http`: response timeout in milliseconds',
         reload: true,
       }),
     })
@@ -500,20 +484,6 @@ export const configSchema = a.section({
       "time in milliseconds that a dead node's host must be unresponsive before its connections are reset with " +
       'a TCP RST. A shorter time lets clients reconnect sooner; a longer time lets connections survive a ' +
       'longer network outage',
-  }),
-  keepStickyClients: key(a.flag.optional(), {
-    otherwise: '`false`; `dpr init` writes `true`',
-    is:
-      'with `affinity: client`, a client [stays on its node](../services.md#client-affinity) while it has open ' +
-      'connections there, also when the node drains or another node joins or returns. Set it on every node',
-    reload: true,
-  }),
-  probeAddresses: key(a.flag.optional(), {
-    otherwise: '`false`; `dpr init` writes `true`',
-    is:
-      "[probe the addresses of peers](../monitoring.md#whether-clients-get-answers) every 5 s on the clients' path, with " +
-      'a SYN that no server logs. Without it, an address at which no packets arrive is only unverified',
-    reload: true,
   }),
   localClients: key(a.flag.optional(), {
     otherwise: '`false`; `dpr init` writes `true`',

@@ -4,6 +4,7 @@
  */
 import type { KeyPath } from './rule.ts'
 import { isMapping, type Mapping } from './spellings.ts'
+import { valueAt } from './tree.ts'
 
 interface RetiredKey {
   /** Dotted path. `check` stands for the check of any service, and for any entry of `checks`. */
@@ -14,7 +15,13 @@ interface RetiredKey {
   now: string
 }
 
-export const RETIRED_KEYS: readonly RetiredKey[] = []
+export const RETIRED_KEYS: readonly RetiredKey[] = [
+  { key: 'keepStickyClients', inForce: true, now: 'a sticky client always stays while it has open connections' },
+  { key: 'probeAddresses', inForce: true, now: "nodes always probe each other's addresses" },
+  { key: 'load.countConnections', inForce: true, now: 'load source requests always spreads open connections' },
+  { key: 'load.push', inForce: true, now: 'load source requests always sends load changes at once' },
+  { key: 'load.timeoutMs', inForce: 2_500, now: 'load.url has 2.5 s to respond' },
+]
 
 export interface RetiredValue extends RetiredKey {
   path: KeyPath
@@ -25,7 +32,7 @@ export interface RetiredValue extends RetiredKey {
 export function migrateConfig(tree: unknown): { value: unknown; retired: RetiredValue[] } {
   const retired: RetiredValue[] = []
   if (!isMapping(tree)) return { value: tree, retired }
-  const migrated = mapValues(without(tree, '', [], retired), (section, name) => {
+  const migrated = mapValues(without(withLoadSource(tree), '', [], retired), (section, name) => {
     if (name === 'services' && Array.isArray(section)) {
       return section.map((service, index) => migrateService(service, [name, index], retired))
     }
@@ -41,6 +48,16 @@ export function migrateConfig(tree: unknown): { value: unknown; retired: Retired
 export function migrateService(service: unknown, path: KeyPath = [], retired: RetiredValue[] = []): unknown {
   if (!isMapping(service) || !isMapping(service['check'])) return service
   return { ...service, check: without(service['check'], 'check.', [...path, 'check'], retired) }
+}
+
+/**
+ * `requests` ignores `load.fullAt` and `policy.minLoad` when it balances. A file that sets one of them without a source
+ * has tuned the flow count, which was the default up to 0.4.0, so it keeps that source.
+ */
+function withLoadSource(tree: Mapping): Mapping {
+  const load = tree['load'] ?? {}
+  const isTuned = (valueAt(load, ['fullAt']) ?? valueAt(tree, ['policy', 'minLoad'])) !== undefined
+  return isTuned && isMapping(load) ? { ...tree, load: { ...load, source: load['source'] ?? 'flows' } } : tree
 }
 
 function without(mapping: Mapping, prefix: string, path: KeyPath, retired: RetiredValue[]): Mapping {

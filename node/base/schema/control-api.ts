@@ -472,6 +472,8 @@ export interface StatusJson {
   load: number
   /** The load source currently in use. */
   loadSource: string
+  /** Why the node counts flows although `load.source` is `requests`. */
+  loadSourceReason?: string | undefined
   /** Present while `loadSource` is `requests`. */
   requests?: RequestsJson
   clusterLoad: number

@@ -10,7 +10,7 @@
  *     `fullAtFlows`, or that key is rejected.
  *  3. Write a reader below and add it to `SOURCES`. Type checking fails until you do.
  *  4. Run `npm run reference` to update the key table in docs/reference/config-balancing.md. Update by hand the
- *     table of sources below it, docs/load-balancing.md, and the comment in cli/config-template.ts.
+ *     table of sources below it, and docs/load-balancing.md.
  *
  * Peers treat the source name as opaque text.
  *
@@ -35,7 +35,9 @@ type Load = Config['load']
 type Read = (nowMs: number, signal: AbortSignal) => LoadReading | undefined | Promise<LoadReading | undefined>
 
 /** Readers for all sources except flows and requests, which the datapath counts. */
-const SOURCES: Readonly<Record<Exclude<Load['source'], 'flows' | 'requests'>, (load: Load) => Read>> = {
+const SOURCES: Readonly<
+  Record<Exclude<Load['source'], 'flows' | 'requests'>, (load: Load, timeoutMs: number) => Read>
+> = {
   cpu: cpuReader,
   psi: pressureReader,
   http: urlReader,
@@ -55,11 +57,13 @@ const CGROUP = '/sys/fs/cgroup'
 const NUMBER = /^[+-]?\d{1,20}(?:\.\d{1,20})?(?:[eE][+-]?\d{1,3})?$/u
 /** Minimum interval between samples. Shorter intervals would mostly measure clock granularity. */
 const SAMPLE_GAP_MS_MIN = 20
+/** Response timeout of the source `http`: half of the time for which a reading is used. */
+const URL_TIMEOUT_MS = 2_500
 
 /** @returns undefined for the load sources `flows` and `requests` */
-export function sourceReader(load: Load): ReadSource | undefined {
+export function sourceReader(load: Load, timeoutMs = URL_TIMEOUT_MS): ReadSource | undefined {
   if (load.source === 'flows' || load.source === 'requests') return undefined
-  const read = SOURCES[load.source](load)
+  const read = SOURCES[load.source](load, timeoutMs)
   return async (nowMs, signal) => {
     try {
       return await read(nowMs, signal)
@@ -150,7 +154,7 @@ export class PressureMeter {
 
 // -- http -------------------------------------------------------------------------------------------------------------
 
-function urlReader({ url: text, key, timeoutMs }: Load): Read {
+function urlReader({ url: text, key }: Load, timeoutMs: number): Read {
   return async (_nowMs, signal) => {
     const url = new URL(text!)
     const scheme = url.protocol === 'https:' ? 'https' : 'http'

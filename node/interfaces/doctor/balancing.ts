@@ -17,36 +17,15 @@ export interface MeterSupport {
   withoutEgress: readonly string[]
 }
 
-type LoadConfig = Pick<ConfigFile, 'load' | 'addressing' | 'policy'>
+type LoadConfig = Pick<ConfigFile, 'load' | 'addressing'>
 
 export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): CheckResult[] {
-  const { source, fullAt, countConnections, push } = config.load
-  const obstacle = obstacleToRequests(config, support)
-  if (source === 'requests' && obstacle !== undefined) {
-    const found = `requests cannot be measured ${obstacle.reason}; flows are counted instead, without policy.minLoad`
-    return [warning(found, `${obstacle.remedy}, or set load.source: flows`)]
-  }
-  if (source === 'requests' && countConnections === undefined && config.policy.name === 'above-average') {
-    return [
-      suggestion(
-        'requests: connection pools that open while the cluster is idle can stay on their entry node',
-        'consider load.countConnections: true. It redirects on an idle cluster too, so first check whether the site ' +
-          'keeps sessions on one node',
-      ),
-    ]
-  }
-  if (source === 'requests' && countConnections && push === undefined && config.policy.name === 'above-average') {
-    const found = 'requests: a burst of connections through several entry nodes can be split unevenly'
-    return [suggestion(found, 'consider load.push: true on every node')]
-  }
-  if (source !== 'flows' || obstacle !== undefined || config.policy.name !== 'above-average') return [ok(source)]
-  const rename = fullAt === undefined ? '' : ', and rename load.fullAt to load.fullAtFlows'
+  const { source, refuseAboveMs } = config.load
+  const obstacle = source === 'requests' ? obstacleToRequests(config, support) : undefined
+  if (obstacle === undefined) return [ok(source)]
+  const found = `flows, because requests cannot be measured ${obstacle.reason}`
   return [
-    suggestion(
-      'flows: idle connections count as load, and response times are ignored',
-      `consider load.source: requests with load.countConnections: true${rename}. It ignores policy.minLoad and redirects at low load too, so ` +
-        'first check whether the site keeps sessions on one node',
-    ),
+    refuseAboveMs === undefined ? ok(found) : warning(`${found}; load.refuseAboveMs has no effect`, obstacle.remedy),
   ]
 }
 
@@ -93,20 +72,6 @@ export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name
       )
     return []
   })
-}
-
-/** Suggests `keepStickyClients` if a service has client affinity. */
-export function evaluateAffinity(config: Pick<ConfigFile, 'services' | 'keepStickyClients'>): CheckResult[] {
-  if (config.keepStickyClients !== undefined || config.services.every(({ affinity }) => !affinity)) return []
-  const found = 'sticky clients change nodes at once when a node drains or returns, even if they have open connections'
-  return [suggestion(found, 'consider keepStickyClients: true on every node')]
-}
-
-/** Suggests `probeAddresses` unless the configuration decides on it. */
-export function evaluateAddressProbes({ probeAddresses }: Pick<ConfigFile, 'probeAddresses'>): CheckResult[] {
-  if (probeAddresses !== undefined) return []
-  const found = "peers' addresses are not probed, so an address that clients cannot reach may go unnoticed"
-  return [suggestion(found, 'consider probeAddresses: true on every node')]
 }
 
 /** Only a suggestion, because most sites have no clients on their nodes. */

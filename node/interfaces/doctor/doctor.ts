@@ -18,13 +18,7 @@ import { HostTable } from '../../host/links/host-table.ts'
 import { linuxSockets } from '../../host/linux/sockets.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
-import {
-  evaluateAddressProbes,
-  evaluateAffinity,
-  evaluateHealthChecks,
-  evaluateLoadSource,
-  evaluateLocalClients,
-} from './balancing.ts'
+import { evaluateHealthChecks, evaluateLoadSource, evaluateLocalClients } from './balancing.ts'
 import { readCgroupError } from '../../host/checks/local-program.ts'
 import { evaluateCheckPrograms } from './check-programs.ts'
 import { checkAccessLists, checkBoot } from './boot.ts'
@@ -244,8 +238,6 @@ async function examineServices(
   await check('load source', () => evaluateLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
   await check('health checks', () => evaluateHealthChecks(config))
   await check('containers', () => checkContainers(config))
-  await check('affinity', () => evaluateAffinity(config))
-  await check('address probes', () => evaluateAddressProbes(config))
   await check('local clients', () => [
     ...evaluateLocalClients(config, subject.engine === 'bpf'),
     ...evaluateCheckPrograms(config, subject.engine === 'bpf', readCgroupError),

@@ -59,6 +59,7 @@ export type HostStatus = Pick<
   | 'steering'
   | 'datapath'
   | 'datapathReason'
+  | 'loadSourceReason'
   | 'hook'
   | 'bypass'
   | 'workers'
@@ -194,6 +195,7 @@ export function statusJson(
     ...((config.kubernetes === undefined || dns.length > 0) && { dns }),
     load: round(loadOf(self, clusterState)),
     loadSource: loadSourceOf(clusterState),
+    ...(host.loadSourceReason !== undefined && { loadSourceReason: host.loadSourceReason }),
     ...(requests && { requests }),
     clusterLoad: round(clusterLoad(clusterState)),
     activeFlows: datapath.activeFlows,

@@ -68,7 +68,7 @@ describe.skipIf(helm === undefined)(`Helm chart (${HELM_MISSING})`, () => {
       ['pools[0].name=a,pools[0].addresses={2001:db8::2-2001:db8::3},pools[0].autoAssign=false'],
       { publishedRanges: ['2001:db8::2/127'], kubernetes: { pools: [{ name: 'a', autoAssign: false }] } },
     ],
-    ['address probes', ['probeAddresses=true'], { probeAddresses: true }],
+    ['the retired probeAddresses', ['probeAddresses=false'], {}],
     ['a list of blocks', ['pool={10.1.0.96/28,10.2.0.7/32}'], { publishedRanges: ['10.1.0.96/28', '10.2.0.7/32'] }],
     [
       'the keys of the kubernetes section',

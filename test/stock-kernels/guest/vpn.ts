@@ -128,7 +128,6 @@ export function settings({ lab }: Stage, host: Peer): Record<string, unknown> {
     gossip: { seeds: host === 'h1' ? [] : [`${addressesOf('h1')[0]}:7600`] },
     services: ['tcp', 'udp'].map((protocol) => ({ protocol, port: SERVICE_PORT })),
     tunnels: 'udp',
-    probeAddresses: true,
     wireguard: { device: `${wireguardPrefix(lab.spec.name)}${host}` },
     datapath: { engine: host === 'h1' ? 'auto' : 'tun' },
   }

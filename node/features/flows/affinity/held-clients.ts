@@ -1,5 +1,5 @@
 /**
- * The backend node's side of `keepStickyClients`: tells entry nodes which clients have open connections here although
+ * The backend node's side of client pinning: tells entry nodes which clients have open connections here although
  * the affinity table no longer sends them here.
  */
 import type { Membership } from '../../../../gossip/types.ts'

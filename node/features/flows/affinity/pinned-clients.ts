@@ -1,4 +1,4 @@
-/** Applies `keepStickyClients` to all affinity tables of this node (pinned-table.ts), also across a daemon restart. */
+/** Pins sticky clients in all affinity tables of this node (pinned-table.ts), also across a daemon restart. */
 import { join } from 'node:path'
 import { z } from 'zod'
 import { isBarred } from '../../../base/config/encryption.ts'
@@ -81,13 +81,9 @@ export class PinnedClients {
   }
 
   /** Returns the routing tables with the pinned clients. The array keeps its identity while nothing changes. */
-  apply(
-    { config, services, known, isAwaiting, nowMs }: ClusterState,
-    routing: RoutingTables,
-  ): readonly SnapshotTable[] {
-    const isOn = config.keepStickyClients === true
-    const uses = this.#uses.get([isOn && services, routing.bindingsVersion], () => {
-      const found = isOn ? usesOf(services, routing) : new Map<number, Use>()
+  apply({ services, known, isAwaiting, nowMs }: ClusterState, routing: RoutingTables): readonly SnapshotTable[] {
+    const uses = this.#uses.get([services, routing.bindingsVersion], () => {
+      const found = usesOf(services, routing)
       this.#followScopes(found)
       const keys = new Set(found.values().map(({ key }) => key))
       for (const [key, table] of this.#tables) if (!keys.has(key) && this.#tables.delete(key)) table.close()

@@ -1,5 +1,5 @@
 /**
- * The entry node's side of `keepStickyClients`, for one affinity table. When a healthy node loses slots, for example
+ * The entry node's side of client pinning, for one affinity table. When a healthy node loses slots, for example
  * because it drains or a peer returns, the clients that still have connections there are pinned to it.
  *
  *     a node loses slots ─▶ keep the old table and ask the node ─▶ apply the new table with the pins

@@ -119,13 +119,12 @@ export class AddressProbes {
   }
 
   #replan(clusterState: ClusterState): Tracked[] {
-    const { addresses, members, config, services } = clusterState
+    const { addresses, members, services } = clusterState
     // Sorting once makes the sort for each entry node linear.
     const ring = members.toSorted((a, b) => (a.record.id < b.record.id ? -1 : 1))
     const isMine = (entry: Member | undefined): boolean =>
       entry !== undefined && isRunning(entry) && probersOf(entry, ring).some(({ self }) => self)
-    const byEntry = config.probeAddresses === true ? [...Map.groupBy(addresses, entryNodeOf)] : []
-    const vips = byEntry.flatMap(([entry, some]) => (isMine(entry) ? some : []))
+    const vips = [...Map.groupBy(addresses, entryNodeOf)].flatMap(([entry, some]) => (isMine(entry) ? some : []))
     const planned = new Set(targetsAt(vips, clusterState).map((target) => this.#track(target)))
     const current = new Map(addresses.map((vip) => [vip.address, entryNodeOf(vip)]))
     for (const [key, one] of this.#tracked) {

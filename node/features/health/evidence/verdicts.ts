@@ -106,9 +106,9 @@ export function evidenceJson(collected: Collected, conditions: readonly Conditio
   }
 }
 
-function whyUnprobed({ members, config }: ClusterState): string {
+function whyUnprobed({ members }: ClusterState): string {
   if (!members.some(({ self, status }) => !self && status === 'alive')) return 'there is no peer to probe it'
-  return config.probeAddresses === true ? 'this node has not probed it' : 'probeAddresses is off'
+  return 'this node has not probed it'
 }
 
 function whyUnprobedAt(vip: AnnouncedAddress, { reports }: Collected): string | undefined {

@@ -183,20 +183,32 @@ export class LoadGauge {
   }
 }
 
-/**
- * Reports when the load source fails and recovers, as a `dpr status` warning, a log line and an event. Call it about
- * once a second.
- */
-export function watchLoad(
-  source: Pick<OwnLoad, 'warning'>,
-  warnings: Warnings,
-  eventLog: Pick<EventLog, 'record'>,
-  nowMs: number,
-): void {
-  const warning = source.warning(nowMs)
-  if (warning !== undefined) {
-    if (warnings.raise('load-source-failed', warning)) eventLog.record({ type: 'load-source', why: warning }, 'warn')
-  } else if (warnings.clear('load-source-failed')) {
-    eventLog.record({ type: 'load-source', why: 'the load source works again' })
+/** Reports when the node counts flows instead of using its load source, and when that ends. */
+export class LoadWatch {
+  readonly #warnings: Warnings
+  readonly #eventLog: Pick<EventLog, 'record'>
+  #reason: string | undefined
+
+  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'record'>) {
+    this.#warnings = warnings
+    this.#eventLog = eventLog
+  }
+
+  /**
+   * Call it about once a second. A host that cannot measure requests gets only an event, unless it thereby loses
+   * admission control.
+   * @param fallback why requests are not measured
+   * @param failure the result of `OwnLoad.warning`
+   */
+  check(fallback: string | undefined, { refuseAboveMs }: Load, failure: string | undefined): void {
+    const reason = failure ?? (fallback && `load source requests: ${fallback}; falling back to the flow count`)
+    const isWarning = reason !== undefined && (failure !== undefined || refuseAboveMs !== undefined)
+    if (isWarning) this.#warnings.raise('load-source-failed', reason)
+    else this.#warnings.clear('load-source-failed')
+    if ((reason === undefined) !== (this.#reason === undefined)) {
+      const why = reason ?? 'the load source works again'
+      this.#eventLog.record({ type: 'load-source', why }, isWarning ? 'warn' : 'info')
+    }
+    this.#reason = reason
   }
 }

@@ -22,7 +22,6 @@ export interface ClusterFacts {
   /** Ages of the load reports. */
   readonly agesMs: readonly number[]
   readonly margin: Pick<PolicySettings, 'tolerance' | 'z'>
-  readonly countsConnections: boolean
 }
 
 /** One service according to the load reports. The arrays are in the order of `ClusterFacts`. */
@@ -53,7 +52,7 @@ export class FreshWriter {
   }
 
   write(loads: ClusterFacts, { cluster, reports, connections, marks, penalties, ...traffic }: ServiceLoads): void {
-    const { nowMs, self, indices, rttsMs, agesMs, margin, countsConnections } = loads
+    const { nowMs, self, indices, rttsMs, agesMs, margin } = loads
     const choice = this.#choice
     const nodes: RuleNode[] = []
     let [hasDistantNodes, isKnown] = [false, true]
@@ -83,9 +82,7 @@ export class FreshWriter {
         isPushing,
       })
     }
-    const rule = isKnown
-      ? this.#selector.select({ nodes, hasDistantNodes, countsConnections, ...traffic }, nowMs)
-      : 'reports'
+    const rule = isKnown ? this.#selector.select({ nodes, hasDistantNodes, ...traffic }, nowMs) : 'reports'
     const { configured } = cluster.nodes[self]!
     if (rule === 'connections') {
       const tolerated = Math.floor(margin.tolerance * choice.fresh.connections(indices[self]!))

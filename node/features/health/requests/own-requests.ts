@@ -99,10 +99,10 @@ export class OwnRequests {
     return this.problem === undefined ? this.#load : undefined
   }
 
-  /** Why requests cannot be measured although the configuration asks for it. */
+  /** Why requests cannot be measured although the load source is `requests`. */
   get problem(): string | undefined {
     if (!this.#isOn) return undefined
-    if (this.#access.meter === undefined) return 'request metering needs eBPF and does not work with addressing: nat'
+    if (this.#access.meter === undefined) return 'measuring requests needs eBPF, and does not work in NAT mode'
     if (this.#access.seesReplies() === false) return 'an interface has no tc egress hook, so responses cannot be seen'
     if (this.#responses === 0 && this.#unanswered >= UNANSWERED_MAX) return 'no response has been seen so far'
     return undefined

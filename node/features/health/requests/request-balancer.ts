@@ -74,10 +74,9 @@ export class RequestBalancer {
     return this.#own.push?.counters
   }
 
-  /** The warning for `dpr status` while flows are counted instead of requests. */
-  get warning(): string | undefined {
-    const { problem } = this.#own
-    return problem && `load source requests: ${problem}; falling back to the flow count`
+  /** Why this node counts flows although its load source is `requests`. */
+  get fallback(): string | undefined {
+    return this.#own.problem
   }
 
   /**
@@ -185,7 +184,6 @@ export class RequestBalancer {
       learned,
       mix,
       margin: round.policy,
-      countsConnections: config.load.countConnections === true,
       refuseAbove,
     })
     this.#learnedMs = nowMs

@@ -58,7 +58,7 @@ export class SetWriter {
     const facts = this.#facts(loads, uncounted)
     const live = liveTerms(learned, facts, margin)
     const marks = indices.map((member) => this.#choice.opened(member))
-    if (loads.countsConnections && loads.refuseAbove === Infinity) {
+    if (loads.refuseAbove === Infinity) {
       const before = this.#history.at(nowMs - RECENT_MS)?.opened
       const connections = indices.map((member, i) => Math.max(0, (marks[i]! - (before?.[member] ?? marks[i]!)) | 0))
       const { quiet } = connectionOutlook(reporting, 1)
@@ -84,8 +84,8 @@ export class SetWriter {
     this.#wasIdle = isIdle
     const reporting = serviceReports(listings, loads.reporting)
     const persistence = listings.reduce((least, { load }) => Math.min(least, load?.persistence ?? 1), 1)
-    const outlook = loads.countsConnections ? connectionOutlook(reporting, persistence) : undefined
-    const learned = this.#learner.learn(reporting, loads.elapsedMs, outlook && slackMsOf(outlook))
+    const outlook = connectionOutlook(reporting, persistence)
+    const learned = this.#learner.learn(reporting, loads.elapsedMs, slackMsOf(outlook))
     const facts = { ...this.#facts(loads, service.uncounted), silentMs: service.silence.durationMs }
     const live = liveTerms(learned, facts, margin)
     const marks = indices.map((member) => this.#choice.opened(member))
@@ -93,11 +93,11 @@ export class SetWriter {
       const atReport = this.#history.at(nowMs - agesMs[i]!)?.opened[indices[i]!] ?? marks[i]!
       return flows === undefined ? undefined : Math.max(0, flows + ((marks[i]! - atReport) | 0))
     })
-    this.#write(outlook ? withConnections(live, learned, connections, outlook, facts, margin) : live, loads, marks)
+    this.#write(withConnections(live, learned, connections, outlook, facts, margin), loads, marks)
     if (this.allowsFreshCounts && this.#choice.fresh.isOn) {
       const reports = listings.map(({ load }) => load)
-      const penalties = live.terms.map(({ penalty }) => (outlook ? nearPenalty(penalty, outlook) : penalty))
-      const traffic = { isHeavy: outlook?.isHeavy === true, arrivals: service.newFlows }
+      const penalties = live.terms.map(({ penalty }) => nearPenalty(penalty, outlook))
+      const traffic = { isHeavy: outlook.isHeavy === true, arrivals: service.newFlows }
       this.#fresh.write(loads, { cluster: learned, reports, connections, marks, penalties, ...traffic })
     } else this.#choice.setRule(RULE_REPORTS)
   }

@@ -27,8 +27,6 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   wireguard: ['port'],
   datapath: ['maglevTables'],
   resetAfterMs: true,
-  keepStickyClients: true,
-  probeAddresses: true,
   localClients: true,
   nopreempt: true,
   exits: true,
@@ -90,7 +88,7 @@ export function sharedSettings(config: ConfigFile, hasCaFile = (_path: string): 
   const safe: Tree = {
     ...config,
     services: config.services.map((service) => withSharedCheck(withoutDefaultName(service), config, hasCaFile)),
-    load: isLoadShared ? config.load : { fullAt: config.load.fullAtFlows },
+    load: isLoadShared ? config.load : { source: 'flows', fullAt: config.load.fullAtFlows },
   }
   const picked = Object.entries(SHARED).flatMap(([key, shared]) => {
     if (typeof shared === 'boolean') return shared ? [[key, safe[key]]] : []
@@ -98,8 +96,12 @@ export function sharedSettings(config: ConfigFile, hasCaFile = (_path: string): 
   })
   const isOmitted = (key: string): boolean =>
     key === 'load.url' ? !isLoadShared : withoutDefaults(valueAt(config, key.split('.')), key) !== undefined
+  const settings = withoutDefaults(Object.fromEntries(picked), '') as Tree
+  // Beside these keys, an omitted source can mean `flows`.
+  if (settings['load'] !== undefined || valueAt(settings, ['policy', 'minLoad']) !== undefined)
+    settings['load'] = { source: config.load.source, ...(settings['load'] as Tree | undefined) }
   return {
-    settings: withoutDefaults(Object.fromEntries(picked), '') as Tree,
+    settings,
     omitted: Object.keys(TO_ADD).filter(isOmitted),
   }
 }

@@ -30,7 +30,7 @@ describe('every key', () => {
     ['number', { 5432: 5432, ' 7\t': 7, 0: 0, '0.05': 0.05 }, ['010', '0x50', '1e3', '1,000', '1.000', '1 0', '', ' ']],
     ['other', {}, ['5432', 'true', 'no', 'TCP']],
   ] as const)('of kind %s', (kind, rewritten, kept) => {
-    expect(KINDS[kind]!.length).toBeGreaterThan(15)
+    expect(KINDS[kind]!.length).toBeGreaterThan(5)
     for (const { path } of KINDS[kind]!) {
       for (const [text, value] of Object.entries(rewritten)) expect(readAt(path, text), path.join('.')).toBe(value)
       for (const text of kept) expect(readAt(path, text), path.join('.')).toBe(text)

@@ -33,11 +33,11 @@ afterAll(() => {
 })
 
 function load(changes: Partial<Config['load']>): Config['load'] {
-  return { source: 'flows', intervalMs: 500, timeoutMs: 300_000, ...changes }
+  return { source: 'flows', intervalMs: 500, ...changes }
 }
 
 function look(changes: Partial<Config['load']>): () => Promise<LoadReading | undefined> {
-  const read = sourceReader(load(changes))!
+  const read = sourceReader(load(changes), 300_000)!
   return () => read(0, new AbortController().signal)
 }
 

@@ -2,8 +2,6 @@
 import { expect, test } from 'vitest'
 import { parseConfig } from '../../../../node/base/config/config.ts'
 import {
-  evaluateAddressProbes,
-  evaluateAffinity,
   evaluateHealthChecks,
   evaluateLoadSource,
   type MeterSupport,
@@ -14,30 +12,13 @@ const configOf = (more: string, services = '{ protocol: tcp, port: 80 }') =>
     `name: h1\nnodeAddress: 10.1.0.1\npublishedRanges: [10.1.0.96/28]\nservices: [${services}]\n${more}`,
     'c.yaml',
   )
-const REQUESTS = 'load: { source: requests }'
 
 test.each<[name: string, config: string, support: Partial<MeterSupport>, expected: RegExp]>([
-  [
-    'flows gets a suggestion',
-    '',
-    {},
-    /^ok flows: .* consider load.source: requests with load.countConnections: true\. .*policy.minLoad.*sessions/u,
-  ],
-  [
-    'the suggestion renames fullAt, whose meaning changes',
-    'load: { fullAt: 500 }',
-    {},
-    /rename load.fullAt to load.fullAtFlows/u,
-  ],
-  ['no suggestion without eBPF', '', { hasBpf: false }, /^ok flows $/u],
-  ['no suggestion with another policy', 'policy: { name: hash }', {}, /^ok flows $/u],
-  ['no suggestion with another source', 'load: { source: cpu }', {}, /^ok cpu $/u],
-  ['requests gets a suggestion', REQUESTS, {}, /^ok requests: connection pools .* load.countConnections: true/u],
-  ['so does a missing push', 'load: { source: requests, countConnections: true }', {}, /^ok .*load.push: true/u],
-  ['the defaults need none', 'load: { source: requests, countConnections: true, push: true }', {}, /^ok requests $/u],
-  ['nor does a deliberate choice', 'load: { source: requests, countConnections: false }', {}, /^ok requests $/u],
-  ['requests without eBPF', REQUESTS, { hasBpf: false }, /^warning .*without eBPF/u],
-  ['requests without an egress hook', REQUESTS, { withoutEgress: ['eth1'] }, /^warning .*egress hook on eth1/u],
+  ['the default', '', {}, /^ok requests $/u],
+  ['another source', 'load: { source: cpu }', { hasBpf: false }, /^ok cpu $/u],
+  ['requests without eBPF', '', { hasBpf: false }, /^ok flows, .*without eBPF $/u],
+  ['requests without an egress hook', '', { withoutEgress: ['eth1'] }, /^ok flows, .*egress hook on eth1 $/u],
+  ['admission control without eBPF', 'load: { refuseAboveMs: 900 }', { hasBpf: false }, /^warning .*has no effect/u],
 ])('load source: %s', (_name, config, support, expected) => {
   const findings = evaluateLoadSource(configOf(config), { hasBpf: true, withoutEgress: [], ...support })
   expect(findings.map(({ status, found, remedy = '' }) => `${status} ${found} ${remedy}`)).toEqual([
@@ -46,11 +27,8 @@ test.each<[name: string, config: string, support: Partial<MeterSupport>, expecte
 })
 
 test('load source: requests with addressing nat', () => {
-  const [finding] = evaluateLoadSource(
-    { ...configOf(REQUESTS), addressing: 'nat' },
-    { hasBpf: false, withoutEgress: [] },
-  )
-  expect(finding).toMatchObject({ status: 'warning', found: expect.stringContaining('with addressing nat') })
+  const [finding] = evaluateLoadSource({ ...configOf(''), addressing: 'nat' }, { hasBpf: false, withoutEgress: [] })
+  expect(finding).toMatchObject({ status: 'ok', found: expect.stringContaining('with addressing nat') })
 })
 
 test('check type web is suggested only for TCP web ports without an HTTP check', () => {
@@ -79,17 +57,4 @@ test.each([
 ])('suggestions for %s', (keys, remedies) => {
   const findings = evaluateHealthChecks(configOf('', `{ protocol: tcp, ${keys} }`))
   expect(findings.map(({ remedy }) => remedy)).toEqual(remedies.map((text) => expect.stringContaining(text)))
-})
-
-test.each([
-  ['', ', affinity: client', 1],
-  ['keepStickyClients: false', ', affinity: client', 0],
-  ['', '', 0],
-])('keepStickyClients is suggested only for affinity without the key: %j %j', (more, affinity, count) => {
-  expect(evaluateAffinity(configOf(more, `{ protocol: tcp, port: 21${affinity} }`))).toHaveLength(count)
-})
-
-test('probeAddresses is suggested only without the key', () => {
-  const results = [undefined, false, true].map((probeAddresses) => evaluateAddressProbes({ probeAddresses }))
-  expect(results).toMatchObject([[{ status: 'ok', remedy: expect.stringContaining('probeAddresses: true') }], [], []])
 })

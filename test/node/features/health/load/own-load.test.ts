@@ -2,10 +2,11 @@
 import { describe, expect, it } from 'vitest'
 import type { Config } from '../../../../../node/base/config/keys.ts'
 import type { LoadReading } from '../../../../../node/host/checks/load-sources.ts'
-import { KEEP_MS, LoadGauge, OwnLoad } from '../../../../../node/features/health/load/own-load.ts'
+import { Warnings } from '../../../../../node/base/warnings.ts'
+import { KEEP_MS, LoadGauge, LoadWatch, OwnLoad } from '../../../../../node/features/health/load/own-load.ts'
 
 function load(changes: Partial<Config['load']>): Config['load'] {
-  return { source: 'flows', intervalMs: 500, timeoutMs: 20_000, ...changes }
+  return { source: 'flows', intervalMs: 500, ...changes }
 }
 
 describe('a load source', () => {
@@ -106,4 +107,19 @@ describe('a gauge', () => {
     gauge.record({ value: 1 }, 0)
     expect(gauge.warning(5_001)).toContain('no new value')
   })
+})
+
+it.each([
+  ['a host that cannot measure requests gets one event', 'no eBPF', {}, undefined, []],
+  ['with admission control, it also gets a warning', 'no eBPF', { refuseAboveMs: 900 }, undefined, ['no eBPF']],
+  ['so does a source that has failed', undefined, {}, 'ENOENT', ['ENOENT']],
+])('%s', (_title, fallback, keys, failure, texts) => {
+  const warnings = new Warnings()
+  const events: object[] = []
+  const watch = new LoadWatch(warnings, { record: (event) => void events.push(event) })
+  for (let second = 0; second < 3; second++) watch.check(fallback, load(keys), failure)
+  expect(warnings.texts).toEqual(texts.map((text) => expect.stringContaining(text)))
+  expect(events).toEqual([{ type: 'load-source', why: expect.stringContaining(fallback ?? failure) }])
+  watch.check(undefined, load(keys), undefined)
+  expect([warnings.texts, events.length]).toEqual([[], 2])
 })

@@ -117,7 +117,6 @@ export class EntryNodes {
         learned: new CapacityLearner().learn(reporting, UPDATE_MS),
         mix: new ServiceMix([]),
         margin: { tolerance: 0.05, z: 1 },
-        countsConnections: true,
         refuseAbove: Infinity,
       }
       writer.writeService(

@@ -23,7 +23,7 @@ const CLUSTER = clusterStateOf({ members: [memberOf('h1', {}, { self: true })], 
 const [WEB, SHOP, MAIL] = CLUSTER.services.table.all as [Service, Service, Service]
 const SLOTS = new Map([[WEB, [1, 2]]])
 const REQUESTS = {
-  load: { source: 'requests' as const, intervalMs: 500, timeoutMs: 400 },
+  load: { source: 'requests' as const, intervalMs: 500 },
 }
 
 function nodeWith(seesReplies = true) {
@@ -44,15 +44,15 @@ it('the meter runs only with load source requests', () => {
     balancer.measure({ ...REQUESTS, load: { ...REQUESTS.load, source: 'flows' } }, SLOTS),
     words[METER.isOn / 4],
   ]).toEqual([undefined, 0])
-  expect(balancer.warning).toBeUndefined()
+  expect(balancer.fallback).toBeUndefined()
 })
 
 it.each([
   ['eBPF', new RequestBalancer()],
   ['egress hook', nodeWith(false).balancer],
-])('without %s it falls back to the flow count and warns', (missing, balancer) => {
+])('without %s it falls back to the flow count and says why', (missing, balancer) => {
   expect(balancer.measure(REQUESTS, SLOTS)).toBeUndefined()
-  expect(balancer.warning).toMatch(new RegExp(`${missing}.*falling back to the flow count`, 'u'))
+  expect(balancer.fallback).toContain(missing)
 })
 
 it('counts flows while requests time out and no response has ever been seen', () => {
@@ -66,7 +66,7 @@ it('counts flows while requests time out and no response has ever been seen', ()
     bytes[at + METER_BUCKET.flows + METERED.phase] = PHASE_WAITING
   }
   expect(balancer.measure(REQUESTS, SLOTS)).toBeUndefined()
-  expect(balancer.warning).toContain('no response has been seen')
+  expect(balancer.fallback).toContain('no response has been seen')
   words[(METER.services + SERVICE_TIMES.bytes + SERVICE_TIMES.responses) / 4] = 1
   expect(balancer.measure(REQUESTS, SLOTS)).toBeDefined()
 })

@@ -19,7 +19,7 @@ interface Node extends Partial<ServiceLoad> {
 }
 
 /** Returns how many of the new connections each node gets. @param isWaiting whether their clients keep waiting */
-function placed(nodes: Node[], count: number, { countsConnections = true, isWaiting = false } = {}): number[] {
+function placed(nodes: Node[], count: number, { isWaiting = false } = {}): number[] {
   const choice = new LiveChoice(new Int32Array(METER.buckets / 4), 1)
   const service = new OwnService('web')
   const indices = [...nodes.keys()]
@@ -56,7 +56,6 @@ function placed(nodes: Node[], count: number, { countsConnections = true, isWait
     learned: new CapacityLearner().learn(reporting, 100),
     mix: new ServiceMix(reporting.map(({ requests }) => ('detail' in requests ? requests.detail.services : []))),
     margin: { tolerance: 0.05, z: 1 },
-    countsConnections,
     refuseAbove: Infinity,
   }
   new SetWriter(choice).writeService(
@@ -107,10 +106,6 @@ describe('a pool that connects to an idle cluster', () => {
       expected.map((count) => expect.toSatisfy((got: number) => Math.abs(got - count) <= 1)),
     )
   })
-
-  it('stays on its entry node without load.countConnections', () => {
-    expect(placed([{ connections: 50 }, {}, {}], 30, { countsConnections: false })).toEqual([30, 0, 0])
-  })
 })
 
 it('a restarted node gets all idle connections, but only its share of waiting clients', () => {
@@ -121,7 +116,7 @@ it('a restarted node gets all idle connections, but only its share of waiting cl
 
 describe('stalled requests', () => {
   const web = (stalled: number, connections = 40) => ({ ...busy(150, 20), stalled, connections })
-  const waiting = (nodes: Node[]) => placed(nodes, 12, { isWaiting: true, countsConnections: false })
+  const waiting = (nodes: Node[]) => placed(nodes, 12, { isWaiting: true })
 
   it('on one node are load, although that node answers its other requests at once', () => {
     expect(waiting([web(0), web(0), { ...web(6), ...busy(1, 5) }])[2]).toBe(0)
@@ -131,13 +126,13 @@ describe('stalled requests', () => {
     ['on all nodes', [web(500, 540), web(480, 520), web(520, 560)]],
     ['on all but a restarted node', [web(500, 540), web(500, 540), web(0)]],
   ])('%s are long polls', (_title, nodes) => {
-    expect(waiting(nodes)).toEqual(waiting([web(0), web(0), web(0)]))
+    expect(waiting(nodes)).toEqual(waiting(nodes.map((node) => ({ ...node, stalled: 0 }))))
   })
 })
 
 describe('a fast service beside a slow one', () => {
   const normal = { ...busy(30, 25), other: busy(1_500, 6) }
-  const waiting = (third: Node) => placed([normal, normal, third], 6, { isWaiting: true, countsConnections: false })[2]
+  const waiting = (third: Node) => placed([normal, normal, third], 6, { isWaiting: true })[2]
 
   it('avoids a node on which only it is slow', () => expect(waiting({ ...normal, ...busy(150, 10) })).toBe(0))
   it('returns to a node that serves only the slow service', () =>
@@ -147,5 +142,5 @@ describe('a fast service beside a slow one', () => {
 })
 
 it('a second request does not share a lightly loaded node with the first', () => {
-  expect(placed([busy(40, 25), busy(40, 15), busy(40, 15)], 1, { countsConnections: false })[0]).toBe(0)
+  expect(placed([busy(40, 25), busy(40, 15), busy(40, 15)], 1)[0]).toBe(0)
 })
