@@ -162,7 +162,7 @@ function clampRules(field: string, clamps: readonly MssClamp[]): string {
   const lowest = new Map<string, number>()
   for (const { address, mss } of clamps) lowest.set(address, Math.min(mss, lowest.get(address) ?? mss))
   const byMss = new Map<number, string[]>()
-  for (const [address, mss] of lowest) byMss.set(mss, [...(byMss.get(mss) ?? []), address])
+  for (const [address, mss] of lowest) byMss.getOrInsert(mss, []).push(address)
   const rules = [...byMss].map(
     ([mss, addresses]) =>
       `    tcp flags & syn == syn ${field} { ${addresses.join(', ')} } ` +

@@ -114,8 +114,7 @@ export class HandshakeCounters {
       Atomics.store(this.#keys, row / 2, 0n)
       return
     }
-    const counts = taken.get(key) ?? emptyCounts(words[row]!, words[row + 1]! >>> 0)
-    taken.set(key, counts)
+    const counts = taken.getOrInsertComputed(key, () => emptyCounts(words[row]!, words[row + 1]! >>> 0))
     for (const [event, name] of EVENTS.entries()) counts[name] += added[event]!
     counts.clients.started |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_STARTED, 0)
     counts.clients.failed |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_FAILED, 0)

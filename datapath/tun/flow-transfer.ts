@@ -265,7 +265,7 @@ export class WorkerFlowTransfer {
       count: 0,
       done,
     }
-    removals.set(stale.vip, [...(removals.get(stale.vip) ?? []), removal])
+    removals.getOrInsert(stale.vip, []).push(removal)
   }
 
   #queueScan(): Removals {

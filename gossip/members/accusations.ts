@@ -83,8 +83,7 @@ export class AccuserLimits {
   /** Counts a verified accusation. Returns `replay` if it is much older than the accuser's latest. */
   admit({ accuser, accuserIncarnation, bucket }: Accusation, nowMs: number): 'admitted' | 'replay' | 'too many' {
     const second = Math.floor(nowMs / 1_000)
-    const account = this.#accounts.get(accuser) ?? { incarnation: accuserIncarnation, bucket, second, count: 0 }
-    this.#accounts.set(accuser, account)
+    const account = this.#accounts.getOrInsert(accuser, { incarnation: accuserIncarnation, bucket, second, count: 0 })
     // The timestamps (`bucket`) are comparable only within one incarnation of the accuser, because its monotonic clock
     // may have restarted at zero.
     if (accuserIncarnation > account.incarnation) account.bucket = bucket

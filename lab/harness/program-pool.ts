@@ -33,10 +33,8 @@ const WALK_ENTRIES = 4_096
 export function loadPrograms(wanted: ProgramsWanted): LoadedPrograms {
   const { flowTableEntries, hook, deliveryMaps, isAttached, hasRealClock, preciseNs } = wanted
   const key = `${flowTableEntries} ${hook} ${hasRealClock} ${preciseNs}`
-  const free = pools.get(deliveryMaps) ?? new Map<string, LoadedPrograms[]>()
-  pools.set(deliveryMaps, free)
-  const pool = isAttached ? undefined : (free.get(key) ?? [])
-  if (pool !== undefined) free.set(key, pool)
+  const free = pools.getOrInsertComputed(deliveryMaps, () => new Map())
+  const pool = isAttached ? undefined : free.getOrInsert(key, [])
   const reused = pool?.pop()
   if (reused !== undefined) return reused
   const load = (path?: string): [Programs, KernelMaps] => {

@@ -104,17 +104,13 @@ export class RoutingTables {
   }
 
   #known(host: number): HostTable {
-    let known = this.#hosts.get(host)
-    if (known === undefined) {
-      known = {
-        table: { localLimit: Infinity, ring: [], stateless: false, hashTable: [] },
-        madeAtMs: -Infinity,
-        version: -1,
-        uses: 0,
-        cursor: 0,
-      }
-      this.#hosts.set(host, known)
-    }
+    const known = this.#hosts.getOrInsertComputed(host, () => ({
+      table: { localLimit: Infinity, ring: [], stateless: false, hashTable: [] },
+      madeAtMs: -Infinity,
+      version: -1,
+      uses: 0,
+      cursor: 0,
+    }))
     return known
   }
 
@@ -233,12 +229,10 @@ export class PolicyViews {
   }
 
   #memoryOf(host: number): Memory {
-    let known = this.#hosts.get(host)
-    if (known === undefined) {
+    const known = this.#hosts.getOrInsertComputed(host, () => {
       const startedMs = this.#cluster.nowMs
-      known = { placed: new Map(), history: new MemberHistory(startedMs, DEFAULTS.policy.slowStartMs), startedMs }
-      this.#hosts.set(host, known)
-    }
+      return { placed: new Map(), history: new MemberHistory(startedMs, DEFAULTS.policy.slowStartMs), startedMs }
+    })
     return known
   }
 }

@@ -81,8 +81,7 @@ export function accessOf(table: ServiceTable): Access {
     if (allow === undefined && deny === undefined) return undefined
     const list = { ...(allow && { allow }), ...(deny && { deny }) }
     const key = JSON.stringify(list)
-    if (!indices.has(key)) indices.set(key, lists.push(list) - 1)
-    return indices.get(key)
+    return indices.getOrInsertComputed(key, () => lists.push(list) - 1)
   })
   accesses.set(table, { lists, listOf })
   return { lists, listOf }

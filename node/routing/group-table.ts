@@ -147,8 +147,8 @@ function sendsLocalClients(
     const { selfServes, eligible } = eligibilityOf(readView(view, settings))
     return !selfServes && eligible.length > 0
   }
-  if (!nodesOfSlots.has(slots)) nodesOfSlots.set(slots, [...new Set(slots)])
-  const serving = nodesOfSlots.get(slots)!.filter((node) => !refusing.includes(node))
+  const nodes = nodesOfSlots.getOrInsertComputed(slots, () => [...new Set(slots)])
+  const serving = nodes.filter((node) => !refusing.includes(node))
   if (serving.length > 0) return !serving.includes(index)
   // A peer whose path is closed may still be reached through the VIP's owner.
   return health === 'refused' && view.members.some((peer) => peer.health === 'healthy' && peer.status === 'alive')
@@ -163,13 +163,11 @@ function slotsOf(list: readonly number[], known: Uint16Array | undefined): Uint1
   }
   // Groups share a hash table, because the eBPF datapath has limited space. It is in shared memory, because the packet
   // thread rarely collects garbage and would accumulate megabytes of copies.
-  let slots = hashTables.get(list)
-  if (slots === undefined) {
-    slots = new Uint16Array(new SharedArrayBuffer(list.length * Uint16Array.BYTES_PER_ELEMENT))
+  return hashTables.getOrInsertComputed(list, () => {
+    const slots = new Uint16Array(new SharedArrayBuffer(list.length * Uint16Array.BYTES_PER_ELEMENT))
     slots.set(list)
-    hashTables.set(list, slots)
-  }
-  return slots
+    return slots
+  })
 }
 
 /**

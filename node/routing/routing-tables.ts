@@ -162,9 +162,7 @@ export class RoutingTables {
       entry = { key, group, restrictions, isRamping, index: -1, users: 0, computed, loadsVersion: 0, peakLoad: 0 }
       this.#byKey.set(key, entry)
       this.#added.push(entry)
-      for (const index of group.backends.keys()) {
-        this.#byMember.set(index, (this.#byMember.get(index) ?? new Set<Entry>()).add(entry))
-      }
+      for (const index of group.backends.keys()) this.#byMember.getOrInsertComputed(index, () => new Set()).add(entry)
       this.#compute(entry, inputs)
     }
     entry.users++

@@ -457,7 +457,7 @@ function fairShare(all: Listed[]): { kept: Listed[]; beyond: string[] } {
   if (all.length <= CLUSTER_VIPS_MAX) return { kept: all, beyond: [] }
   const kept = all.toSorted((a, b) => a.place - b.place || byValue(a, b))
   const losses = new Map<string, string[]>()
-  for (const { address, by } of kept.splice(CLUSTER_VIPS_MAX)) losses.set(by, [...(losses.get(by) ?? []), address])
+  for (const { address, by } of kept.splice(CLUSTER_VIPS_MAX)) losses.getOrInsert(by, []).push(address)
   const beyond = [...losses].map(([name, addresses]) => {
     const why = `a cluster can have at most ${CLUSTER_VIPS_MAX} addresses, shared fairly among its nodes`
     return `${name} publishes ${someOf(addresses)} above the cluster's limit: rejected (${why})`

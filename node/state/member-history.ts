@@ -169,18 +169,14 @@ export class MemberHistory {
   }
 
   #remembered(id: string): Remembered {
-    let known = this.#byId.get(id)
-    if (known === undefined) {
-      known = {
-        reportVersion: -1,
-        flowsAtReport: 0,
-        ableSinceMs: undefined,
-        changes: [],
-        samples: [],
-        draining: undefined,
-      }
-      this.#byId.set(id, known)
-    }
+    const known = this.#byId.getOrInsertComputed(id, () => ({
+      reportVersion: -1,
+      flowsAtReport: 0,
+      ableSinceMs: undefined,
+      changes: [],
+      samples: [],
+      draining: undefined,
+    }))
     return known
   }
 

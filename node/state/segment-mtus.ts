@@ -41,11 +41,8 @@ export function mtuWarnings(members: readonly Member[]): string[] {
   const segments = new Map<string, Map<number, string[]>>()
   for (const { record } of members.filter(present)) {
     for (const { segment, mtu } of record.attachments) {
-      const named = segments.get(segment) ?? new Map<number, string[]>()
-      segments.set(segment, named)
-      const names = named.get(mtu)
-      if (names === undefined) named.set(mtu, [record.name])
-      else names.push(record.name)
+      const named = segments.getOrInsertComputed(segment, () => new Map())
+      named.getOrInsert(mtu, []).push(record.name)
     }
   }
   return [...segments]

@@ -219,17 +219,15 @@ export function deriveService(
       key.push('lacks VIP')
     })
     const text = key.join()
-    if (!groups.has(text))
-      groups.set(text, {
-        key: text,
-        policy,
-        affinity,
-        isRemote,
-        isSelective,
-        ...(selection && { selection }),
-        backends: members,
-      })
-    return groups.get(text)!
+    return groups.getOrInsertComputed(text, () => ({
+      key: text,
+      policy,
+      affinity,
+      isRemote,
+      isSelective,
+      ...(selection && { selection }),
+      backends: members,
+    }))
   }
 
   const refusedAt = new Set<string>()

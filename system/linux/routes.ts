@@ -275,8 +275,7 @@ export function parseNeighbours(text: string): Neighbours {
   for (const line of text.split('\n').slice(1)) {
     const [address, , flags, mac, , name] = line.trim().split(/\s+/)
     if (name === undefined || (parseInt(flags!, 16) & ATF_COM) === 0) continue
-    const known = found.get(name) ?? new Map<string, string>()
-    found.set(name, known.set(address!, mac!))
+    found.getOrInsertComputed(name, () => new Map()).set(address!, mac!)
   }
   return found
 }

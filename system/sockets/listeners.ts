@@ -59,9 +59,13 @@ export class Listeners {
   /** @param address the bound address; undefined for the wildcard address of `family` */
   add(protocol: Protocol, port: number, address: string | undefined, family: 4 | 6 | 'both', inode = 1): void {
     const key = keyOf(protocol, port)
-    const known = this.#ports.get(key) ?? { isAny4: false, isAny6: false, addresses: new Set(), inodeSum: 0 }
+    const known = this.#ports.getOrInsertComputed(key, () => ({
+      isAny4: false,
+      isAny6: false,
+      addresses: new Set(),
+      inodeSum: 0,
+    }))
     known.inodeSum += inode
-    this.#ports.set(key, known)
     if (address !== undefined) {
       known.addresses.add(address)
       return

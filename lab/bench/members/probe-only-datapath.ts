@@ -60,8 +60,7 @@ export class ProbeOnlyDatapath {
     this.#members = []
     let self = -1
     for (const member of members) {
-      const index = this.#indices.get(member.record.id) ?? this.#indices.size
-      this.#indices.set(member.record.id, index)
+      const index = this.#indices.getOrInsert(member.record.id, this.#indices.size)
       this.#members[index] = snapshotMember(member)
       if (member.self) self = index
     }

@@ -63,12 +63,12 @@ export class ArpTable {
   }
 
   #entryOf(address: number): Entry {
-    let entry = this.#entries.get(address)
-    if (entry === undefined) {
-      entry = { mac: undefined, confirmedMs: -Infinity, waiting: [], cancel: undefined }
-      this.#entries.set(address, entry)
-    }
-    return entry
+    return this.#entries.getOrInsertComputed(address, () => ({
+      mac: undefined,
+      confirmedMs: -Infinity,
+      waiting: [],
+      cancel: undefined,
+    }))
   }
 
   #request(address: number, entry: Entry, sent: number): void {

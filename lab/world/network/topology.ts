@@ -61,8 +61,10 @@ export class Topology {
   }
 
   #nic(name: string, addresses: readonly string[], latencyMs: number): NicSpec {
-    const found = this.#switches.get(name) ?? new Switch(name, this.#scheduler, this.fabric, latencyMs)
-    this.#switches.set(name, found)
+    const found = this.#switches.getOrInsertComputed(
+      name,
+      () => new Switch(name, this.#scheduler, this.fabric, latencyMs),
+    )
     const mac = Uint8Array.of(2, 0, 0, 0, 0, ++this.#macs)
     return { switch: found, mac, addresses: [...new Set(addresses)].map(parseIpv4), prefixLength: 24 }
   }

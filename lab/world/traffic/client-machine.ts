@@ -44,9 +44,7 @@ export class ClientMachine {
 
   /** Frees the port of a connection that both ends have closed. */
   release({ localPort, remotePort }: Tuple): void {
-    this.stack.after(REUSE_MS, () =>
-      this.#freePorts.set(remotePort, [...(this.#freePorts.get(remotePort) ?? []), localPort]),
-    )
+    this.stack.after(REUSE_MS, () => this.#freePorts.getOrInsert(remotePort, []).push(localPort))
   }
 
   /** Makes one request on a new connection. */

@@ -48,8 +48,10 @@ export class ConditionTracker {
     for (const [at, one] of active.entries()) {
       const { tracked, hasEvent } = due[at]!
       if (tracked.reported || hasEvent || one.severity === 'info' || one.explainedBy !== undefined) continue
-      const rate = this.#rates.get(one.code) ?? new TokenBucket(REPORTS_PER_SECOND_MAX, REPORTS_BURST, nowMs)
-      this.#rates.set(one.code, rate)
+      const rate = this.#rates.getOrInsertComputed(
+        one.code,
+        () => new TokenBucket(REPORTS_PER_SECOND_MAX, REPORTS_BURST, nowMs),
+      )
       if (!rate.take(nowMs)) continue
       tracked.reported = one
       this.#onChange('raised', one)

@@ -41,8 +41,9 @@ const namesByText = new WeakMap<object, Map<string, string[]>>()
 /** Returns the names under which `checks` has this check. */
 export function namesOfCheck(check: FrozenCheck, { checks }: Pick<ConfigFile, 'checks'>): string[] {
   if (checks === undefined) return []
-  const names = namesByText.get(checks) ?? Map.groupBy(Object.keys(checks), (name) => JSON.stringify(checks[name]))
-  namesByText.set(checks, names)
+  const names = namesByText.getOrInsertComputed(checks, () =>
+    Map.groupBy(Object.keys(checks), (name) => JSON.stringify(checks[name])),
+  )
   return names.get(JSON.stringify(check)) ?? []
 }
 

@@ -105,8 +105,7 @@ export class BanSync {
     }
     const incarnations = new Map(members.map(({ record }) => [record.id, record.incarnation]))
     for (const id of ids) {
-      const neighbour = this.#neighbours.get(id) ?? newNeighbour(id)
-      this.#neighbours.set(id, neighbour)
+      const neighbour = this.#neighbours.getOrInsertComputed(id, () => newNeighbour(id))
       const session = `${incarnations.get(membership.id)} ${incarnations.get(id)}`
       if (neighbour.session === session) continue
       neighbour.session = session

@@ -70,12 +70,10 @@ export class MemberAddresses {
 
   within(block: string): MemberAddress | undefined {
     const { base, prefixLength } = parseIpBlock(block)!
-    let networks = this.#networks.get(prefixLength)
-    if (networks === undefined) {
+    const networks = this.#networks.getOrInsertComputed(prefixLength, () => {
       const fitting = this.#addresses.filter(({ ip }) => typeof ip === 'bigint' || prefixLength <= 32)
-      networks = new Map(fitting.toReversed().map((one) => [ipBlockOf(one.ip, prefixLength).base, one]))
-      this.#networks.set(prefixLength, networks)
-    }
+      return new Map(fitting.toReversed().map((one) => [ipBlockOf(one.ip, prefixLength).base, one]))
+    })
     const found = networks.get(base)
     return found && { member: found.member, address: formatIp(found.ip) }
   }

@@ -231,12 +231,11 @@ class PoolAllocator {
   }
 
   #cursorOf(pool: Pool, family: string): Cursor {
-    const cursors = this.#unused.get(pool) ?? new Map<string, Cursor>()
-    const cursor = cursors.get(family) ?? {
+    const cursors = this.#unused.getOrInsertComputed(pool, () => new Map())
+    const cursor = cursors.getOrInsertComputed(family, () => ({
       addresses: this.#inputs.pools.hostAddresses(pool, family),
       hasUsable: false,
-    }
-    this.#unused.set(pool, cursors.set(family, cursor))
+    }))
     return cursor
   }
 
@@ -294,9 +293,12 @@ class PoolAllocator {
   }
 
   #vipAt(address: string, { key }: KubeService): Vip {
-    if (!this.#vips.has(address))
-      this.#vips.set(address, { pool: this.#poolOf(address), firstUser: key, sharingKeys: new Set(), ports: new Map() })
-    return this.#vips.get(address)!
+    return this.#vips.getOrInsertComputed(address, () => ({
+      pool: this.#poolOf(address),
+      firstUser: key,
+      sharingKeys: new Set(),
+      ports: new Map(),
+    }))
   }
 
   #take(decision: Decision, address: string): void {
@@ -306,7 +308,7 @@ class PoolAllocator {
     decision.addresses.push(address)
     if (sharingKey === undefined) return
     vip.sharingKeys.add(sharingKey)
-    this.#shared.set(sharingKey, (this.#shared.get(sharingKey) ?? new Set<string>()).add(address))
+    this.#shared.getOrInsertComputed(sharingKey, () => new Set()).add(address)
   }
 }
 

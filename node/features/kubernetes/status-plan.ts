@@ -92,8 +92,7 @@ function* reportExclusions(decisions: readonly Decision[], { config, objects }: 
   }
   const idle = new Map<string, Set<string>>()
   for (const { service, ready } of slices) {
-    for (const name in ready)
-      if (excluded.has(name)) idle.set(service, (idle.get(service) ?? new Set<string>()).add(name))
+    for (const name in ready) if (excluded.has(name)) idle.getOrInsertComputed(service, () => new Set()).add(name)
     yield
   }
   for (const { service, problems } of decisions) {

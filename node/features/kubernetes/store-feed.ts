@@ -187,16 +187,13 @@ function backendFinder(
     if (family !== families[0]) continue
     portNamesRead += portNames.length
     if (portNamesRead > SLICE_NAMES_MAX) break
-    for (const name of portNames) {
-      if (!placesOf.has(name)) placesOf.set(name, [])
-      placesOf.get(name)!.push(place)
-    }
+    for (const name of portNames) placesOf.getOrInsert(name, []).push(place)
   }
   const [bySlices, groups] = [new Map<string, PortBackends>(), new Map<string, number>()]
   return (portName) => {
     const places = placesOf.get(portName) ?? []
     const key = places.join()
-    if (!bySlices.has(key)) {
+    return bySlices.getOrInsertComputed(key, () => {
       const own: KubeSlice[] = []
       for (const slice of places.map((place) => slices[place]!)) {
         if (nodeNamesRead >= SLICE_NAMES_MAX) break
@@ -205,10 +202,8 @@ function backendFinder(
       }
       const backends = isLocal ? nodesWithPods(own, candidates) : hasPods(own) ? candidates.proxies : NO_BACKENDS
       const content = backends === candidates.proxies ? '' : JSON.stringify([...backends])
-      if (!groups.has(content)) groups.set(content, groups.size)
-      bySlices.set(key, { backends, group: groups.get(content)! })
-    }
-    return bySlices.get(key)!
+      return { backends, group: groups.getOrInsert(content, groups.size) }
+    })
   }
 }
 
@@ -243,8 +238,7 @@ const NO_RANGES: readonly string[] = []
 const canonical = new WeakMap<readonly string[], readonly string[]>()
 
 function canonicalBlocks(ranges: readonly string[]): readonly string[] {
-  if (!canonical.has(ranges)) canonical.set(ranges, ranges.flatMap(canonicalBlock))
-  return canonical.get(ranges)!
+  return canonical.getOrInsertComputed(ranges, () => ranges.flatMap(canonicalBlock))
 }
 
 /** Kubernetes accepts host bits in a source range. */

@@ -111,8 +111,7 @@ export function httpGet(get: Get): Promise<HttpResponse | undefined> {
 
 export function contextFor(ca: string | undefined): SecureContext {
   if (contexts.size > CONTEXTS_MAX) contexts.clear()
-  if (!contexts.has(ca)) contexts.set(ca, createSecureContext({ ca }))
-  return contexts.get(ca)!
+  return contexts.getOrInsertComputed(ca, () => createSecureContext({ ca }))
 }
 
 /** Returns an agent for one request, which no peer answers in place of this host. */

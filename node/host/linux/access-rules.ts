@@ -46,8 +46,7 @@ const planChains = new WeakMap<AccessPlan, string>()
 
 /** Names the empty chain that identifies a table's plan. A saved ruleset may restore an outdated table at any time. */
 export function planChain(plan: AccessPlan): string {
-  if (!planChains.has(plan)) planChains.set(plan, `plan_${hash('sha256', JSON.stringify(plan)).slice(0, 16)}`)
-  return planChains.get(plan)!
+  return planChains.getOrInsertComputed(plan, () => `plan_${hash('sha256', JSON.stringify(plan)).slice(0, 16)}`)
 }
 
 /**

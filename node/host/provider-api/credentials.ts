@@ -52,7 +52,7 @@ export function readAwsCredentials(path: string, code: KeyErrorCode): AwsCredent
   for (const line of readLines(path, 'AWS credentials file', code)) {
     const header = /^\[(.*)\]$/u.exec(line)?.[1]
     if (header !== undefined) profile = header.trim()
-    else profiles.set(profile, [...(profiles.get(profile) ?? []), line])
+    else profiles.getOrInsert(profile, []).push(line)
   }
   const values = assignments((profiles.size === 1 ? [...profiles.values()][0] : profiles.get('default')) ?? [])
   const accessKeyId = values.get('aws_access_key_id') ?? ''

@@ -60,9 +60,7 @@ export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWat
 const texts = new WeakMap<object, string>()
 
 function jsonOf(value: object): string {
-  const text = texts.get(value) ?? JSON.stringify(value)
-  texts.set(value, text)
-  return text
+  return texts.getOrInsertComputed(value, () => JSON.stringify(value))
 }
 
 /** @throws NodeError E_USAGE */

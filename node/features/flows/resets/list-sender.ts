@@ -90,8 +90,7 @@ export class ListSender {
 
   /** Never rejects. */
   async #update({ record: { id, incarnation } }: Member, wanted: readonly Listed[]): Promise<void> {
-    const copy = this.#copies.get(id) ?? emptyCopy()
-    this.#copies.set(id, copy)
+    const copy = this.#copies.getOrInsertComputed(id, emptyCopy)
     if (copy.isSending) return void (this.#agreed = '')
     const added = wanted.filter(([key]) => !copy.keys.has(key))
     const size = copy.keys.size + added.length

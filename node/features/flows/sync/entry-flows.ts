@@ -221,10 +221,9 @@ export class EntryFlows {
   }
 
   #compare(address: string): void {
-    const pairs = this.#pairs.get(address) ?? new WeakMap<Peer, Pair>()
-    this.#pairs.set(address, pairs)
+    const pairs = this.#pairs.getOrInsertComputed(address, () => new WeakMap())
     for (const peer of this.#context.reconciler.peers) {
-      const pair: Pair = pairs.get(peer) ?? {
+      const pair: Pair = pairs.getOrInsertComputed(peer, () => ({
         address,
         peer,
         flows: this.#syncs.has(address) ? 'wanted' : 'pulled',
@@ -233,8 +232,7 @@ export class EntryFlows {
         progress: { pages: 0, taken: 0, refused: 0 },
         dueMs: () => this.#dueMs(pair),
         repair: () => this.#repair(pair),
-      }
-      pairs.set(peer, pair)
+      }))
       this.#context.reconciler.add(peer, pair)
     }
   }

@@ -309,7 +309,7 @@ export class FlowLookup {
           for (const [place, word] of response.words.entries()) {
             const next = response.sequences[place]!
             if (word === FLOW_OPENS_HERE) halfOpen.set(place, id)
-            if (word === FLOW_WAS_HERE) weakClaims.set(place, [...(weakClaims.get(place) ?? []), { id, next }])
+            if (word === FLOW_WAS_HERE) weakClaims.getOrInsert(place, []).push({ id, next })
             if (word === FLOW_IS_HERE && isWrong(next, held[place]!)) unverified.push([place, id, next])
             else if (word === FLOW_IS_HERE) claims.add(place, id, next)
             else if (word !== 0 && isSureMatch(next, held[place]!)) matched.add(place)

@@ -199,8 +199,12 @@ class PreviousVipOwners {
   watch(wanted: ReadonlyMap<string, OnLinkHost>, changed: () => void, nowMs: number): void {
     for (const id of this.#byMember.keys()) if (!wanted.has(id)) this.#byMember.delete(id)
     for (const [id, query] of wanted) {
-      const watched = this.#byMember.get(id) ?? { state: 'unknown', silences: 0, askedMs: -Infinity, isOpen: false }
-      this.#byMember.set(id, watched)
+      const watched = this.#byMember.getOrInsert(id, {
+        state: 'unknown',
+        silences: 0,
+        askedMs: -Infinity,
+        isOpen: false,
+      })
       if (watched.isOpen || nowMs - watched.askedMs < EVERY_MS) continue
       watched.isOpen = true
       watched.askedMs = nowMs

@@ -117,10 +117,7 @@ function handoffView(latest: () => ClusterState): HandoffView {
   }
   return {
     entryNodes,
-    standbysOf(vip) {
-      if (!standbys.has(vip)) standbys.set(vip, standbysAmong(latest(), vip))
-      return standbys.get(vip)!
-    },
+    standbysOf: (vip) => standbys.getOrInsertComputed(vip, () => standbysAmong(latest(), vip)),
     hostOf(id) {
       const one = latest().known.find((other) => other.id === id)
       if (one === undefined || one.status === 'left' || one.existing === 'reset') return 'gone'

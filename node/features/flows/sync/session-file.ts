@@ -146,8 +146,7 @@ export class SessionFile {
         for (const [i, index] of page.destination.entries()) {
           const id = index === self.index ? undefined : idOf(index, page.generation[i]!)
           if (id === undefined) continue
-          if (!found.has(id)) found.set(id, [])
-          found.get(id)!.push({ address, flow: sessionAt(page, i, atMs), atMs })
+          found.getOrInsert(id, []).push({ address, flow: sessionAt(page, i, atMs), atMs })
           if (++count >= REDIRECTED_MAX) return found
         }
       }

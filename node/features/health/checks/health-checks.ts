@@ -263,10 +263,8 @@ export class HealthChecks {
       const isSame = (old: Check): boolean =>
         old.target.port === service.port && (old.spec === spec || JSON.stringify(old.spec) === JSON.stringify(spec))
       const all = this.#addressesOf(service)
-      if (!chosen.has(all)) chosen.set(all, addressesToCheck(this.#announced, all, announcedMax))
-      for (const address of spec.type === 'program' || service.isAtNodeIp
-        ? firstOfEachFamily(chosen.get(all)!)
-        : chosen.get(all)!) {
+      const addresses = chosen.getOrInsertComputed(all, () => addressesToCheck(this.#announced, all, announcedMax))
+      for (const address of spec.type === 'program' || service.isAtNodeIp ? firstOfEachFamily(addresses) : addresses) {
         const key = `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
         const old = known.get(key)
         if (old !== undefined && isSame(old)) {

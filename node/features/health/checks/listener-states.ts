@@ -184,8 +184,8 @@ export class ListenerStates {
     this.#ports = new Map()
     for (const service of services) {
       const [key, all] = [portKey(service), addressesOf(service)]
-      if (!byFamily.has(all)) byFamily.set(all, Map.groupBy(all, isIpv6Text))
-      const families = [...byFamily.get(all)!].map(([isIpv6, addresses]) =>
+      const grouped = byFamily.getOrInsertComputed(all, () => Map.groupBy(all, isIpv6Text))
+      const families = [...grouped].map(([isIpv6, addresses]) =>
         Object.assign(known.get(key)?.find((one) => one.isIpv6 === isIpv6) ?? newPort(service, isIpv6), { addresses }),
       )
       this.#ports.set(key, families)

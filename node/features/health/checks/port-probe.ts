@@ -38,8 +38,7 @@ export function probeAll(targets: readonly ProbeTarget[], paths: ProbePaths): Pr
     targets.map(async ({ protocol, port, destinations, seenBy }) => {
       for (const address of destinations) {
         const key = `${protocol} ${port} ${address}`
-        if (!started.has(key)) started.set(key, probe({ protocol, port, address }, seenBy, paths))
-        const result = await started.get(key)
+        const result = await started.getOrInsertComputed(key, () => probe({ protocol, port, address }, seenBy, paths))
         if (result !== 'closed') return result
       }
       return 'closed'

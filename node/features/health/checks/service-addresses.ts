@@ -48,7 +48,6 @@ export function addressLookup(table: ServiceTable, addresses: readonly string[])
   }
   return (service) => {
     const key = `${serviceName(service)} ${service.port}`
-    if (!known.has(key)) known.set(key, find(serviceName(service), service.port))
-    return known.get(key)!
+    return known.getOrInsertComputed(key, () => find(serviceName(service), service.port))
   }
 }

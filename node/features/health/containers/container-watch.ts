@@ -72,8 +72,7 @@ export class ContainerWatch {
     this.#watched = services.flatMap((service): Watched | [] => {
       const labels = containerLabels(service.containers)
       if (labels.length === 0) return []
-      const selector = known.get(labels.join('\n')) ?? labels
-      known.set(labels.join('\n'), selector)
+      const selector = known.getOrInsert(labels.join('\n'), labels)
       const old = before.get(service.name)
       if (old?.selector === selector) return { ...old, service }
       return { service, selector, unmatched: new Memo(), missingSinceMs: -Infinity }

@@ -139,8 +139,7 @@ export class ClientLog {
     const clients: Client[] = []
     for (let rest = bits; rest !== 0; rest &= rest - 1) {
       const bit = rest & -rest
-      if (!this.#clients.has(bit)) this.#clients.set(bit, newClient(bit))
-      clients.push(this.#clients.get(bit)!)
+      clients.push(this.#clients.getOrInsertComputed(bit, () => newClient(bit)))
     }
     return clients
   }

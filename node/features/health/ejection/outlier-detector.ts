@@ -188,9 +188,9 @@ export class OutlierDetector {
       if (exclusion?.state === 'ejected') changes.push({ type: 'restored', id, reason })
     }
     for (const candidate of candidates) {
-      const backend = this.#backends.get(candidate.id) ?? newBackend(candidate, new ClientLog())
+      const backend = this.#backends.getOrInsertComputed(candidate.id, () => newBackend(candidate, new ClientLog()))
       backend.candidate = candidate
-      this.#backends.set(candidate.id, backend)
+
       if (!candidate.isAvailable) discardEvidence(backend)
     }
     return changes

@@ -99,8 +99,5 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     return { link: { name, ifindex, mac, address: ipv4 ?? '0.0.0.0' }, source, nextHop, router, ...more, isAttached }
   }
 
-  return (vip: Vip): ClientLink | undefined => {
-    if (!found.has(vip.address)) found.set(vip.address, find(vip))
-    return found.get(vip.address)
-  }
+  return (vip: Vip): ClientLink | undefined => found.getOrInsertComputed(vip.address, () => find(vip))
 }

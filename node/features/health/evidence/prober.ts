@@ -197,8 +197,7 @@ export class Prober {
   #admit(purpose: Purpose, count = 1): boolean {
     const nowMs = this.#nowMs()
     const rate = PROBES_PER_SECOND[purpose]
-    const bucket = this.#buckets.get(purpose) ?? new TokenBucket(rate, rate, nowMs)
-    this.#buckets.set(purpose, bucket)
+    const bucket = this.#buckets.getOrInsertComputed(purpose, () => new TokenBucket(rate, rate, nowMs))
     return !this.#isClosed && bucket.take(nowMs, count)
   }
 

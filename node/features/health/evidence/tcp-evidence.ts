@@ -111,7 +111,7 @@ export class TcpEvidence {
     const sample = retransmitted ?? started
     // The ports of a range are closed until the server needs them.
     if (service.protocol === 'udp' || !sample || !singlePorts(service).includes(sample.flow.servicePort)) return
-    const streak = this.#streaks.get(key) ?? {
+    const streak = this.#streaks.getOrInsert(key, {
       service,
       isIpv6,
       sample,
@@ -123,8 +123,7 @@ export class TcpEvidence {
       clients: 0,
       failedClients: 0,
       confirmations: 0,
-    }
-    this.#streaks.set(key, streak)
+    })
     streak.sample = sample
     streak.lastMs = nowMs
     streak.started += row.started

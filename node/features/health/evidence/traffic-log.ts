@@ -70,11 +70,11 @@ export class TrafficLog {
   }
 
   #at(address: string): AddressTraffic {
-    let traffic = this.#addresses.get(address)
-    if (traffic === undefined) {
-      traffic = { seenMs: -Infinity, servedMs: -Infinity, handshakesMs: [], byService: new Map() }
-      this.#addresses.set(address, traffic)
-    }
-    return traffic
+    return this.#addresses.getOrInsertComputed(address, () => ({
+      seenMs: -Infinity,
+      servedMs: -Infinity,
+      handshakesMs: [],
+      byService: new Map(),
+    }))
   }
 }

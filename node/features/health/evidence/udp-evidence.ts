@@ -42,8 +42,7 @@ export class UdpEvidence {
 
   observe({ service: { name }, isIpv6, client, isReached, outcome }: UdpSample, nowMs: number): void {
     const key = poolKey(name, isIpv6)
-    const server = this.#servers.get(key) ?? { name, answered: 0, share: 1 }
-    this.#servers.set(key, server)
+    const server = this.#servers.getOrInsert(key, { name, answered: 0, share: 1 })
     if (server.streak && (outcome === 'answered' || nowMs - server.streak.lastMs > STREAK_MS)) {
       if (!isFailing(server)) server.share *= (1 - WEIGHT) ** server.streak.misses
       server.streak = undefined

@@ -40,8 +40,11 @@ export class PeerReports {
   /** Returns the reports of live peers. Asks again if the last request is older than half of `intervalMs`. */
   async of(service: string, intervalMs: number): Promise<Report[]> {
     const { nowMs, clusterState } = this.#parts
-    const poll: Poll = this.#polls.get(service) ?? { askedMs: -Infinity, done: Promise.resolve(), replies: new Map() }
-    this.#polls.set(service, poll)
+    const poll = this.#polls.getOrInsertComputed(service, () => ({
+      askedMs: -Infinity,
+      done: Promise.resolve(),
+      replies: new Map(),
+    }))
     if (nowMs() - poll.askedMs >= Math.max(WAIT_MS, Math.min(HOLD_MS, intervalMs) / 2)) {
       this.#batch ??= { services: new Set(), done: sleep(BATCH_MS).then(() => this.#send()) }
       this.#batch.services.add(service)

@@ -180,8 +180,7 @@ export class ResponseWatch {
     const page = crc32(`${spec.host} ${port} ${spec.path}`)
     if (!this.#latest.has(service))
       for (const name of this.#latest.keys()) if (this.#service(name) === undefined) this.#latest.delete(name)
-    const byAddress = this.#latest.get(service) ?? new Map<string, Latest>()
-    this.#latest.set(service, byAddress)
+    const byAddress = this.#latest.getOrInsertComputed(service, () => new Map())
     if (byAddress.get(address)?.page !== page) byAddress.delete(address)
     const before = byAddress.get(address)
     if (result.outcome !== 'passed' || result.response === undefined) {

@@ -210,9 +210,9 @@ export class Drain {
     /** Connection counts by service address, and then by protocol × 65,536 + port. */
     const counts = new Map<number, Map<number, number>>()
     const count = (protocol: number, address: number, port: number) => {
-      const byPort = counts.get(address) ?? new Map<number, number>()
+      const byPort = counts.getOrInsertComputed(address, () => new Map())
       const key = (protocol << 16) | port
-      counts.set(address, byPort.set(key, (byPort.get(key) ?? 0) + 1))
+      byPort.set(key, (byPort.get(key) ?? 0) + 1)
     }
     const sockets = await this.#parts.control.sockets()
     for (const i of sockets?.state.keys() ?? []) {

@@ -58,8 +58,7 @@ export function serviceLookup(table: ServiceTable) {
   const found = new Map<number, Service | undefined>()
   return (protocol: Service['protocol'], address: number, port: number): Service | undefined => {
     const key = address * 2 ** 17 + (protocol === 'tcp' ? 0 : 2 ** 16) + port
-    if (!found.has(key)) found.set(key, table.find(protocol, port, table.vipOf(address)))
-    return found.get(key)
+    return found.getOrInsertComputed(key, () => table.find(protocol, port, table.vipOf(address)))
   }
 }
 

@@ -45,8 +45,7 @@ export class PortProbes {
     if (hosts.length === 0) return undefined
     if (nowMs - this.#sweptMs >= PAUSE_MS) this.#sweep(nowMs)
     const key = hosts.join(' ')
-    const target = this.#targets.get(key) ?? { usedMs: nowMs, nextMs: nowMs, silentSinceMs: undefined }
-    this.#targets.set(key, target)
+    const target = this.#targets.getOrInsert(key, { usedMs: nowMs, nextMs: nowMs, silentSinceMs: undefined })
     target.usedMs = nowMs
     if (nowMs >= target.nextMs && this.#running < PROBES_MAX) void this.#probe(hosts, target, nowMs)
     return target.silentSinceMs === undefined ? undefined : nowMs - target.silentSinceMs

@@ -197,8 +197,7 @@ export class Reconciler {
     const planned = new Map<string, readonly string[]>()
     return sets.map((before) => {
       const key = `${before.type} ${before.addresses.join()}`
-      const addresses = planned.get(key) ?? this.#plan.addressesFor(before.type, before.addresses)
-      planned.set(key, addresses)
+      const addresses = planned.getOrInsertComputed(key, () => this.#plan.addressesFor(before.type, before.addresses))
       return { before, addresses }
     })
   }

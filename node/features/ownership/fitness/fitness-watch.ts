@@ -161,12 +161,12 @@ export class FitnessWatch {
       if (route?.isAttached !== true) continue
       const key = `${route.link.name} ${route.router}`
       const uplink = before.get(key)?.uplink ?? new Uplink(this.#options.prober, this.#options.nowMs)
-      const watched = this.#watched.get(key) ?? { uplink, route, vips: [], intervalMs: Infinity }
+      const watched = this.#watched.getOrInsert(key, { uplink, route, vips: [], intervalMs: Infinity })
       const leastMs = isEntry(vip) ? TEST_MS.entryNode : TEST_MS.other
       const intervalMs = isEntry(vip) && isClaimed(vip) ? leastMs : sharedIntervalMs(clusterState, leastMs)
       watched.intervalMs = Math.min(watched.intervalMs, intervalMs)
       watched.vips.push(vip)
-      this.#watched.set(key, watched)
+
       this.#uplinks.set(vip.address, watched.uplink)
     }
   }

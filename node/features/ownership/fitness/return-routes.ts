@@ -63,14 +63,13 @@ export class ReturnRoutes {
       if (attachment === attachments[0] || isShared(attachment) || destination === undefined) continue
       const key = formatIpBlock(subnet)
       const needsPing = isPrivateIpv4(attachment.address) && attachments.some(isShared)
-      const watched = this.#subnets.get(key) ?? {
+      const watched = this.#subnets.getOrInsert(key, {
         vips: [],
         destination,
         pinged: needsPing ? { address: attachment.address, port } : undefined,
         result: before.get(key)?.result ?? { isRouted: true, missesLeft: 1, dueMs: -Infinity },
-      }
+      })
       watched.vips.push(address)
-      this.#subnets.set(key, watched)
     }
   }
 

@@ -62,8 +62,7 @@ export function roleOn(
 function isLastResort(cluster: ClusterState, { group }: ServiceState, node: KnownMember): boolean {
   if (node.policy.lacksOnlyGossip !== true || group.selection !== undefined) return false
   const { lastResorts } = selectionsOf(cluster)
-  if (!lastResorts.has(group)) lastResorts.set(group, selectedDeadOf(cluster, group))
-  return lastResorts.get(group)!.includes(node)
+  return lastResorts.getOrInsertComputed(group, () => selectedDeadOf(cluster, group)).includes(node)
 }
 
 /** Returns the term of a member's claim (terms.ts), or 0. */

@@ -121,11 +121,10 @@ export class ServiceGates {
     const nowMs = this.#parts.nowMs()
     const verdicts = FAMILIES.map((isIpv6) => this.#parts.health.verdictOf(service, isIpv6))
     const [ipv4, ipv6] = verdicts.map(({ health }) => health) as [Health, Health]
-    const role = this.#roles.get(service.name) ?? {
+    const role = this.#roles.getOrInsertComputed(service.name, () => ({
       claim: new RoleClaim(before?.term ?? 0),
       standby: new StandbyWatch(before?.isStandby ?? (before?.ipv4 === 'failing' && before.term === 0)),
-    }
-    this.#roles.set(service.name, role)
+    }))
     const { claim, standby } = role
     const isHealthy = ipv4 === 'healthy' || ipv6 === 'healthy'
     claim.update({ cluster, state, contact: this.#contact, isHealthy, wasStandby: standby.isStandby, nowMs })

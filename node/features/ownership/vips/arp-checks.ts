@@ -152,8 +152,7 @@ export class ArpChecks {
     const there = record.attachments.find((attachment) => attachment.segment === segment)
     if (there === undefined) return false
     const target = neighbourAddress(there)
-    const host = this.#hosts.get(target) ?? new HostProbes(nowMs)
-    this.#hosts.set(target, host)
+    const host = this.#hosts.getOrInsertComputed(target, () => new HostProbes(nowMs))
     if (host.due(nowMs)) this.#actions.add({ do: 'ask', purpose: 'suspect-owner', target, segment })
     this.askNeighbours(segment, nowMs)
     return host.isSilent && nowMs - this.answeredMs(segment) <= 2 * NEIGHBOUR_EVERY_MS

@@ -281,8 +281,7 @@ export class ClaimVerifier {
 
   #checkOf(address: string, claimant: Member, nowMs: number): Check {
     const { id } = claimant.record
-    const checks = this.#checks.get(address) ?? new Map<string, Check>()
-    this.#checks.set(address, checks)
+    const checks = this.#checks.getOrInsertComputed(address, () => new Map())
     const known = checks.get(id)
     if (known !== undefined) return known
     const oldest = checks.size >= CHECKS_MAX ? checks.keys().next().value : undefined
@@ -406,7 +405,7 @@ export class ClaimVerifier {
     check.nextMs = check.unverifiedUntilMs
     check.isAnswered = false
     if (!isNewlyUnverified) return
-    this.#ignoredClaims.set(address, (this.#ignoredClaims.get(address) ?? new Set()).add(id))
+    this.#ignoredClaims.getOrInsertComputed(address, () => new Set()).add(id)
     this.version++
     this.#actions.report({
       type: 'unverified',
@@ -430,7 +429,7 @@ export class ClaimVerifier {
     for (const [address, ids] of this.#ignoredClaims) {
       for (const id of ids) {
         const { name } = this.#checks.get(address)!.get(id)!.claimant.record
-        byName.set(name, [...(byName.get(name) ?? []), address])
+        byName.getOrInsert(name, []).push(address)
       }
     }
     return [...byName].map(([name, addresses]) => {

@@ -55,9 +55,8 @@ export class ConflictWatch {
     if (address === undefined) return
     const { mac, atMs } = conflict
     const key = `${address} ${mac}`
-    const claim = this.#claims.get(key) ?? { firstMs: atMs, lastMs: atMs, isTold: false }
+    const claim = this.#claims.getOrInsert(key, { firstMs: atMs, lastMs: atMs, isTold: false })
     claim.lastMs = atMs
-    this.#claims.set(key, claim)
     if (this.#claims.size > CLAIMS_MAX) this.#forget(this.#claims.keys().next().value!)
     const member = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
     if (claim.isTold || (member !== undefined && atMs - claim.firstMs < HANDOVER_MS)) return

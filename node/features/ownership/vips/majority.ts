@@ -47,8 +47,7 @@ export class Majority {
    * @param check identifies one attempt to claim or resume a VIP
    */
   isConfirmed(check: object): boolean {
-    const baseline = this.#baselines.get(check) ?? this.#quorum.reports
-    this.#baselines.set(check, baseline)
+    const baseline = this.#baselines.getOrInsert(check, this.#quorum.reports)
     return this.#quorum.isConfirmedSince(baseline)
   }
 

@@ -242,7 +242,7 @@ export class DeliveryWatch {
   }
 
   #watch(route: Route): Watched {
-    const watched = this.#watched.get(route) ?? {
+    return this.#watched.getOrInsert(route, {
       route,
       sampledMs: undefined,
       served: undefined,
@@ -251,9 +251,7 @@ export class DeliveryWatch {
       probedMs: -Infinity,
       ruleset: undefined,
       unreachable: undefined,
-    }
-    this.#watched.set(route, watched)
-    return watched
+    })
   }
 
   /** Returns the service of a sample if its port needs a listener. Range ports may be closed or blocked until needed. */
