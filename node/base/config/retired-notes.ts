@@ -1,7 +1,7 @@
 /** Tells the operator which keys of a file are retired, and which of their values have lost their effect. Pure. */
-import { locator, parseYaml } from './config.ts'
 import { keyText, shown } from './findings.ts'
 import { migrateConfig, type RetiredValue } from './migration.ts'
+import { locator, parseYaml } from './yaml-file.ts'
 
 const BOOLEANS: Readonly<Record<string, string>> = { yes: 'true', on: 'true', no: 'false', off: 'false' }
 

@@ -1,7 +1,7 @@
 /** The services file, which `dpr config apply` reads and `dpr config show` writes: `services` in YAML or JSON. */
 import { someOf } from '../format.ts'
 import { HIDDEN } from '../secrets.ts'
-import { invalid, locator, parseYaml, type At } from './config.ts'
+import { invalid } from './config.ts'
 import { nearest } from './did-you-mean.ts'
 import { describeFindings, keyText, type Place } from './findings.ts'
 import { knownKeys } from './keys.ts'
@@ -10,6 +10,7 @@ import { canonicalEntry, readEntries } from './service-entries.ts'
 import { ruleProblems } from './service-fallback.ts'
 import { SERVICES_BYTES_MAX } from './service-keys.ts'
 import { isMapping } from './spellings.ts'
+import { locator, parseYaml, type At } from './yaml-file.ts'
 
 /** Leaves space for indentation and comments. */
 export const SERVICES_FILE_BYTES_MAX = 2 * SERVICES_BYTES_MAX
