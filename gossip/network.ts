@@ -48,11 +48,6 @@ export interface NetworkHandlers {
   frame(connection: PeerConnection, channel: Channel, frame: Uint8Array): void
   /** A connection has closed. Called exactly once per inbound or outbound connection, also after a local `abort`. */
   closed(connection: PeerConnection): void
-  /**
-   * The peer's version does not support this channel. The frames sent on it are lost, but the connection stays open.
-   * Called again for every further frame sent on the channel.
-   */
-  unsupported(connection: PeerConnection, channel: Channel): void
   /** A peer was rejected for a wrong cluster key, invalid data or not being on the allow-list. */
   unknownPeer(address: string, reason: string): void
 }

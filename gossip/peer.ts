@@ -116,9 +116,6 @@ export class Peer {
       opened: (connection) => this.#guarded(() => this.#links.opened(connection)),
       frame: (connection, channel, frame) => this.#frame(connection, channel, frame),
       closed: (connection) => this.#guarded(() => this.#links.closed(connection)),
-      unsupported: ({ peer }, channel) => {
-        if (channel === 'ask') this.#guarded(() => this.#asks.unsupported(peer))
-      },
       unknownPeer: (address, reason) => this.#unknownPeer(address, reason),
     }
   }

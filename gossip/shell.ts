@@ -6,7 +6,7 @@ import { GossipError, type RpcErrorCode } from './errors.ts'
 import type { JoinIssuer } from './join.ts'
 import { createSigner, parseIdentity, verifySignature, type Verifier } from './members/identity.ts'
 import { Libp2pNetwork } from './links/libp2p-network.ts'
-import { decodeMessage, encodeMessage, isEmptyDelta } from './members/messages.ts'
+import { decodeMessage, encodeMessage } from './members/messages.ts'
 import { readRecord, type RecordReader, type SignedRecord } from './members/member-record.ts'
 import type { PeerCounters } from './counters.ts'
 import { Peer } from './peer.ts'
@@ -76,7 +76,7 @@ export interface MembershipOptions {
 
 const ASK_ERRORS: Readonly<Record<RpcFailure, readonly [code: RpcErrorCode, remedy: string]>> = {
   unreachable: ['E_ASK_UNREACHABLE', 'Check the status of the peer with `dpr peers`, and retry when it is alive.'],
-  'no handler': ['E_ASK_NO_HANDLER', 'Upgrade the peer to the same version as this node.'],
+  'no handler': ['E_ASK_NO_HANDLER', 'Try again when the peer has started, or upgrade it.'],
   'too late': ['E_ASK_TOO_LATE', "Retry. If the peer stays slow, check its host's load."],
   refused: ['E_ASK_REFUSED', 'Send fewer or smaller requests.'],
   failed: ['E_ASK_FAILED', "Check the peer's log for details."],
@@ -268,8 +268,7 @@ class Shell implements Membership {
   }
 
   saved(): Uint8Array[] {
-    const pages = this.#peer.core.saved(this.#now())
-    return pages.every(isEmptyDelta) ? [] : pages.map((delta) => encodeMessage({ type: 'push', delta, wants: [] }))
+    return this.#peer.core.saved(this.#now()).map((delta) => encodeMessage({ type: 'push', delta, wants: [] }))
   }
 
   settings(): Setting[] {

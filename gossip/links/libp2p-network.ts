@@ -44,8 +44,6 @@ interface Libp2pNetworkOptions {
   handshakeMs: number
   /** Maximum frame size, sent or received. */
   frameBytesMax: number
-  /** Channels offered in addition to the probe channel. Older versions offer fewer. */
-  channels?: readonly StreamChannel[]
   /** Redeems the join tokens that are presented on the gossip port. */
   issuer?: JoinIssuer | undefined
 }
@@ -88,7 +86,7 @@ export class Libp2pNetwork implements Network {
     const { libp2p } = this.#node
     const limits = { maxInboundStreams: STREAMS_MAX, maxOutboundStreams: STREAMS_MAX }
     await libp2p.handle(PROBE_PROTOCOL, (stream, connection) => this.#accept(connection, stream), limits)
-    for (const channel of this.#options.channels ?? CHANNELS) {
+    for (const channel of CHANNELS) {
       await libp2p.handle(
         STREAM_PROTOCOLS[channel],
         (stream, connection) => this.#acceptStream(connection, channel, stream),
@@ -278,7 +276,7 @@ class Libp2pConnection implements PeerConnection {
   readonly #below: Connection
   readonly #probe: Stream
   readonly #shared: Shared
-  readonly #streams: Partial<Record<StreamChannel, Stream | 'opening' | 'unsupported'>> = {}
+  readonly #streams: Partial<Record<StreamChannel, Stream | 'opening'>> = {}
   #begun = false
   #over = false
   #isCloseReported = false
@@ -297,9 +295,8 @@ class Libp2pConnection implements PeerConnection {
     if (channel === 'probe') return write(this.#probe, frame)
     const stream = this.#streams[channel]
     if (stream === 'opening') return false
-    if (stream === 'unsupported') queueMicrotask(() => this.#reportUnsupported(channel))
-    else if (stream !== undefined) return write(stream, frame)
-    else void this.#open(channel, frame.slice())
+    if (stream !== undefined) return write(stream, frame)
+    void this.#open(channel, frame.slice())
     return true
   }
 
@@ -344,10 +341,6 @@ class Libp2pConnection implements PeerConnection {
     this.#shared.handlers?.closed(this)
   }
 
-  #reportUnsupported(channel: Channel): void {
-    if (!this.#over) this.#shared.handlers?.unsupported(this, channel)
-  }
-
   async #open(channel: StreamChannel, first: Uint8Array): Promise<void> {
     this.#streams[channel] = 'opening'
     try {
@@ -358,10 +351,8 @@ class Libp2pConnection implements PeerConnection {
       // Close the connection if a channel loses a frame or cannot be opened.
       stream.addEventListener('close', () => this.abort(`the ${channel} stream closed`))
       if (!write(stream, first)) this.abort(`the ${channel} stream is not writable`)
-    } catch (error) {
-      if ((error as Error).name !== 'UnsupportedProtocolError') return this.abort(`cannot open the ${channel} stream`)
-      this.#streams[channel] = 'unsupported'
-      this.#reportUnsupported(channel)
+    } catch {
+      this.abort(`cannot open the ${channel} stream`)
     }
   }
 }

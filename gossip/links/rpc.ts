@@ -382,12 +382,6 @@ export class RpcEndpoint {
     this.#giveUp(id, () => true, 'unreachable', 'cannot connect to the peer')
   }
 
-  /** Called when the member's version does not support RPC. */
-  unsupported(id: string): void {
-    this.#outbox.drop(id)
-    this.#giveUp(id, () => true, 'no handler', 'the peer runs an older version without RPC support')
-  }
-
   #giveUp(id: string, which: (asked: PendingRequest) => boolean, failure: RpcFailure, text: string): void {
     if (this.#askedOf.of(id) === 0) return
     const over = [...this.#asked.values()].filter((asked) => asked.to === id && which(asked))

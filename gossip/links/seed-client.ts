@@ -31,7 +31,6 @@ export async function withSeed<Result>(
     await network.start({
       ...DEAF,
       closed: fail,
-      unsupported: fail,
       frame(_connection, channel, frame) {
         const verdict = channel === 'ask' ? decodeRpc(frame) : undefined
         if (verdict?.ok !== true) return

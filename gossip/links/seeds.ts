@@ -65,4 +65,4 @@ export async function tryOften(check: () => ReturnType<Libp2pNetwork['checkKey']
 }
 
 const ignore = (): void => undefined
-export const DEAF = { opened: ignore, frame: ignore, closed: ignore, unsupported: ignore, unknownPeer: ignore }
+export const DEAF = { opened: ignore, frame: ignore, closed: ignore, unknownPeer: ignore }

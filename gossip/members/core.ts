@@ -9,7 +9,7 @@
  */
 import { type CoreCounters, zeroCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
-import { fillDelta, fullUpdate, Exchange } from './exchange.ts'
+import { fillDelta, Exchange } from './exchange.ts'
 import { readRecord, type RecordReader, type SignedRecord } from './member-record.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { EMPTY_DELTA, isEmptyDelta, shortId, type Delta, type Message } from './messages.ts'
@@ -334,20 +334,14 @@ export class GossipCore {
     return this.#roster.member(id, nowMs)
   }
 
-  /**
-   * Returns the records and statuses to save for a restart, in pages. The first page has only dead or departed members
-   * that are still needed, because older versions read no other page.
-   */
+  /** Returns the records and statuses to save for a restart, in pages. */
   saved(nowMs: number): Delta[] {
     const { table, statuses, own } = this.#roster
-    const peers = table.all.filter((state) => state !== own.state)
-    const gone = peers.filter((state) => !isPresent(state) && statuses.isNeeded(state, nowMs))
-    const first = fillDelta(gone.map(fullUpdate), SAVED_PAGE_BYTES_MAX, nowMs)
-    const needed = new Set(gone)
     // A member that has left and is not needed has nothing to restore.
-    const others = peers.filter((state) => !needed.has(state) && state.status !== 'left')
-    const pages = [first.delta]
-    let rest = [...first.rest, ...others.map((state) => ({ state, record: true, statusUpdate: !isPresent(state) }))]
+    let rest: PendingUpdate[] = table.all
+      .filter((state) => state !== own.state && (state.status !== 'left' || statuses.isNeeded(state, nowMs)))
+      .map((state) => ({ state, record: true, statusUpdate: !isPresent(state) }))
+    const pages: Delta[] = []
     while (rest.length > 0) {
       const page = fillDelta(rest, SAVED_PAGE_BYTES_MAX, nowMs)
       pages.push(page.delta)

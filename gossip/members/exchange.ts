@@ -110,7 +110,9 @@ export class Exchange {
       ...(differs ? { digest: this.#digest() } : {}),
       // Send the settings list even if it is empty, because receiving a list makes the peer reply with the settings
       // that this node lacks.
-      ...(this.#differs(ping.settingsHash) ? { settings: this.#settings.all().map(({ signed }) => signed) } : {}),
+      ...(ping.settingsHash !== this.#settings.hash
+        ? { settings: this.#settings.all().map(({ signed }) => signed) }
+        : {}),
     })
     if (now.rest.length > 0) this.push(from, now.rest, [], nowMs)
   }
@@ -151,11 +153,6 @@ export class Exchange {
   #reports(nowMs: number, answering: boolean): Uint8Array {
     this.#report.refresh(nowMs)
     return this.#loadReports.select(nowMs, answering)
-  }
-
-  /** Whether the peer's settings differ from this node's. Older versions send no hash and do not support settings. */
-  #differs(settingsHash: number | undefined): boolean {
-    return settingsHash !== undefined && settingsHash !== this.#settings.hash
   }
 
   #mergeReports(block: Uint8Array, nowMs: number): void {

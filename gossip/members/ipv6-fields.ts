@@ -1,6 +1,6 @@
 /**
  * Wire encoding of IPv6 VIPs in a member record. In memory, a record's lists hold IPv4 and IPv6 addresses as strings.
- * On the wire, IPv6 has a separate field, because older versions reject records with non-IPv4 addresses in those lists.
+ * On the wire, those lists have only IPv4 addresses, and IPv6 has a separate field.
  * The field is binary, so a record fits as many IPv6 as IPv4 addresses.
  *
  *     ipv6:  map { homes: 16 bytes each, announces: 16 bytes and the epoch as uint64 each, accepts: 16 bytes each }

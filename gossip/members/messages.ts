@@ -122,8 +122,8 @@ export type Message =
       delta: Delta
       /** Sent with the initial ping on a connection, so that the peer sees immediately what the sender lacks. */
       digest?: Digest
-      /** Hash of the sender's settings. Older versions omit it. */
-      settingsHash?: number
+      /** Hash of the sender's settings. */
+      settingsHash: number
     }
   | {
       type: 'ack'
@@ -184,7 +184,7 @@ function toWire(message: Message): Record<string, unknown> {
   if (message.type === 'ping-req') map['g'] = message.target
   if (message.type === 'ping') {
     map['v'] = message.view
-    if (message.settingsHash !== undefined) map['h'] = message.settingsHash
+    map['h'] = message.settingsHash
   }
   if ((message.type === 'ack' || message.type === 'push') && message.settings !== undefined) {
     map['s'] = message.settings.map(({ bytes, signature }) => [bytes, signature])
@@ -241,9 +241,7 @@ function fromWire(map: Record<string, unknown>): Message | undefined {
   if (delta === undefined || digest === undefined || !isBytes(reports, 0, REPORTS_BYTES_MAX)) return undefined
   if (type === 'ping') {
     const [view, settingsHash] = [map['v'], map['h']]
-    if (!isInteger(view, 0, 0xffff_ffff)) return undefined
-    if (settingsHash === undefined) return { type, seq, view, reports, delta, ...digest }
-    if (!isInteger(settingsHash, 0, 0xffff_ffff)) return undefined
+    if (!isInteger(view, 0, 0xffff_ffff) || !isInteger(settingsHash, 0, 0xffff_ffff)) return undefined
     return { type, seq, view, reports, delta, ...digest, settingsHash }
   }
   const wants = toList(map['w'], DIGEST_MAX, toEntry)

@@ -34,8 +34,6 @@ export interface Owner {
   readonly id: string
   readonly loop: ProcessLoop
   readonly handlers: NetworkHandlers
-  /** Whether the daemon is of a version that knows nothing of the lane of questions. */
-  readonly older: boolean
   /** Open ends of the daemon. */
   readonly ends: Set<End>
 }
@@ -89,19 +87,8 @@ export class End implements PeerConnection {
   }
 
   send(channel: Channel, frame: Uint8Array): boolean {
-    if (channel === 'ask' && this.#open && this.other.#owner.older) return this.#beToldUnsupported(channel)
     // A copy: the sender may use its buffer again.
     return this.#open && this.#pipe.send({ type: 'frame', channel, frame: this.#fabric.frames.copyOf(frame) })
-  }
-
-  #beToldUnsupported(channel: Channel): true {
-    const { clock } = this.#fabric
-    const { loop, handlers } = this.#owner
-    const tell = (): void => {
-      if (!this.#given) handlers.unsupported(this, channel)
-    }
-    clock.at(clock.now(), () => loop.input(tell))
-    return true
   }
 
   abort(_reason: string): void {

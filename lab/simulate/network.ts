@@ -37,8 +37,6 @@ export interface HostIdentity {
   readonly address: string
   /** Cluster key: only somebody who holds the same one gets through the handshake. */
   readonly clusterKey: string
-  /** Whether the daemon is of a version that knows nothing of the lane of questions. */
-  older?: boolean
 }
 
 export class SimulatedNetwork {
@@ -94,7 +92,6 @@ export class SimulatedAccess implements Network, Owner {
   readonly host: number
   readonly loop: ProcessLoop
   readonly ends = new Set<End>()
-  readonly older: boolean
   handlers!: NetworkHandlers
   readonly #network: SimulatedNetwork
   readonly #fabric: Fabric
@@ -106,7 +103,6 @@ export class SimulatedAccess implements Network, Owner {
     this.#identity = identity
     this.id = identity.id
     this.host = identity.host
-    this.older = identity.older ?? false
     this.loop = loop
   }
 

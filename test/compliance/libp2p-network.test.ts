@@ -22,7 +22,7 @@ networkCompliance('libp2p', () => {
   }
   return {
     ...realTime,
-    create: async ({ key = '', cuttable = false, older = false, impatient = false } = {}) => {
+    create: async ({ key = '', cuttable = false, impatient = false } = {}) => {
       const port = await freePort()
       const network = await Libp2pNetwork.create({
         clusterKeys: [keyOf(key)],
@@ -30,7 +30,6 @@ networkCompliance('libp2p', () => {
         connectionsMax: 64,
         handshakeMs: impatient ? 2_000 : 60_000,
         frameBytesMax: 131_072,
-        ...(older ? { channels: ['bulk'] } : {}),
       })
       networks.push(network)
       if (!cuttable) return { network, address: `${HOST}:${port}` }

@@ -9,11 +9,10 @@ networkCompliance('in memory', () => {
   let count = 0
   return {
     ...virtualTime(clock),
-    create: ({ key = '', older = false } = {}) => {
+    create: ({ key = '' } = {}) => {
       const number = ++count
       const address = `10.1.0.${number}:7600`
       const network = new MemoryNetwork(world, `peer-${number}`, address, key)
-      network.older = older
       return Promise.resolve({ network, address })
     },
     cut: (a, b) => world.cut(a, b),

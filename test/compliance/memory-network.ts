@@ -48,8 +48,6 @@ export class MemoryNetwork implements Network {
   readonly key: string
   readonly world: MemoryWorld
   readonly ends = new Set<End>()
-  /** Whether the node is of a version that knows nothing of questions. */
-  older = false
   handlers: NetworkHandlers | undefined
 
   constructor(world: MemoryWorld, id: string, address: string, key = '') {
@@ -122,12 +120,6 @@ class End implements PeerConnection {
       (sum, one) => sum + (one !== 'end' && one.channel === channel ? one.bytes.length : 0),
       0,
     )
-    if (this.#open && channel === 'ask' && this.#other.older) {
-      this.#own.world.later(this.#own.address, this.#own.address, () => {
-        if (this.#open) this.#own.handlers?.unsupported(this, channel)
-      })
-      return true
-    }
     if (!this.#open || held + frame.length > CHANNEL_BYTES_MAX) return false
     this.#queue({ channel, bytes: frame.slice() })
     return true

@@ -12,13 +12,12 @@ export interface NetworkHarness {
   pass(ms: number): Promise<void>
   /**
    * Makes a node that is not started. `key` names its cluster's key; nodes with different ones are unknownPeers. `cuttable`: `cut`
-   * will be asked of it. `older`: of a version that knows nothing of the lane `ask`. `impatient`: waits for two seconds at most
+   * will be asked of it. `impatient`: waits for two seconds at most
    * until a handshake is over, and not for as long as a busy machine may take.
    */
   create(options?: {
     key?: string
     cuttable?: boolean
-    older?: boolean
     impatient?: boolean
   }): Promise<{ network: Network; address: string }>
   /** Lets nothing pass any more between the nodes at these two addresses; neither is told. */
@@ -42,7 +41,6 @@ interface Node {
   opened: PeerConnection[]
   frames: Frame[]
   closed: PeerConnection[]
-  unsupported: { connection: PeerConnection; channel: Channel }[]
   unknownPeers: { address: string; reason: string }[]
 }
 
@@ -60,11 +58,7 @@ const FLOOD_FRAME_BYTES = 64 * 1_024
 const textOf = (frame: Uint8Array): string => Buffer.from(frame).toString('latin1')
 const bytesOf = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, 'latin1'))
 
-export function networkCompliance(
-  name: string,
-  make: () => Promise<NetworkHarness> | NetworkHarness,
-  { hasOlderVersions = true } = {},
-): void {
+export function networkCompliance(name: string, make: () => Promise<NetworkHarness> | NetworkHarness): void {
   describe(`network compliance: ${name}`, () => {
     let harness: NetworkHarness
 
@@ -75,12 +69,11 @@ export function networkCompliance(
 
     async function start(options: Parameters<NetworkHarness['create']>[0] = {}): Promise<Node> {
       const { network, address } = await harness.create(options)
-      const node: Node = { network, address, opened: [], frames: [], closed: [], unsupported: [], unknownPeers: [] }
+      const node: Node = { network, address, opened: [], frames: [], closed: [], unknownPeers: [] }
       const handlers: NetworkHandlers = {
         opened: (connection) => node.opened.push(connection),
         frame: (connection, channel, frame) => node.frames.push({ connection, channel, text: textOf(frame) }),
         closed: (connection) => node.closed.push(connection),
-        unsupported: (connection, channel) => node.unsupported.push({ connection, channel }),
         unknownPeer: (from, reason) => node.unknownPeers.push({ address: from, reason }),
       }
       await network.start(handlers)
@@ -164,22 +157,6 @@ export function networkCompliance(
         await harness.until('the probe arrives', () => b.frames.some((frame) => frame.text === 'probe'))
       },
     )
-
-    if (hasOlderVersions)
-      it('reports a peer without the RPC channel and keeps the connection open', async () => {
-        const [a, older] = [await start(), await start({ older: true })]
-        const { near, far } = await connect(a, older)
-        for (let times = 1; times <= 2; times++) {
-          expect(near.send('ask', bytesOf('question')), 'taken').toBe(true)
-          await harness.until('told', () => a.unsupported.length === times)
-        }
-        expect(a.unsupported).toEqual(Array.from({ length: 2 }, () => ({ connection: near, channel: 'ask' })))
-        for (const channel of ['probe', 'bulk'] as const) near.send(channel, bytesOf(channel))
-        far.send('probe', bytesOf('back'))
-        await harness.until('the other channels work', () => older.frames.length === 2 && a.frames.length === 1)
-        expect(older.frames.map(({ text }) => text).toSorted()).toEqual(['bulk', 'probe'])
-        expect([a.closed, older.closed, older.unknownPeers]).toEqual([[], [], []])
-      })
 
     it('keeps two connections between the same nodes separate', async () => {
       const [a, b] = [await start(), await start()]

@@ -33,4 +33,4 @@ function harness(): NetworkHarness {
   }
 }
 
-networkCompliance('simulated host', harness, { hasOlderVersions: false })
+networkCompliance('simulated host', harness)

@@ -191,7 +191,7 @@ test('a malformed message closes the connection and is reported', async () => {
   const closed: PeerConnection[] = []
   const vandal = new MemoryNetwork(hosts.world, 'vandal', '10.9.0.1:1')
   const ignore = (): void => undefined
-  const handlers = { opened: ignore, frame: ignore, unsupported: ignore, unknownPeer: ignore }
+  const handlers = { opened: ignore, frame: ignore, unknownPeer: ignore }
   await vandal.start({ ...handlers, closed: (one) => closed.push(one) })
   vandal.dial(a.address, 1_000, (outcome) => {
     if (outcome.ok) outcome.connection.send('probe', Uint8Array.of(1, 2, 3))

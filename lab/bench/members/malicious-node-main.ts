@@ -104,7 +104,6 @@ function intercepting(handlers: NetworkHandlers): NetworkHandlers {
       if (channel !== 'ask') corpus[below(chance, CORPUS_MAX)] = Uint8Array.from(frame)
       handlers.frame(connection, channel, frame)
     },
-    unsupported: (connection, channel) => handlers.unsupported(connection, channel),
     unknownPeer: (address, reason) => handlers.unknownPeer(address, reason),
   }
 }

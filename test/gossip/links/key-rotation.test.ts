@@ -63,7 +63,6 @@ async function listenFor(handshakeMs: number, keys: Uint8Array[]): Promise<Liste
     opened: (connection) => listener.opened.push(connection),
     frame: (_connection, _channel, frame) => listener.frames.push(Buffer.from(frame).toString()),
     closed: (connection) => listener.closed.push(connection),
-    unsupported: () => undefined,
     unknownPeer: (_address, reason) => listener.unknownPeers.push(reason),
   })
   cleanups.add(() => network.stop())

@@ -220,7 +220,6 @@ describe('in virtual time', () => {
     void network.start({
       opened: ignore,
       closed: ignore,
-      unsupported: ignore,
       unknownPeer: ignore,
       frame: (_connection, channel, frame) => channel === 'ask' && heard(frame),
     })
@@ -239,18 +238,6 @@ describe('in virtual time', () => {
     hosts.clock.pass(10)
     expect(b.peer.counters()).toMatchObject({ framesRefused: 1 })
     expect(vandal.send('ask', bytesOf('x')), 'hung up on').toBe(false)
-  })
-
-  test('a request to a version without RPC fails and keeps the connection open', () => {
-    serveEcho(b)
-    b.network.older = true
-    const connections = a.peer.counters().connections
-    for (let times = 0; times < 2; times++) {
-      const outcome = ask(a, b.id, 'echo', bytesOf('?'))
-      expect(outcome).toMatchObject({ ok: false, failure: 'no handler', text: expect.stringMatching(/older version/) })
-    }
-    hosts.clock.pass(5_000)
-    expect([a.peer.counters().connections, hosts.statusOf(a, b.id)]).toEqual([connections, 'alive'])
   })
 
   test('unknown, dead and dying members are unreachable, immediately if that is known', async () => {

@@ -48,7 +48,14 @@ describe('a node that receives gossip about itself', () => {
     const batch = new ReportBatch()
     table.gather(Int32Array.of(0), 1, 0, batch)
     writer.add(batch, 0, undefined)
-    core.receive(1, b.id, { type: 'ping', seq: 1, view: 0, reports: writer.take(), delta: EMPTY_DELTA })
+    core.receive(1, b.id, {
+      type: 'ping',
+      seq: 1,
+      view: 0,
+      settingsHash: 0,
+      reports: writer.take(),
+      delta: EMPTY_DELTA,
+    })
     expect(core.members(1)[0]?.reportVersion).toBeGreaterThan(700)
   })
 

@@ -263,5 +263,5 @@ test.each([
 
 function emptyPing(): Message {
   const digest = { complete: true, entries: [] }
-  return { type: 'ping', seq: 1, view: 0, reports: NO_REPORTS, digest, delta: EMPTY_DELTA }
+  return { type: 'ping', seq: 1, view: 0, settingsHash: 0, reports: NO_REPORTS, digest, delta: EMPTY_DELTA }
 }

@@ -71,8 +71,8 @@ function doubleHex(value: number): string {
 const golden: { name: string; message: Message; hex: string }[] = [
   {
     name: 'a ping in steady state',
-    message: { type: 'ping', seq: 5, view: 0x89abcdef, reports: REPORTS, delta: EMPTY_DELTA },
-    hex: `02 84 a174 00 a16e 05 a176 ce89abcdef a172 c40d 0123456789ab 07 ac02 19 8827 01`,
+    message: { type: 'ping', seq: 5, view: 0x89abcdef, settingsHash: 7, reports: REPORTS, delta: EMPTY_DELTA },
+    hex: `02 85 a174 00 a16e 05 a176 ce89abcdef a168 07 a172 c40d 0123456789ab 07 ac02 19 8827 01`,
   },
   {
     name: 'an initial ping with one digest entry',
@@ -80,11 +80,12 @@ const golden: { name: string; message: Message; hex: string }[] = [
       type: 'ping',
       seq: 5,
       view: 1,
+      settingsHash: 0,
       reports: NO_REPORTS,
       delta: EMPTY_DELTA,
       digest: { complete: true, entries: [ENTRY] },
     },
-    hex: `02 85 a174 00 a16e 05 a176 01 a163 c3 a164 91 ${entryHex}`,
+    hex: `02 86 a174 00 a16e 05 a176 01 a168 00 a163 c3 a164 91 ${entryHex}`,
   },
   {
     name: 'an ack with all fields',

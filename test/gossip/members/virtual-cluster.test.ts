@@ -115,7 +115,7 @@ describe('an unresponsive host', () => {
     const status = end === 'crash' ? 'dead' : 'left'
     expect([0, 1, 2].map((viewer) => cluster.view(viewer, 3)?.status)).toEqual([status, status, status])
     expect(cluster.host(0).core.saved(cluster.nowMs)[0]!.records, 'kept over a restart').toHaveLength(
-      factor > 1 ? 1 : 0,
+      factor > 1 ? 3 : 2,
     )
     cluster.run(5 * forgetQuietMs)
     expect([0, 1, 2].map((viewer) => cluster.view(viewer, 3))).toEqual([undefined, undefined, undefined])

@@ -25,12 +25,12 @@ class World {
     this.network = new SimulatedNetwork(model, this.clock, this.conditions, HOSTS)
   }
 
-  create(key = '', older = false): { network: SimulatedAccess; address: string } {
+  create(key = ''): { network: SimulatedAccess; address: string } {
     const host = this.#hosts++
     const address = `10.1.0.${host + 1}:7600`
     const loop = new ProcessLoop(this.clock, this.#random)
     return {
-      network: this.network.access({ host, id: `peer-${host}`, address, clusterKey: key, older }, loop),
+      network: this.network.access({ host, id: `peer-${host}`, address, clusterKey: key }, loop),
       address,
     }
   }
@@ -40,7 +40,7 @@ function harness(world: World): NetworkHarness {
   const host = (address: string): number => world.network.hostAt(address)!
   return {
     ...virtualTime(world.clock),
-    create: ({ key = '', older = false } = {}) => Promise.resolve(world.create(key, older)),
+    create: ({ key = '' } = {}) => Promise.resolve(world.create(key)),
     cut: (a, b) => {
       world.conditions.cut(host(a), host(b))
       world.conditions.cut(host(b), host(a))
@@ -67,7 +67,6 @@ function start(world: World): Node {
     opened: (connection) => node.opened.push(connection),
     frame: (_, __, frame) => node.frames.push({ atMs: world.clock.now(), text: Buffer.from(frame).toString() }),
     closed: () => node.closed.push(world.clock.now()),
-    unsupported: () => {},
     unknownPeer: () => {},
   }
   void network.start(handlers)
