@@ -103,9 +103,6 @@ ${config.tunnels === 'udp' ? '' : '# '}tunnels: udp
 # public | auto: with auto, WireGuard tunnels between nodes behind NAT use their private network if they share one.
 tunnelNetwork: ${config.tunnelNetwork}
 
-# Treat programs, containers and routed clients on this node like other clients: they reach a node that can serve them.
-${config.localClients === undefined ? '# localClients: true' : `localClients: ${config.localClients}`}
-
 datapath:
   # auto | bpf | tun. auto uses the eBPF datapath if the host supports it, and otherwise the slower user-space TUN
   # datapath. dpr status and dpr doctor show which one is used and why.

@@ -19,7 +19,6 @@ export const INIT_SECTIONS: Sections = {
   capacity: 1,
   load: { source: 'requests' },
   tunnelNetwork: 'auto',
-  localClients: true,
 }
 
 /** Overrides that give every host of a lab these sections. */

@@ -90,7 +90,6 @@ export default class Init extends Command {
       privateAddress,
       datapath: { ...given.datapath, flowTableEntries: flowTableEntriesFor(), maglevTables: 64 },
       tunnelNetwork: 'auto',
-      localClients: true,
     } as const
     const config: ConfigFile = { ...given, encryption, ...newKeys }
     if (flags.host !== undefined) validateSiteHost(flags.host, config)

@@ -80,9 +80,18 @@ export async function removeLoopbackHook(context: HostContext): Promise<void> {
   await journal.record((draft) => void delete draft.loopback)
 }
 
+export function isLoopbackHookTaken(): boolean {
+  return POSITIONS.some(isForeign)
+}
+
+function isForeign(place: FilterPosition): boolean {
+  return ![undefined, PROGRAMS_NAME].includes(filterName(place))
+}
+
 function attach(place: FilterPosition, program: number): void {
-  const isForeign = ![undefined, PROGRAMS_NAME].includes(filterName(place))
-  const { errno, reason } = isForeign ? { errno: -1, reason: 'it is in use' } : putFilter(place, program, PROGRAMS_NAME)
+  const { errno, reason } = isForeign(place)
+    ? { errno: -1, reason: 'it is in use' }
+    : putFilter(place, program, PROGRAMS_NAME)
   if (errno === 0) return
   const message = `cannot attach to lo at tc priority ${place.priority}: ${reason}`
   throw new HostError('E_NO_BPF', message, 'Move the other tc filter on lo to another priority.')

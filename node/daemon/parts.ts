@@ -74,7 +74,6 @@ export function makeParts(wiring: Wiring) {
     resets,
     endConnections,
     localClients: core.localClients,
-    localClientUse: core.localClientUse,
     isRestart: wiring.isRestart,
     ender: core.ender,
     failover,

@@ -45,6 +45,7 @@ import { TableWatch } from './watches/table-watch.ts'
 import type { UndoList } from './undo-list.ts'
 import { withCode, type Condition, type ConditionJson } from '../base/conditions/condition.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
+import { localClientsObstacle } from '../base/config/local-clients.ts'
 
 export interface ServerSources {
   host: Host
@@ -146,7 +147,6 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.responses.conditions,
     ...(parts.deliveryWatch?.overrides.conditions ?? []),
     ...parts.evidence.conditions,
-    ...parts.localClientUse.conditions,
     ...parts.drain.conditions(),
     ...parts.deploys.conditions,
     ...parts.rotation.conditions,
@@ -159,9 +159,23 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.names.conditions,
     ...parts.documents.conditions,
     ...parts.documentSync.conditions,
-    ...withCode('tun-fallback', choice.isFallback ? [`using the slower TUN datapath: ${choice.reason}`] : []),
+    ...fallbackConditions(choice, clusterState),
   ]
   return tracker.update(all, clusterState.config.name, host.clock.boottimeMs())
+}
+
+/** Names each missing host feature once. A TUN datapath that the configuration asks for is no fallback. */
+function fallbackConditions(
+  { isFallback, reason, programs }: Sources['choice'],
+  { config }: ClusterState,
+): Condition[] {
+  const obstacle = localClientsObstacle(config, programs !== undefined)
+  const effect = obstacle === undefined ? '' : ', on which local clients stay on their node'
+  if (isFallback) return withCode('tun-fallback', [`using the slower TUN datapath${effect}: ${reason}`])
+  if (obstacle === undefined || programs === undefined) return []
+  return withCode('local-clients-stay', [
+    `local clients stay on this node while it cannot serve them, because ${obstacle}`,
+  ])
 }
 
 function seedConditions({ cluster, startedMs }: Sources, state: ClusterState): Condition[] {

@@ -5,7 +5,7 @@
 import type { ZlibOptions } from 'node:zlib'
 import type { SeedOutcome } from '../../gossip/links/seeds.ts'
 import type { MemberNetworkOptions, MemberNetwork } from '../../gossip/network.ts'
-import type { FloatingIpSettings } from '../base/config/keys.ts'
+import type { ConfigFile, FloatingIpSettings } from '../base/config/keys.ts'
 import type { OpenContainerEngine } from './containers/engine.ts'
 import type { NamesSettings } from './dns/open.ts'
 import type { DnsProvider } from './dns/provider.ts'
@@ -52,6 +52,12 @@ export interface HostProviders {
   readonly dns: (settings: NamesSettings) => Promise<DnsProvider>
 }
 
+/** The properties of a host on which default settings depend. */
+export interface HostFacts {
+  /** Returns the feature for lack of which local clients must stay on this host, if there is one. */
+  readonly localClientsFallback: (config: ConfigFile) => string | undefined
+}
+
 /** Raw DEFLATE (RFC 1951). */
 export type Compression = Record<'deflate' | 'inflate', (bytes: Uint8Array, options: ZlibOptions) => Promise<Buffer>>
 
@@ -72,6 +78,8 @@ export interface EarlyHost {
 }
 
 export interface Host extends EarlyHost {
+  /** Absent on a host that lacks nothing. */
+  readonly facts?: HostFacts
   readonly gossip: HostGossip
   readonly probes: HostProbes
   readonly runProgram: RunProgram

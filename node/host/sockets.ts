@@ -56,8 +56,6 @@ export interface HostSockets {
   /** Resets the connections in a scope, or only the selected ones. See `SockDiag.end`. */
   readonly end: (scope: SocketScope, isSelected?: (client: number, ports: number) => boolean) => Promise<EndedSockets>
   readonly localClients: () => LocalClientTable
-  /** Returns the addresses of the host's DNS resolvers. */
-  readonly resolvers: () => readonly string[]
   /** Returns the text of a sysctl below net.ipv4; empty if it cannot be read. */
   readonly sysctl: (name: string) => string
 }

@@ -17,6 +17,7 @@ import { arrivingMtu } from './segment-mtus.ts'
 import type { MembershipState } from './cluster-state.ts'
 import { frameMac } from '../host/links/vpn.ts'
 import { encryptionOf, type EncryptionKeys } from '../base/config/encryption.ts'
+import { placesLocalClients, type LocalClientKeys } from '../base/config/local-clients.ts'
 
 const IPV4_TCP_HEADERS_BYTES = 40
 const IPV6_TCP_HEADERS_BYTES = 60
@@ -52,6 +53,7 @@ export function hostPlan(
   view: Pick<MembershipState, 'addresses' | 'mtus'>,
   attachments: readonly HostAttachment[],
   config: PoolConfig &
+    LocalClientKeys &
     Pick<
       Config,
       | 'addressing'
@@ -59,7 +61,6 @@ export function hostPlan(
       | 'encryption'
       | 'floatingIps'
       | 'kubernetes'
-      | 'localClients'
       | 'nodeAddress'
       | 'nodeAddressIpv6'
       | 'portGuard'
@@ -97,7 +98,7 @@ export function hostPlan(
   ])
   const anycast = vips.filter((address) => spread.has(address))
   // On Kubernetes, kube-proxy places the local clients.
-  const placesAll = config.localClients === true && config.kubernetes === undefined
+  const placesAll = placesLocalClients(config)
   const vipLinks = vipLinksOf(vips, view.addresses, attachments, config)
   const foreignIpip = leavesIpipToKernel(config) && { hasForeignIpip: true as const }
   return {

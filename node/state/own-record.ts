@@ -33,6 +33,7 @@ import { clusterWideSettings } from './differences.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
 import { gossipAttachment } from '../host/links/own-links.ts'
 import { encryptionOf } from '../base/config/encryption.ts'
+import { placesLocalClients, type LocalClientKeys } from '../base/config/local-clients.ts'
 
 export type Stage = 'starting' | 'serving' | 'restarting' | 'leaving'
 
@@ -111,8 +112,8 @@ export interface AdvertisedState {
 }
 
 /** Whether DPR places some connections of this host's own clients. */
-export function hasLocalClients(config: Pick<Config, 'localClients' | 'kubernetes'>, services: ServiceTable): boolean {
-  return services.hasGates || (config.localClients === true && config.kubernetes === undefined)
+export function hasLocalClients(config: LocalClientKeys, services: ServiceTable): boolean {
+  return services.hasGates || placesLocalClients(config)
 }
 
 /** Builds this node's member record. Never throws; the gossip layer validates the record. */

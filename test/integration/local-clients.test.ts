@@ -229,9 +229,9 @@ function testMode([mode, shape, others]: (typeof MODES)[number]): void {
       await untilServed('h1')
     })
 
-  test('without localClients, new connections stay, and open ones continue', async () => {
+  test('with localClients off, new connections stay, and open ones continue', async () => {
     const open = await openAll(SERVICE, ['h2'])
-    writeConfig(lab, 'h2', lab.paths('h2').config, { localClients: undefined })
+    writeConfig(lab, 'h2', lab.paths('h2').config, { localClients: false })
     await post('h2', '/v1/reload')
     await untilPasses(async () => expect(await askAll(await openAll(SERVICE, ['h2']))).toEqual(['ECONNREFUSED']))
     expect(await askAll(open)).toEqual(['h1'])

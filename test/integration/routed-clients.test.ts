@@ -134,7 +134,7 @@ describe.each(MODES)('$mode', { tags: 'long' }, ({ mode, create }) => {
       if (lab.spec.network === 'own') await sh(lab, name, `ip address replace ${nodeIpsOf(name)[1]}/64 dev eth0 nodad`)
       serveOnH2 = (ports) => server({ name, ports, udpAt })
       await serveOnH2([PORTS.plain, PORTS.target])
-      writeConfig(lab, name, lab.paths(name).config, { services, localClients: true })
+      writeConfig(lab, name, lab.paths(name).config, { services })
       await site.start(name)
     }
     await untilConverged(lab, HOSTS)

@@ -22,7 +22,7 @@ const CLIENTS = { first: '10.64.0.0', bits: 22 }
 export const WITHOUT_LATER_KEYS = {
   services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', timeoutMs: 2_000 } }],
   load: { source: 'requests' },
-  localClients: undefined,
+  localClients: false,
 }
 
 export interface PathLab {

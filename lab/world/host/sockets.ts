@@ -56,7 +56,6 @@ export function simulatedSockets(stack: Stack): HostSockets {
     },
     // All simulated clients have machines of their own.
     localClients: () => ({ list: async () => [], end: async () => 0, close: async () => undefined }),
-    resolvers: () => [],
     sysctl: (name) => (name === 'ip_local_port_range' ? '32768 60999' : ''),
   }
 }

@@ -642,11 +642,11 @@ export const RAISED_CONDITIONS = {
     hasDoctorCheck: true,
     category: 'none',
   }),
-  'local-clients-stay': warning(
+  'local-clients-stay': info(
     'node',
-    'Clients on a node stay there although only its peers can serve them',
-    'set `localClients: true`, and use the eBPF datapath',
-    { textAdvises: true, delayMs: 5_000 },
+    'The host lacks a feature, so its local clients cannot reach a peer',
+    'if clients on that node use the services, see docs/local-clients.md',
+    { hasDoctorCheck: true },
   ),
   'host-update-failed': warning(
     'node',

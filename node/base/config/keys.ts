@@ -485,8 +485,7 @@ export const configSchema = a.section({
       'a TCP RST. A shorter time lets clients reconnect sooner; a longer time lets connections survive a ' +
       'longer network outage',
   }),
-  localClients: key(a.flag.optional(), {
-    otherwise: '`false`; `dpr init` writes `true`',
+  localClients: key(a.flag.default(true), {
     is:
       '[clients on this node](../local-clients.md) reach another node while this one cannot serve ' +
       "them, reach the owner at a VIP's other ports, and have the node IP as their source. Needs the eBPF datapath",
@@ -633,6 +632,8 @@ export type Config = Omit<ConfigFile, 'services'> & {
   readonly portGuard?: PortGuard
   /** Set at run time: floating VIPs that this node advertises because no file lists them. */
   readonly keptVips?: readonly string[]
+  /** Set at run time: the host feature for lack of which `localClients` is not in force. */
+  readonly localClientsFallback?: string | undefined
 }
 
 export type FloatingIpSettings = NonNullable<Config['floatingIps']>

@@ -58,10 +58,12 @@ export interface ReloaderParts {
   supervisor: Pick<Supervisor, 'status'>
 }
 
+type ReloaderHost = Pick<Host, 'clock' | 'files' | 'facts'>
+
 export class Reloader {
   /** The services in force, including those that are being withdrawn. */
   readonly services: ServiceStore
-  readonly #host: Pick<Host, 'clock' | 'files'>
+  readonly #host: ReloaderHost
   readonly #read: () => ConfigFile
   readonly #log: Logger
   readonly #withdrawals = new Withdrawals()
@@ -88,7 +90,8 @@ export class Reloader {
   #laterStatus: string | undefined
 
   /** @param read rereads the configuration */
-  constructor(host: Pick<Host, 'clock' | 'files'>, config: ConfigFile, read: () => ConfigFile, log: Logger) {
+  constructor(host: ReloaderHost, file: ConfigFile, read: () => ConfigFile, log: Logger) {
+    const config = withFallback(host, file)
     this.#config = config
     this.#fileServices = config.services
     this.#effective = this.#withdrawals.over(config)
@@ -305,8 +308,8 @@ export class Reloader {
   }
 
   #reread(next: ConfigFile) {
-    const { keptVips } = this.config
-    const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }) }
+    const { keptVips, localClientsFallback } = this.config
+    const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }), localClientsFallback }
     const shared = this.#shared
     const { config, keys, ...result } = reread(this.#host.files, this.file, () => file)
     if (shared === undefined) return { config, keys, problems: [], result, edits: [] }
@@ -317,7 +320,8 @@ export class Reloader {
   }
 
   #reload(parts: ReloaderParts, next: ConfigFile): ReloadJson {
-    const { config, keys, problems, result: merged, edits } = this.#reread(next)
+    const { config: written, keys, problems, result: merged, edits } = this.#reread(next)
+    const config = withFallback(this.#host, written)
     if (edits.length > 0) throw editsError(edits)
     const reloaded = merged.changed
     const retired = retiredVips(parts.control.clusterState, this.#config, config)
@@ -423,6 +427,10 @@ export class Reloader {
     const { table } = this.services.current
     this.#checked.get([config, table], () => health.update(config, table))
   }
+}
+
+function withFallback({ facts }: ReloaderHost, file: ConfigFile): ConfigFile & Config {
+  return facts === undefined ? file : { ...file, localClientsFallback: facts.localClientsFallback(file) }
 }
 
 function servicesAt(transition: Transition | undefined, config: ConfigFile, withdrawals: Withdrawals) {

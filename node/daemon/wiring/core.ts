@@ -1,8 +1,6 @@
 /** Wires what every feature builds on: the datapath, the control plane and the previous daemon's state. */
-import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { ControlPlane } from '../../control/control-plane.ts'
 import { PinnedClients } from '../../features/flows/affinity/pinned-clients.ts'
-import { LocalClientUse } from '../../features/health/evidence/local-client-use.ts'
 import { Prober } from '../../features/health/evidence/prober.ts'
 import { OwnLoad } from '../../features/health/load/own-load.ts'
 import { OwnSockets } from '../../features/health/load/own-sockets.ts'
@@ -83,22 +81,10 @@ export function wireCore(wiring: Wiring) {
   control.onHandshakes((rows) => pins.observeHandshakes(rows))
   const localClients = host.sockets.localClients()
   undo.add('local clients', () => localClients.close())
-  const localClientUse = new LocalClientUse({
-    clusterState: () => control.clusterState,
-    hasBpf: choice.programs !== undefined,
-    resolvers: host.sockets.resolvers,
-    shouldLeave(service, vip) {
-      const { routing } = control.published
-      const { table, ipv6Table, byVip } = routing.tablesOf(service)
-      return routing.tables[(byVip.get(vip) ?? (isIpv6Text(vip) ? ipv6Table : table)).index]?.sendsLocalClients === true
-    },
-    nowMs: boottimeMs,
-  })
   const sockets = new OwnSockets({
     sockets: socketReader,
     datapath,
     scope: () => control.record.scope,
-    observe: (list) => localClientUse.observe(list),
     counts: host.sockets.counts,
     nowMs: boottimeMs,
   })
@@ -116,7 +102,6 @@ export function wireCore(wiring: Wiring) {
     control,
     sockets,
     localClients,
-    localClientUse,
     saved,
     ...wireEnder(wiring, datapath, control),
   }

@@ -13,10 +13,12 @@ import { linuxCompression } from './compression.ts'
 import { lookupName } from './name-lookup.ts'
 import { linuxProbes } from './probes.ts'
 import { linuxResources } from './resources.ts'
+import { linuxFacts } from './facts.ts'
 
 export function linuxHost(early: EarlyHost): Host {
   return {
     ...early,
+    facts: linuxFacts,
     gossip: { network: createLibp2pNetwork, probeSeeds, lookup: lookupName, mdns: (options) => new Mdns(options) },
     probes: linuxProbes,
     runProgram,

@@ -6,7 +6,6 @@ import { INJECTED_PRIORITY } from '../../../datapath/kernel/filters-layout.gener
 import { resetClients } from '../../../datapath/paths/client-resetter.ts'
 import { TranslatedServers } from '../../../datapath/paths/translated-servers.ts'
 import { readTextOr } from '../../../system/files/optional-file.ts'
-import { readResolvers } from '../../../system/linux/resolvers.ts'
 import { Conntrack } from '../../../system/sockets/conntrack.ts'
 import { containerConnections } from '../../../system/sockets/container-connections.ts'
 import { ListenerTable } from '../../../system/sockets/listeners.ts'
@@ -30,7 +29,6 @@ export const linuxSockets: HostSockets = {
   activity: readActivity,
   end: endSockets,
   localClients: () => new LinuxLocalClients(),
-  resolvers: readResolvers,
   sysctl: (name) => readTextOr(`/proc/sys/net/ipv4/${name}`),
 }
 

@@ -4,7 +4,6 @@
  * warnings.
  */
 import type { ConfigFile } from '../../base/config/keys.ts'
-import { localClientsObstacle } from '../../base/config/local-clients.ts'
 import { WEB_PORTS } from '../../base/config/ports.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
@@ -72,17 +71,6 @@ export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name
       )
     return []
   })
-}
-
-/** Only a suggestion, because most sites have no clients on their nodes. */
-export function evaluateLocalClients(
-  config: Pick<ConfigFile, 'localClients' | 'kubernetes'>,
-  hasBpf: boolean,
-): CheckResult[] {
-  const obstacle = localClientsObstacle(config, hasBpf)
-  if (obstacle === undefined || config.localClients === false || config.kubernetes !== undefined) return []
-  const found = `programs and containers on this node stay here when its server fails, because ${obstacle.why}`
-  return [suggestion(found, `if they use the services, ${obstacle.remedy}`)]
 }
 
 function suggestion(found: string, remedy: string): CheckResult {

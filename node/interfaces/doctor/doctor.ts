@@ -18,9 +18,9 @@ import { HostTable } from '../../host/links/host-table.ts'
 import { linuxSockets } from '../../host/linux/sockets.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
-import { evaluateHealthChecks, evaluateLoadSource, evaluateLocalClients } from './balancing.ts'
+import { evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
 import { readCgroupError } from '../../host/checks/local-program.ts'
-import { evaluateCheckPrograms } from './check-programs.ts'
+import { evaluateCheckPrograms, evaluateLocalClients, readLocalClientsObstacle } from './local-clients.ts'
 import { checkAccessLists, checkBoot } from './boot.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkDocker } from './docker.ts'
@@ -239,7 +239,7 @@ async function examineServices(
   await check('health checks', () => evaluateHealthChecks(config))
   await check('containers', () => checkContainers(config))
   await check('local clients', () => [
-    ...evaluateLocalClients(config, subject.engine === 'bpf'),
+    ...evaluateLocalClients(readLocalClientsObstacle(config, subject.engine)),
     ...evaluateCheckPrograms(config, subject.engine === 'bpf', readCgroupError),
   ])
   // On Kubernetes, DNS records usually follow the Service status, for example through ExternalDNS.

@@ -19,7 +19,6 @@ import { ok, orOk, problem, warning, type CheckResult, type ExaminedHost } from 
 import { isIn, parseIp, parseIpBlock } from '../../base/config/ip.ts'
 import { isBroadcastOf } from '../../base/config/ipv4.ts'
 import { readResolvers } from '../../../system/linux/resolvers.ts'
-import { localClientsObstacle } from '../../base/config/local-clients.ts'
 import { runsOn } from '../../state/services/service.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
@@ -28,6 +27,7 @@ import { withIpv6 } from '../../host/links/host-facts.ts'
 import { leavesIpipToKernel } from '../../state/host-plan.ts'
 import { servesIpv6 } from './client-addresses.ts'
 import { isKeepalivedRunning } from './keepalived.ts'
+import { readLocalClientsObstacle } from './local-clients.ts'
 
 /**
  * Checks that this host can serve IPv6 clients, if any service address is IPv6.
@@ -326,7 +326,8 @@ export interface AddressFacts {
   links: readonly Pick<KernelLink, 'name' | 'addresses'>[]
   gateways: readonly string[]
   resolvers: readonly string[]
-  localClientsObstacle?: ReturnType<typeof localClientsObstacle>
+  /** Why local clients stay on this node, if they do. */
+  localClientsObstacle?: string | undefined
   /** Whether this node runs a DNS service at a VIP. */
   servesDns?: (vip: string) => boolean
   hasKeepalived?: boolean
@@ -349,7 +350,7 @@ export async function readAddresses(
     links: withIpv6(links),
     gateways: [...links.flatMap(({ name }) => gatewaysOf(name)).map(formatIpv4), ...readIpv6Routes([]).gateways],
     resolvers: readResolvers(),
-    localClientsObstacle: localClientsObstacle(config, engine === 'bpf'),
+    localClientsObstacle: config.localClients ? readLocalClientsObstacle(config, engine) : 'localClients is false',
     servesDns(vip) {
       const service = serviceTableOf(config).find('udp', DNS_PORT, vip)
       return service !== undefined && runsOn(service, config)
@@ -413,8 +414,13 @@ export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
 
 function evaluateResolver(vip: string, { localClientsObstacle: obstacle, servesDns }: AddressFacts): CheckResult[] {
   if (obstacle === undefined) return []
-  const found = `${vip} is both a VIP and a DNS resolver of this host, whose queries reach no peer because ${obstacle.why}`
-  return [(servesDns?.(vip) ? warning : problem)(found, obstacle.remedy)]
+  const found = `${vip} is both a VIP and a DNS resolver of this host, whose queries reach no peer because ${obstacle}`
+  return [
+    (servesDns?.(vip) ? warning : problem)(
+      found,
+      'remove that cause (docs/local-clients.md), or use node IPs as resolvers',
+    ),
+  ]
 }
 
 function holds(range: string, address: string): boolean {

@@ -39,6 +39,7 @@ import type { Serving } from '../../../state/services/advertised.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
+import { placesLocalClients } from '../../../base/config/local-clients.ts'
 
 /** Maximum time that startup waits for the first check results. A hung server is detected later. */
 const FIRST_MS = 1_000
@@ -189,7 +190,7 @@ export class HealthWatch {
       }),
     )
     // With `localClients`, containers depend on the verdict, but the request meter does not see their connections.
-    const seesClients = (): boolean => servers.config.localClients !== true || this.#listeners.published.hasNoContainers
+    const seesClients = (): boolean => !placesLocalClients(servers.config) || this.#listeners.published.hasNoContainers
     this.#idle = new IdleServices((service) => (seesClients() ? options.activityOf?.(service) : undefined))
     this.#checks = new HealthChecks({
       services: checkedServices(this.#host.files, config, services),

@@ -14,6 +14,7 @@ import type { CheckScope } from '../../../../datapath/kernel/check-cgroup.ts'
 import { checkScopeOf, isCheckedAtGate } from './check-scope.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 import type { Config } from '../../../base/config/keys.ts'
+import { placesLocalClients } from '../../../base/config/local-clients.ts'
 
 export interface LocalServersOptions {
   config: Config
@@ -150,7 +151,7 @@ export class LocalServers {
 
   /** Returns the connections that check programs and deploy commands must keep local; undefined if they stay anyway. */
   checkScope(user: 'check' | 'deploy'): CheckScope | undefined {
-    const mayLeave = this.config.localClients === true || (this.#own.size > 0 && isCheckedAtGate(this.table))
+    const mayLeave = placesLocalClients(this.config) || (this.#own.size > 0 && isCheckedAtGate(this.table))
     if (this.#options.canRedirectLocalClients !== true || !mayLeave) return undefined
     return this.#checkScope.get([this.addressesOf, user], () =>
       checkScopeOf(user, this.table, this.config, this.accepted, [...this.#own.values()]),

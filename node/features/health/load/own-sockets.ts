@@ -14,8 +14,6 @@ export interface OwnSocketsOptions {
   datapath: Pick<Datapath, 'state'> & Pick<FlowAccess, 'reconcileLocal'>
   /** Socket filter; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
-  /** Sees each periodic list. */
-  observe?: (list: LocalSockets) => void
   counts: HostSockets['counts']
   /** Monotonic clock, ms. */
   nowMs: () => number
@@ -52,7 +50,6 @@ export class OwnSockets {
     const begunMs = this.#options.nowMs()
     const found = await sockets.list(scope, activeFlows)
     this.#quiet.scanned(found.established, this.#options.nowMs() - begunMs, doFlowsAffectPlacement)
-    this.#options.observe?.(found)
     datapath.reconcileLocal({ ...found, shownPorts: Uint16Array.from(listenedPorts()) })
   }
 

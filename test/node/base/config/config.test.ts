@@ -49,6 +49,7 @@ describe('a valid file', () => {
       stateDirectory: '/var/lib/dpr',
       runtimeDirectory: '/run/dpr',
       resetAfterMs: 5_000,
+      localClients: true,
       hooks: { failover: 'arp' },
       exits: { restartLeaseMs: 10_000, drainTimeoutMs: 30_000 },
       metrics: {},

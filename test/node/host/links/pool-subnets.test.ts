@@ -25,7 +25,8 @@ const configWith = (pools: string) => configOf(`publishedRanges: [${pools}]`)
 
 function plainWith(pools: string) {
   const { kubernetes: _kubernetes, ...plain } = configWith(pools)
-  return plain
+  // Source addresses are not the subject here.
+  return { ...plain, localClients: false }
 }
 
 it.each([

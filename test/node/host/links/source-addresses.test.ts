@@ -47,8 +47,8 @@ function host(text: string, secondary: readonly string[] = ['10.1.0.22']) {
 
 it('lists the other global addresses, the likeliest sources first, in node-IP mode or with local clients', () => {
   expect(host(NODE_IP).sources).toEqual(['2001:db8::aa', '10.1.0.22', '2001:db8::dd', '172.17.0.1'])
-  expect(host(`${TEXT}localClients: true\n`).sources).toEqual(expect.arrayContaining(['2001:db8::1', '10.1.0.22']))
-  expect(host(TEXT).sources).toBeUndefined()
+  expect(host(TEXT).sources).toEqual(expect.arrayContaining(['2001:db8::1', '10.1.0.22']))
+  expect(host(`${TEXT}localClients: false\n`).sources).toBeUndefined()
 })
 
 it('includes the node IP if clients use a NAT address', () => {

@@ -1,6 +1,5 @@
 /** Doctor findings about interfaces, tc filters, routes, tunnels and addresses. */
 import { describe, expect, it } from 'vitest'
-import { localClientsObstacle } from '../../../../node/base/config/local-clients.ts'
 import { isLroEnabled } from '../../../../system/linux/ethtool.ts'
 import { configSchema } from '../../../../node/base/config/keys.ts'
 import {
@@ -182,12 +181,12 @@ describe('addresses', () => {
     ["a DNS resolver is a peer's VIP", { ...on('lo', '10.1.0.102'), resolvers: ['10.1.0.102'] }, 'ok'],
     [
       'a DNS resolver is a VIP, without localClients',
-      { resolvers: ['10.1.0.101'], localClientsObstacle: localClientsObstacle({}, true) },
+      { resolvers: ['10.1.0.101'], localClientsObstacle: 'localClients is false' },
       'problem: 10.1.0.101 is both a VIP and a DNS resolver',
     ],
     [
       'a DNS server without eBPF uses its VIP',
-      { resolvers: ['10.1.0.101'], localClientsObstacle: localClientsObstacle({}, false), servesDns: () => true },
+      { resolvers: ['10.1.0.101'], localClientsObstacle: 'no eBPF', servesDns: () => true },
       'warning: 10.1.0.101 is both a VIP and a DNS resolver',
     ],
     ['others outside', { gateways: ['10.1.0.254'], resolvers: ['127.0.0.53', 'fe80::1'] }, 'ok'],
