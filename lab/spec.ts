@@ -141,7 +141,7 @@ export function labSpec(options: LabSpecOptions = {}): LabSpec {
     mtu: options.mtu ?? 1500,
     linkMbit: options.linkMbit,
     policy: options.policy ?? 'above-average',
-    loadSource: options.loadSource ?? (process.env['DPR_LAB_LOAD'] as LabSpec['loadSource'] | undefined) ?? 'flows',
+    loadSource: options.loadSource ?? (options.fullAt === undefined ? 'requests' : 'flows'),
     fullAt: options.fullAt ?? 1_000,
     datapath: options.datapath ?? (process.env['DPR_LAB_DATAPATH'] as LabSpec['datapath'] | undefined) ?? 'auto',
     addressing: options.addressing ?? 'auto',

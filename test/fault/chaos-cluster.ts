@@ -51,7 +51,7 @@ export async function chaosCluster(
   const cloud = cloudName && cloudOptions(cloudName)
   const network = NETWORKS[cloud === undefined ? mode : 'node-ip']
   // The network of `hooks` answers only ARP, not NDP.
-  const options = { ...network, family: hooks ? '4' : 'both', policy, loadSource: 'requests' } as const
+  const options = { ...network, family: hooks ? '4' : 'both', policy } as const
   const spec = labSpec({ ...options, segments: 2, hostsPerSegment: 3 })
   const members = labHosts(spec).slice(0, ALL.length)
   const bound = {

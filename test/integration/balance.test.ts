@@ -1,5 +1,5 @@
 /**
- * The default policy on a real cluster. A node at or below the average load redirects nothing. Above the average,
+ * The default policy with the load source `flows` on a real cluster. A node at or below the average load redirects nothing. Above the average,
  * active flows even out across nodes, although all clients connect to one VIP.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -33,7 +33,7 @@ const hosts = (): string[] => lab.hosts.map((host) => host.name)
 const urls = (names: string[]): string[] => names.flatMap((host) => ['--url', `http://${lab.host(host).published[0]}`])
 
 beforeAll(async () => {
-  lab = await labUp({ name, segments: 1, hostsPerSegment: 3 })
+  lab = await labUp({ name, segments: 1, hostsPerSegment: 3, loadSource: 'flows' })
 })
 afterAll(() => labDown(name))
 

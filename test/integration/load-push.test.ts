@@ -21,7 +21,7 @@ let stage: Stage
 
 describe('load push', { tags: ['long'] }, () => {
   beforeAll(async () => {
-    const shape = { segments: 1, hostsPerSegment: 2, family: 'both', loadSource: 'requests' } as const
+    const shape = { segments: 1, hostsPerSegment: 2, family: 'both' } as const
     stage = await Stage.of(await labUp({ name: NAME, ...shape, daemons: false, servers: false }))
     // The kernel then completes checksums after the egress hook, as a NIC would.
     for (const node of [...HOSTS, 'client']) await sh(stage.lab, node, 'ethtool -K eth0 tx off')

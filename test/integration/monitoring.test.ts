@@ -97,7 +97,7 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
         host,
         {
           services,
-          ...(host === REQUESTS_HOST && { load: { source: 'requests' } }),
+          ...(host !== REQUESTS_HOST && { load: { source: 'flows' } }),
           metrics: { listen: `10.1.0.${i + 1}:9600` },
         },
       ]),

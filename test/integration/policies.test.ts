@@ -49,7 +49,7 @@ let address: string
 describe.each(shapes)('$options', ({ options, serve: served }) => {
   beforeAll(async () => {
     const [policy] = Object.keys(served) as PolicyName[]
-    lab = await labUp({ name, policy, server: NGINX_SERVER, ...options })
+    lab = await labUp({ name, policy, loadSource: 'flows', server: NGINX_SERVER, ...options })
     address = lab.host('h1').published[0]!
   })
   afterAll(() => labDown(name))

@@ -20,7 +20,7 @@ beforeAll(async () => {
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { policy: { slowStartMs: 0 } }]))
   const shape = { network: 'provider', family: 'both', segments: 1, hostsPerSegment: 3 } as const
   const capacity = { workers: WORKERS, speeds: { h2: 0.25 } }
-  lab = await labUp({ name, ...shape, loadSource: 'requests', capacity, overrides })
+  lab = await labUp({ name, ...shape, capacity, overrides })
 })
 afterAll(() => labDown(name))
 

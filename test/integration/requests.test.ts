@@ -59,7 +59,7 @@ beforeAll(async () => {
     h2: { services, policy: { name: 'local' } },
   }
   const shape = { network: 'provider', family: 'both', segments: 1, hostsPerSegment: 2 } as const
-  lab = await labUp({ name, ...shape, loadSource: 'requests', servers: false, overrides })
+  lab = await labUp({ name, ...shape, servers: false, overrides })
   await startServers()
   // The container's port is probed at each address separately, and `byVip` lists those that have not passed yet.
   const isServing = ({ services: all }: { services: { health: string; byVip?: object }[] }) =>

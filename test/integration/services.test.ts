@@ -47,7 +47,7 @@ beforeAll(async () => {
   const exits = { restartLeaseMs: 300_000 }
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: SERVICES, exits, ...labelsOf(host) }]))
   const layout = { segments: 1, hostsPerSegment: 4, daemons: false, family: 'both', gossipPreset: 'wan' } as const
-  lab = await labUp({ name: NAME, ...layout, loadSource: 'requests', server: SERVER, overrides })
+  lab = await labUp({ name: NAME, ...layout, server: SERVER, overrides })
   await sh(lab, 'client', 'ip route add local 198.18.0.0/16 dev lo; sysctl -qw net.ipv6.ip_nonlocal_bind=1')
   await sh(lab, 'client', 'ip -6 route add local 2001:db8:c::/48 dev lo')
   await sh(lab, 'router', `ip route add 198.18.0.0/16 via ${CLIENT_ADDRESS}`)

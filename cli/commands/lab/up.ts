@@ -31,7 +31,7 @@ export default class LabUp extends Command {
     'hosts-per-segment': Flags.integer({ summary: 'hosts on each segment', default: 2 }),
     policy: Flags.option({ options: POLICY_NAMES })({ summary: 'balancing policy' }),
     'load-source': Flags.option({ options: ['flows', 'requests'] as const })({
-      summary: 'load metric to balance; default: flows (dpr init configures requests)',
+      summary: 'load metric to balance; default: requests, or flows with --full-at',
     }),
     'full-at': Flags.integer({ summary: "number of flows at which a node's load is 1.0" }),
     datapath: Flags.option({ options: DATAPATHS })({ summary: 'datapath to use' }),

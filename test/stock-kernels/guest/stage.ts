@@ -50,7 +50,6 @@ export class Stage {
       hostsPerSegment: wiring.drivers.length / wiring.segments,
       policy: 'router',
       family: 'both',
-      loadSource: 'requests',
     } as const
     const lab = await labUp({ name: 'vm', ...options, daemons: false, servers: false, progress: console.error })
     await connectByNics(lab, wiring)
