@@ -16,7 +16,7 @@ import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import type { ClientRoutes } from './client-routes.ts'
 import type { EntryReports } from './entry-reports.ts'
 import { BATCH_MAX, type ServerFinding, type ServerRequest } from './messages.ts'
-import { batchOf, entryNodeOf, isRunning, mustAnswer, probersOf, targetsAt, type ProbeTarget } from './probe-plan.ts'
+import { batchOf, entryNodeOf, mustAnswer, probedBy, targetsAt, type ProbeTarget } from './probe-plan.ts'
 import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
 import { lacksEthernet } from '../../../host/links/vpn.ts'
 
@@ -119,12 +119,9 @@ export class AddressProbes {
   }
 
   #replan(clusterState: ClusterState): Tracked[] {
-    const { addresses, members, services } = clusterState
-    // Sorting once makes the sort for each entry node linear.
-    const ring = members.toSorted((a, b) => (a.record.id < b.record.id ? -1 : 1))
-    const isMine = (entry: Member | undefined): boolean =>
-      entry !== undefined && isRunning(entry) && probersOf(entry, ring).some(({ self }) => self)
-    const vips = [...Map.groupBy(addresses, entryNodeOf)].flatMap(([entry, some]) => (isMine(entry) ? some : []))
+    const { addresses, members, self, services } = clusterState
+    const mine = probedBy(self.member, members)
+    const vips = addresses.filter((vip) => mine.has(entryNodeOf(vip)?.record.id ?? ''))
     const planned = new Set(targetsAt(vips, clusterState).map((target) => this.#track(target)))
     const current = new Map(addresses.map((vip) => [vip.address, entryNodeOf(vip)]))
     for (const [key, one] of this.#tracked) {

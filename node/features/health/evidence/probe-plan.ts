@@ -47,6 +47,21 @@ export function probersOf({ record: entry }: Member, members: readonly Member[])
     .map(({ peer }) => peer)
 }
 
+/** Returns the ids of the running nodes whose addresses a node probes. Only its nearest predecessors can be among them. */
+export function probedBy({ record: own }: Member, members: readonly Member[]): Set<string> {
+  const wraps = ({ record }: Member): number => Number(record.id > own.id)
+  const predecessors = members
+    .filter(({ status, record }) => status === 'alive' && record.id !== own.id)
+    .toSorted((a, b) => wraps(a) - wraps(b) || (a.record.id < b.record.id ? 1 : -1))
+  const bySegment = own.attachments.map(({ segment }) =>
+    predecessors.filter(({ record }) => record.attachments.some((one) => one.segment === segment)),
+  )
+  const entries = [predecessors, ...bySegment]
+    .flatMap((ring) => ring.slice(0, PROBERS))
+    .filter((entry) => isRunning(entry) && probersOf(entry, members).some(({ record }) => record.id === own.id))
+  return new Set(entries.map(({ record }) => record.id))
+}
+
 /** Lists the targets at some addresses: the first port of every address, then the second, and so on. */
 export function targetsAt(vips: readonly AnnouncedAddress[], { services: { table } }: ClusterState): ProbeTarget[] {
   const byVip = vips.map((vip): ProbeTarget[] => {

@@ -1,6 +1,13 @@
+import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { BATCH_MAX } from '../../../../../node/features/health/evidence/messages.ts'
-import { batchOf, mustAnswer, probersOf, targetsAt } from '../../../../../node/features/health/evidence/probe-plan.ts'
+import {
+  batchOf,
+  mustAnswer,
+  probedBy,
+  probersOf,
+  targetsAt,
+} from '../../../../../node/features/health/evidence/probe-plan.ts'
 import { ServiceTable } from '../../../../../node/state/services/table.ts'
 import { memberOf } from '../../../members.ts'
 import { stateWith } from './states.ts'
@@ -42,6 +49,22 @@ it.each([
 ])('the probing peers are %s', (_title, h4, names) => {
   const members = [memberOf('h1'), memberOf('h2'), memberOf('h3'), h4]
   expect(probersOf(members[2]!, members).map(({ record }) => record.name)).toEqual(names)
+})
+
+it('each node probes exactly the entry nodes that have it as a prober', async () => {
+  const link = memberOf('h1').record.attachments[0]!
+  const node = fc.record({ segments: fc.subarray(['a', 'b', 'c']), status: fc.constantFrom('alive', 'alive', 'dead') })
+  const property = fc.property(fc.array(node, { maxLength: 9, size: 'max' }), (nodes) => {
+    const members = nodes.map(({ segments, status }, i) =>
+      memberOf(`h${i + 1}`, { attachments: segments.map((segment) => ({ ...link, segment })) }, { status }),
+    )
+    const alive = members.filter(({ status }) => status === 'alive')
+    for (const own of alive) {
+      const entries = alive.filter((entry) => probersOf(entry, members).includes(own))
+      expect(probedBy(own, members)).toEqual(new Set(entries.map(({ record }) => record.id)))
+    }
+  })
+  await fc.assert(property, { seed: 1 })
 })
 
 it.each([
