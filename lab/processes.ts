@@ -4,8 +4,9 @@
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { closeSync, openSync, readFileSync, readdirSync, readlinkSync, statSync, writeFileSync } from 'node:fs'
+import { readFileSync, readdirSync, readlinkSync, statSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { openFile } from '../system/files/open-file.ts'
 import { LabError } from './errors.ts'
 
 export interface ProcessRef {
@@ -137,11 +138,11 @@ export async function spawnDetached(
   options: { logFile: string; cwd: string; env: NodeJS.ProcessEnv },
 ): Promise<ProcessRef> {
   const [file, ...args] = argv as [string, ...string[]]
-  const log = openSync(options.logFile, 'a', 0o600)
+  using log = openFile(options.logFile, 'a', 0o600)
   try {
     const child = spawn(file, args, {
       detached: true,
-      stdio: ['ignore', log, log],
+      stdio: ['ignore', log.fd, log.fd],
       cwd: options.cwd,
       env: options.env,
     })
@@ -155,8 +156,6 @@ export async function spawnDetached(
   } catch (cause) {
     const remedy = 'install the program; `npm run setup` installs everything a lab needs'
     throw new LabError('E_LAB_COMMAND', `cannot start ${argv.join(' ')}`, remedy, cause)
-  } finally {
-    closeSync(log)
   }
 }
 

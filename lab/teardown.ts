@@ -41,32 +41,28 @@ const KILL_WAIT_MS = 5_000
  */
 export async function removeLab(name: string): Promise<void> {
   const recorded = recordedIn(name)
-  const networks = new LabNetworks(name, recorded)
-  try {
-    const processes = joined(networks.processes(), recorded)
-    // An orderly daemon would wait for somebody who takes its addresses over, and all that it could undo is going as well.
-    const others = processes.filter(({ pid }) => !isDaemon(processWords(pid, 'cmdline')))
-    for (const ref of others) signal(ref, 'SIGTERM')
-    await waitForEnd(others, TERM_WAIT_MS)
-    // Names of namespaces go first: while there is one, somebody may start another process in there.
-    await deleteNamespaces(name)
-    const deadline = performance.now() + KILL_WAIT_MS
-    let left: string[]
-    do {
-      const stubborn = joined(networks.processes(), processes)
-      for (const ref of stubborn) signal(ref, 'SIGKILL')
-      await waitForEnd(stubborn, KILL_WAIT_MS)
-      removeState(name)
-      removeSockets(name)
-      // A process that was just on the way in, or wrote a last file, shows only now.
-      left = leftovers(name, joined(networks.processes(), stubborn))
-    } while (left.length > 0 && performance.now() < deadline)
-    if (left.length === 0) return
-    const remedy = `run \`dpr lab down --name ${name}\` again`
-    throw new LabError('E_LAB_LEFTOVERS', `lab ${name}: could not remove ${left.join(', ')}`, remedy)
-  } finally {
-    networks.close()
-  }
+  using networks = new LabNetworks(name, recorded)
+  const processes = joined(networks.processes(), recorded)
+  // An orderly daemon would wait for somebody who takes its addresses over, and all that it could undo is going as well.
+  const others = processes.filter(({ pid }) => !isDaemon(processWords(pid, 'cmdline')))
+  for (const ref of others) signal(ref, 'SIGTERM')
+  await waitForEnd(others, TERM_WAIT_MS)
+  // Names of namespaces go first: while there is one, somebody may start another process in there.
+  await deleteNamespaces(name)
+  const deadline = performance.now() + KILL_WAIT_MS
+  let left: string[]
+  do {
+    const stubborn = joined(networks.processes(), processes)
+    for (const ref of stubborn) signal(ref, 'SIGKILL')
+    await waitForEnd(stubborn, KILL_WAIT_MS)
+    removeState(name)
+    removeSockets(name)
+    // A process that was just on the way in, or wrote a last file, shows only now.
+    left = leftovers(name, joined(networks.processes(), stubborn))
+  } while (left.length > 0 && performance.now() < deadline)
+  if (left.length === 0) return
+  const remedy = `run \`dpr lab down --name ${name}\` again`
+  throw new LabError('E_LAB_LEFTOVERS', `lab ${name}: could not remove ${left.join(', ')}`, remedy)
 }
 
 async function deleteNamespaces(name: string): Promise<void> {
@@ -87,12 +83,8 @@ function removeSockets(name: string): void {
 /** Every living process of the lab: those that its state remembers, and those inside its namespaces. */
 export function labProcesses(name: string): ProcessRef[] {
   const recorded = recordedIn(name)
-  const networks = new LabNetworks(name, recorded)
-  try {
-    return joined(networks.processes(), recorded)
-  } finally {
-    networks.close()
-  }
+  using networks = new LabNetworks(name, recorded)
+  return joined(networks.processes(), recorded)
 }
 
 function recordedIn(name: string): ProcessRef[] {
@@ -138,7 +130,7 @@ export class LabNetworks {
     return processesInNetworks(new Set(this.#descriptors.keys()))
   }
 
-  close(): void {
+  [Symbol.dispose](): void {
     for (const descriptor of this.#descriptors.values()) closeSync(descriptor)
     this.#descriptors.clear()
   }

@@ -1,5 +1,6 @@
 /** Creates a lab or finds a running one. `labUp` either returns a ready cluster, or cleans up and throws. */
-import { closeSync, fstatSync, openSync, readSync } from 'node:fs'
+import { existsSync, fstatSync, readSync } from 'node:fs'
+import { openFile } from '../system/files/open-file.ts'
 import { checkBird, startBird } from './bird.ts'
 import { inNamespace, runOk } from './command.ts'
 import { LabError } from './errors.ts'
@@ -150,18 +151,10 @@ function notReady(lab: Lab, missing: NotReady, progress: (line: string) => void)
 }
 
 function logTail(file: string): string[] {
-  let descriptor: number
-  try {
-    descriptor = openSync(file, 'r')
-  } catch {
-    return ['(no log)']
-  }
-  try {
-    const { size } = fstatSync(descriptor)
-    const bytes = Buffer.alloc(Math.min(size, LOG_TAIL_BYTES))
-    readSync(descriptor, bytes, 0, bytes.length, size - bytes.length)
-    return bytes.toString().trimEnd().split('\n').slice(-LOG_TAIL_LINES)
-  } finally {
-    closeSync(descriptor)
-  }
+  if (!existsSync(file)) return ['(no log)']
+  using log = openFile(file, 'r')
+  const { size } = fstatSync(log.fd)
+  const bytes = Buffer.alloc(Math.min(size, LOG_TAIL_BYTES))
+  readSync(log.fd, bytes, 0, bytes.length, size - bytes.length)
+  return bytes.toString().trimEnd().split('\n').slice(-LOG_TAIL_LINES)
 }

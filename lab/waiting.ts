@@ -1,4 +1,5 @@
 /** Abortable waits for a condition, a task or a delay. */
+import { addAbortListener } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 
 const POLL_MS = 25
@@ -55,17 +56,9 @@ export class ProgressTimeout {
 /** Waits for work, but rejects when the run is told to end, whatever becomes of the work; whoever started it ends it. */
 export async function unlessEnded<T>(signal: AbortSignal, work: Promise<T>): Promise<T> {
   signal.throwIfAborted()
-  let onAbort: (() => void) | undefined
-  const aborted = new Promise<never>((_resolve, reject) => {
-    onAbort = () => reject(signal.reason as Error)
-    signal.addEventListener('abort', onAbort, { once: true })
-  })
-  try {
-    return await Promise.race([work, aborted])
-  } finally {
-    signal.removeEventListener('abort', onAbort!)
-    work.catch(() => undefined)
-  }
+  const aborted = Promise.withResolvers<never>()
+  using _listener = addAbortListener(signal, () => aborted.reject(signal.reason))
+  return await Promise.race([work, aborted.promise])
 }
 
 /** Resolves after that time, or at once when it is told to stop: an early end is no error. */

@@ -104,36 +104,32 @@ export default class Join extends Command {
     const token = decodeToken(await takeToken(argv as string[], flags['token-file']))
     const configFile = resolve(flags.dir === undefined ? configFileOf(process.env) : join(flags.dir, 'config.yaml'))
     const answers = overrideValues('init', flags)
-    const lock = await lockCommand('join', () => this.log('waiting for another dpr join on this host'))
-    try {
-      const { config, written, omitted } = existsSync(configFile)
-        ? await this.#keep(configFile, token, answers)
-        : await this.#write(configFile, token, answers, timeoutMs)
-      const isRunning = await isInstanceAlive()
-      if (!isRunning) await (await seedDocument()).storeSeedDocument(config)
-      if (!flags['no-start'] && !isRunning) await this.#examine(configFile, { config, written })
-      if (written.length > 0) this.log(`${written.join(' and ')} written, with the settings of ${token.from}`)
-      await this.#listAdditions(
-        config,
-        additionsFor(withStoredDocument(linuxFiles, config), { from: token.from, omitted }),
-        configFile,
-      )
-      for (const note of [...floatingIpNotes(config), ...vipRangeNotes(config, networkInterfaces())]) this.log(note)
-      if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
-      if (!isRunning && omitted.includes('hooks.announce') && config.hooks.announce === undefined) {
-        const why = `${token.from} moves the VIPs with a hook, so they would be unreachable on this node`
-        throw new NodeError('E_JOIN_START', `no daemon was started: ${why}`, {
-          remedy: `set hooks.announce in ${configFile}, and run dpr join again`,
-        })
-      }
-      // A daemon in the background would be killed with this container, and leave its steering filters behind.
-      if (!isRunning && isInOwnContainer()) return this.log(`no daemon was started; ${START_CONTAINER}`)
-      const daemon = isRunning ? undefined : await startDaemon(configFile, config.stateDirectory)
-      this.log(daemon?.text ?? 'the daemon is already running')
-      await this.#waitUntilServing(config, daemon, timeoutMs)
-    } finally {
-      await lock.release()
+    await using _lock = await lockCommand('join', () => this.log('waiting for another dpr join on this host'))
+    const { config, written, omitted } = existsSync(configFile)
+      ? await this.#keep(configFile, token, answers)
+      : await this.#write(configFile, token, answers, timeoutMs)
+    const isRunning = await isInstanceAlive()
+    if (!isRunning) await (await seedDocument()).storeSeedDocument(config)
+    if (!flags['no-start'] && !isRunning) await this.#examine(configFile, { config, written })
+    if (written.length > 0) this.log(`${written.join(' and ')} written, with the settings of ${token.from}`)
+    await this.#listAdditions(
+      config,
+      additionsFor(withStoredDocument(linuxFiles, config), { from: token.from, omitted }),
+      configFile,
+    )
+    for (const note of [...floatingIpNotes(config), ...vipRangeNotes(config, networkInterfaces())]) this.log(note)
+    if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
+    if (!isRunning && omitted.includes('hooks.announce') && config.hooks.announce === undefined) {
+      const why = `${token.from} moves the VIPs with a hook, so they would be unreachable on this node`
+      throw new NodeError('E_JOIN_START', `no daemon was started: ${why}`, {
+        remedy: `set hooks.announce in ${configFile}, and run dpr join again`,
+      })
     }
+    // A daemon in the background would be killed with this container, and leave its steering filters behind.
+    if (!isRunning && isInOwnContainer()) return this.log(`no daemon was started; ${START_CONTAINER}`)
+    const daemon = isRunning ? undefined : await startDaemon(configFile, config.stateDirectory)
+    this.log(daemon?.text ?? 'the daemon is already running')
+    await this.#waitUntilServing(config, daemon, timeoutMs)
   }
 
   /** Accepts an existing configuration if it has the key of the token's cluster and agrees with the flags. */

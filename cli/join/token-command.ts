@@ -35,12 +35,8 @@ export async function withTokens<Result>(
   const { secret } = readClusterKeys(linuxFiles, config)
   const onProblem = (problem: string): void => console.error(`warning: ${problem}`)
   const { stateDirectory } = config
-  const lock = await lockCommand('token')
-  try {
-    return fromFile(new TokenStore({ files: linuxFiles, stateDirectory, secret: () => secret, onProblem }), config)
-  } finally {
-    await lock.release()
-  }
+  await using _lock = await lockCommand('token')
+  return fromFile(new TokenStore({ files: linuxFiles, stateDirectory, secret: () => secret, onProblem }), config)
 }
 
 /** Formats a Unix time in ms as UTC, to the second. */

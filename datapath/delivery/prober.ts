@@ -71,18 +71,15 @@ export class DeliveryProber {
     const isIpv6 = client.length > 4
     const destination = isIpv6 ? CONTROL_IPV6 : CONTROL_IPV4
     const { fd, name } = openTun('probe-dpr%d')
-    try {
-      await writeFile(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '2')
-      const address = isIpv6
-        ? `${formatIpv6(destination)}/128 nodad preferred_lft 0`
-        : `${formatIpv4(u32(destination, 0))}/32 scope link`
-      await createCommands().run('ip', ['-batch', '-'], `link set dev ${name} up\naddress add ${address} dev ${name}\n`)
-      if (isIpv6) await untilActive(name)
-      const send = (bytes: number): void => void libc.write(fd, this.#frame.address + ETHERNET_BYTES, bytes)
-      return (await this.#run(service, client, [{ destination, send }]))[0]!
-    } finally {
-      libc.close(fd)
-    }
+    using _device = libc.closing(fd)
+    await writeFile(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '2')
+    const address = isIpv6
+      ? `${formatIpv6(destination)}/128 nodad preferred_lft 0`
+      : `${formatIpv4(u32(destination, 0))}/32 scope link`
+    await createCommands().run('ip', ['-batch', '-'], `link set dev ${name} up\naddress add ${address} dev ${name}\n`)
+    if (isIpv6) await untilActive(name)
+    const send = (bytes: number): void => void libc.write(fd, this.#frame.address + ETHERNET_BYTES, bytes)
+    return (await this.#run(service, client, [{ destination, send }]))[0]!
   }
 
   async #run(

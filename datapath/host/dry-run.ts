@@ -35,9 +35,8 @@ export interface DryRun {
  */
 export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
   return inTemporaryNamespace(async () => {
-    const devices: number[] = []
     try {
-      devices.push(...openDevice(workers))
+      using _device = libc.closing(...openDevice(workers))
       await commands.run('ip', ['link', 'set', 'dev', LOOPBACK.name, 'up'])
       const filters = wantedFilters(LOOPBACK, [NODE_ADDRESS], [VIP])
       await runBatch(commands, 'tc', [
@@ -52,8 +51,6 @@ export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
     } catch (error) {
       if (error instanceof HostError) return { failure: error }
       throw error
-    } finally {
-      for (const fd of devices) libc.close(fd)
     }
   })
 }

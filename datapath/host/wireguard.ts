@@ -295,13 +295,9 @@ export async function openWgIngress(
   const constants = Buffer.alloc(WG_INGRESS_SETTINGS.bytes)
   constants.writeUInt32LE(ifindex, WG_INGRESS_SETTINGS.ifindex)
   constants.set(parseMac(mac), WG_INGRESS_SETTINGS.mac)
-  const object = loadObject({ path: 'wg-ingress.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
-  try {
-    await attach(commands, wgIngress, LAST, object.programs.dpr_inlet_end)
-    await attach(commands, wireguard, WG_INGRESS_PRIORITY, object.programs.dpr_inlet)
-  } finally {
-    object.close()
-  }
+  using object = loadObject({ path: 'wg-ingress.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
+  await attach(commands, wgIngress, LAST, object.programs.dpr_inlet_end)
+  await attach(commands, wireguard, WG_INGRESS_PRIORITY, object.programs.dpr_inlet)
   return wgIngress
 }
 

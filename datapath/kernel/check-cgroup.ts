@@ -61,20 +61,16 @@ export class CheckCgroup {
 
   #attach(path: string, { addresses, except, udpPorts }: CheckScope): number[] {
     const entries = { endpoints: Math.max(1, addresses.length + except.length + udpPorts.length) }
-    const object = loadObject({ path: 'checks.bpf.o', programs: PROGRAMS, maps: ['endpoints'], entries })
-    try {
-      map.use(object.maps.endpoints)
-      for (const address of addresses) this.#add(address, 0, 0)
-      for (const one of except) this.#add(one.address, one.port, one.protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP)
-      for (const port of udpPorts) this.#add('::', port, PROTOCOL_UDP)
-      const links = PROGRAMS.map((name) => createLink(object.programs[name], path, ATTACH_TYPES[name]))
-      const failure = links.find((link) => link < 0)
-      if (failure === undefined) return links
-      for (const link of links) if (link >= 0) close(link)
-      throw bpfError({ what: 'cannot attach to a cgroup', errno: -failure })
-    } finally {
-      object.close()
-    }
+    using object = loadObject({ path: 'checks.bpf.o', programs: PROGRAMS, maps: ['endpoints'], entries })
+    map.use(object.maps.endpoints)
+    for (const address of addresses) this.#add(address, 0, 0)
+    for (const one of except) this.#add(one.address, one.port, one.protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP)
+    for (const port of udpPorts) this.#add('::', port, PROTOCOL_UDP)
+    const links = PROGRAMS.map((name) => createLink(object.programs[name], path, ATTACH_TYPES[name]))
+    const failure = links.find((link) => link < 0)
+    if (failure === undefined) return links
+    for (const link of links) if (link >= 0) close(link)
+    throw bpfError({ what: 'cannot attach to a cgroup', errno: -failure })
   }
 
   #add(address: string, port: number, protocol: number): void {

@@ -53,7 +53,8 @@ export interface Tap {
  * unavailable)
  */
 export function openTap(name: string, choice: QueueChoice, queueFrames = QUEUE_FRAMES): Tap {
-  const object = choice.workers > 1 ? loadQueueProgram(choice, ETHERNET_BYTES) : undefined
+  // The device holds its own reference to the program.
+  using object = choice.workers > 1 ? loadQueueProgram(choice, ETHERNET_BYTES) : undefined
   const fds: number[] = []
   try {
     for (let i = 0; i < choice.workers; i++) fds.push(openQueue(name, i, choice.workers > 1))
@@ -62,9 +63,6 @@ export function openTap(name: string, choice: QueueChoice, queueFrames = QUEUE_F
   } catch (error) {
     for (const fd of fds) libc.close(fd)
     throw error
-  } finally {
-    // The device holds its own reference to the program.
-    object?.close()
   }
 }
 
@@ -126,17 +124,14 @@ function bringUp(name: string, fd: number, queueFrames: number): Uint8Array {
   disableIpv6(name)
   const control = libc.socket(libc.AF_INET, 2 | libc.SOCK_CLOEXEC, 0)
   check(control)
-  try {
-    prepare(name)
-    view.setInt32(IFREQ_DATA, queueFrames, true)
-    check(libc.ioctl(control, SIOCSIFTXQLEN, address))
-    prepare(name)
-    check(libc.ioctl(control, SIOCGIFFLAGS, address))
-    request[IFREQ_DATA] = request[IFREQ_DATA]! | IFF_UP
-    check(libc.ioctl(control, SIOCSIFFLAGS, address))
-  } finally {
-    libc.close(control)
-  }
+  using _control = libc.closing(control)
+  prepare(name)
+  view.setInt32(IFREQ_DATA, queueFrames, true)
+  check(libc.ioctl(control, SIOCSIFTXQLEN, address))
+  prepare(name)
+  check(libc.ioctl(control, SIOCGIFFLAGS, address))
+  request[IFREQ_DATA] = request[IFREQ_DATA]! | IFF_UP
+  check(libc.ioctl(control, SIOCSIFFLAGS, address))
   return mac
 }
 

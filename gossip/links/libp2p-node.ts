@@ -4,6 +4,7 @@
  * hedged dial needs a separate connection. This file also limits inbound handshakes and maps libp2p errors to gossip
  * errors.
  */
+import { addAbortListener } from 'node:events'
 import { muxers } from './muxer.ts'
 import { noise } from '@libp2p/noise'
 import type {
@@ -167,12 +168,8 @@ export class ClusterNode {
     const dialling = new AbortController()
     const expire = (): void => dialling.abort(signal.reason)
     if (signal.aborted) expire()
-    signal.addEventListener('abort', expire)
-    try {
-      return await this.#dial(address, dialling.signal, progress)
-    } finally {
-      signal.removeEventListener('abort', expire)
-    }
+    using _listener = addAbortListener(signal, expire)
+    return await this.#dial(address, dialling.signal, progress)
   }
 
   async #dial(address: string, signal: AbortSignal, progress: (stage: DialStage) => void): Promise<NodeDialOutcome> {

@@ -17,12 +17,8 @@ export async function scoped<Parent extends Abortable, T>(
   parent: Parent,
   task: (scope: Parent & Scope) => Promise<T>,
 ): Promise<T> {
-  const steps = new AsyncDisposableStack()
-  try {
-    return await task({ ...parent, defer: (cleanUp: () => unknown) => steps.defer(async () => void (await cleanUp())) })
-  } finally {
-    await steps.disposeAsync()
-  }
+  await using steps = new AsyncDisposableStack()
+  return await task({ ...parent, defer: (cleanUp: () => unknown) => steps.defer(async () => void (await cleanUp())) })
 }
 
 /** Sleeps. Rejects as soon as the run is aborted. */

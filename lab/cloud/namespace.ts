@@ -1,19 +1,17 @@
 /** Creates sockets in a lab's network namespace from a process that runs outside it. */
-import { closeSync, openSync } from 'node:fs'
+import { openFile } from '../../system/files/open-file.ts'
 import { CLONE_NEWNET, setns } from '../../system/linux/libc.ts'
 import { namespaceFile } from '../processes.ts'
 
 /** Runs synchronous code in a namespace. The sockets that it creates stay there. */
 export function withinNamespace<T>(namespace: string, run: () => T): T {
-  const own = openSync('/proc/thread-self/ns/net', 'r')
-  const other = openSync(namespaceFile(namespace), 'r')
+  using own = openFile('/proc/thread-self/ns/net', 'r')
+  using other = openFile(namespaceFile(namespace), 'r')
   try {
-    enter(other)
+    enter(other.fd)
     return run()
   } finally {
-    enter(own)
-    closeSync(own)
-    closeSync(other)
+    enter(own.fd)
   }
 }
 

@@ -60,7 +60,7 @@ function whySimulated({ isSimulated, program }: DemoOptions): { reason: string; 
 async function runInThread({ datapath, isRented, write, signal }: DemoOptions): Promise<DemoFacts> {
   say({ write }, '  the real daemon runs on a simulated kernel, network and clock; all figures are simulated')
   const file = join(import.meta.dirname, `simulated-main${extname(import.meta.filename)}`)
-  const worker = new Worker(file, { workerData: { datapath, isRented } satisfies ClusterOptions })
+  await using worker = new Worker(file, { workerData: { datapath, isRented } satisfies ClusterOptions })
   const facts = new Promise<DemoFacts>((resolve, reject) => {
     worker.on('message', (message: string | DemoFacts) =>
       typeof message === 'string' ? write(message) : resolve(message),
@@ -72,7 +72,5 @@ async function runInThread({ datapath, isRented, write, signal }: DemoOptions): 
   } catch (cause) {
     if (!signal.aborted) throw cause
     throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'the simulation left nothing to remove', cause)
-  } finally {
-    await worker.terminate()
   }
 }

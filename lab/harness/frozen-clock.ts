@@ -2,7 +2,7 @@
  * Freezes the eBPF datapath's clock for tests. The programs add `shared.slept` to the coarse monotonic clock. If that
  * clock always reads 0, the test alone sets their time.
  */
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempDisposableSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { objectPath } from '../../datapath/kernel/loader/libbpf.ts'
@@ -25,15 +25,11 @@ export function withFrozenClock<Loaded>(load: (path: string) => Loaded, preciseN
   const object = readFileSync(objectPath(OBJECT))
   freeze(object, 'bpf_ktime_get_coarse_ns', 0)
   if (preciseNs !== undefined) freeze(object, 'bpf_ktime_get_ns', preciseNs)
-  const directory = mkdtempSync(join(tmpdir(), 'dpr-frozen-clock-'))
-  try {
-    // libbpf names the `.bss` map after the file.
-    const path = join(directory, OBJECT)
-    writeFileSync(path, object)
-    return load(path)
-  } finally {
-    rmSync(directory, { recursive: true })
-  }
+  using directory = mkdtempDisposableSync(join(tmpdir(), 'dpr-frozen-clock-'))
+  // libbpf names the `.bss` map after the file.
+  const path = join(directory.path, OBJECT)
+  writeFileSync(path, object)
+  return load(path)
 }
 
 function freeze(object: Buffer, helper: keyof typeof HELPERS, ns: number): void {

@@ -1,6 +1,6 @@
 /** Packs the Helm chart in `chart/`, and renders the plain manifest from the packed chart. */
 import { execFileSync } from 'node:child_process'
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdtempDisposableSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
@@ -25,17 +25,13 @@ export function defaultRepository(): string {
 /** Needs no Helm. @returns the path of the chart archive */
 export function packChart(directory: string, { version, date }: Build): string {
   const target = join(directory, `dpr-${version}.tgz`)
-  const work = mkdtempSync(join(tmpdir(), 'dpr-chart-'))
-  try {
-    const chart = join(work, 'root/dpr')
-    cpSync(CHART, chart, { recursive: true })
-    cpSync(join(PROJECT, 'LICENSE'), join(chart, 'LICENSE'))
-    writeFileSync(join(chart, 'Chart.yaml'), stringify({ ...readYaml('Chart.yaml'), version, appVersion: version }))
-    packDirectory(join(work, 'root'), join(work, 'chart.tar'), date)
-    writeFileSync(target, gzipSync(readFileSync(join(work, 'chart.tar'))))
-  } finally {
-    rmSync(work, { recursive: true, force: true })
-  }
+  using work = mkdtempDisposableSync(join(tmpdir(), 'dpr-chart-'))
+  const chart = join(work.path, 'root/dpr')
+  cpSync(CHART, chart, { recursive: true })
+  cpSync(join(PROJECT, 'LICENSE'), join(chart, 'LICENSE'))
+  writeFileSync(join(chart, 'Chart.yaml'), stringify({ ...readYaml('Chart.yaml'), version, appVersion: version }))
+  packDirectory(join(work.path, 'root'), join(work.path, 'chart.tar'), date)
+  writeFileSync(target, gzipSync(readFileSync(join(work.path, 'chart.tar'))))
   return target
 }
 

@@ -1,5 +1,5 @@
 /** Builds the Kubernetes artifacts of the working tree for this machine, for tests that install them. */
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdirSync, mkdtempDisposableSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { packChart, writeManifest } from './chart.ts'
@@ -24,10 +24,6 @@ export async function buildKubernetesArtifacts(options: {
   mkdirSync(directory, { recursive: true })
   const chart = packChart(directory, build)
   const manifest = writeManifest(chart)
-  const work = mkdtempSync(join(tmpdir(), 'dpr-program-'))
-  try {
-    return { image: await packImage(directory, await buildProgram(work), machine, build, isFast), chart, manifest }
-  } finally {
-    rmSync(work, { recursive: true, force: true })
-  }
+  using work = mkdtempDisposableSync(join(tmpdir(), 'dpr-program-'))
+  return { image: await packImage(directory, await buildProgram(work.path), machine, build, isFast), chart, manifest }
 }

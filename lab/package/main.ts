@@ -8,7 +8,7 @@
  * layer, and makes `deb` the default. `--kubernetes` is the same as the artifact `kubernetes`, which includes `image`.
  */
 import { execFileSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempDisposableSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
@@ -50,16 +50,12 @@ if (wants('apt') && key === undefined)
 const build = currentBuild()
 build.version = values.version ?? build.version
 const out = resolve(values.out)
-const work = mkdtempSync(join(tmpdir(), 'dpr-package-'))
-try {
-  mkdirSync(out, { recursive: true })
-  progress('bundling the program')
-  const program = await buildProgram(join(work, 'program'))
-  if (wants('deb', 'rpm', 'tar', 'apt')) await packForHosts(program)
-  if (wants('image', 'kubernetes')) await packForContainers(program)
-} finally {
-  rmSync(work, { recursive: true, force: true })
-}
+using work = mkdtempDisposableSync(join(tmpdir(), 'dpr-package-'))
+mkdirSync(out, { recursive: true })
+progress('bundling the program')
+const program = await buildProgram(join(work.path, 'program'))
+if (wants('deb', 'rpm', 'tar', 'apt')) await packForHosts(program)
+if (wants('image', 'kubernetes')) await packForContainers(program)
 
 function readArguments() {
   try {
@@ -84,7 +80,7 @@ async function packForHosts(program: Program): Promise<void> {
   const packing = { ...build, maintainer: maintainer() }
   const packages: string[] = []
   for (const machine of machines) {
-    const root = join(work, machine.node)
+    const root = join(work.path, machine.node)
     progress(`collecting the files for ${machine.uname}`)
     await writeTree(root, program, machine, build)
     if (wants('rpm')) {

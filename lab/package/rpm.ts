@@ -1,6 +1,6 @@
 /** Builds the RPM package from an installation tree. It runs the scripts of the Debian package. */
 import { execFileSync } from 'node:child_process'
-import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { copyFileSync, mkdtempDisposableSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DESCRIPTION, SUMMARY, type Machine, type Packing } from './tree.ts'
@@ -10,10 +10,10 @@ import { DESCRIPTION, SUMMARY, type Machine, type Packing } from './tree.ts'
  * @param payload the compression, in rpm's notation. Every RPM distribution reads xz.
  */
 export function packRpm(root: string, target: string, machine: Machine, packing: Packing, payload = 'w6.xzdio'): void {
-  const work = mkdtempSync(join(tmpdir(), 'dpr-rpm-'))
+  using work = mkdtempDisposableSync(join(tmpdir(), 'dpr-rpm-'))
   const macros = {
-    _topdir: work,
-    _dbpath: join(work, 'database'),
+    _topdir: work.path,
+    _dbpath: join(work.path, 'database'),
     _rpmfilename: 'dpr.rpm',
     _binary_payload: payload,
     // Keep the files as they are: no stripping, no recompression and no debug information.
@@ -27,14 +27,10 @@ export function packRpm(root: string, target: string, machine: Machine, packing:
   }
   const defines = Object.entries(macros).flatMap(([name, value]) => ['--define', `${name} ${value}`])
   const env = { ...process.env, SOURCE_DATE_EPOCH: String(packing.date.getTime() / 1_000), DPR_TREE: root }
-  try {
-    const file = join(work, 'dpr.spec')
-    writeFileSync(file, spec(packing))
-    execFileSync('rpmbuild', ['-bb', '--target', `${machine.uname}-linux`, ...defines, file], { env, stdio: 'pipe' })
-    copyFileSync(join(work, 'RPMS/dpr.rpm'), target)
-  } finally {
-    rmSync(work, { recursive: true, force: true })
-  }
+  const file = join(work.path, 'dpr.spec')
+  writeFileSync(file, spec(packing))
+  execFileSync('rpmbuild', ['-bb', '--target', `${machine.uname}-linux`, ...defines, file], { env, stdio: 'pipe' })
+  copyFileSync(join(work.path, 'RPMS/dpr.rpm'), target)
 }
 
 /**

@@ -117,16 +117,12 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
   let wasLeft: boolean
   try {
     wasLeft = await whenFree(runtimeDirectory, log, busyMs, async (host) => {
-      const lock = await acquireSingleInstance()
-      try {
-        await clients.send()
-        await host.undo()
-        await clients.endLocalClients()
-        removeLeftoverCgroups()
-        rmSync(join(runtimeDirectory, CONTROL_SOCKET), { force: true })
-      } finally {
-        await lock.release()
-      }
+      await using _lock = await acquireSingleInstance()
+      await clients.send()
+      await host.undo()
+      await clients.endLocalClients()
+      removeLeftoverCgroups()
+      rmSync(join(runtimeDirectory, CONTROL_SOCKET), { force: true })
     })
   } finally {
     await localClients.close()

@@ -4,9 +4,10 @@
  * replaced, not followed.
  */
 import { randomBytes } from 'node:crypto'
-import { closeSync, fchmodSync, fsyncSync, linkSync, openSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { fchmodSync, fsyncSync, linkSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { open, readdir, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
+import { openFile } from './open-file.ts'
 
 /** Suffix that a temporary file adds to its target's name. */
 const TEMPORARY = /\.[0-9a-f]{12}\.tmp$/u
@@ -25,15 +26,7 @@ export interface AtomicWriteOptions {
 export function writeAtomically(path: string, data: string | Uint8Array, options: AtomicWriteOptions): void {
   const temporary = temporaryOf(path)
   try {
-    // Mode 0600 and 'wx' keep other users from reading the file early or planting a symlink.
-    const descriptor = openSync(temporary, 'wx', 0o600)
-    try {
-      writeFileSync(descriptor, data)
-      fchmodSync(descriptor, options.mode)
-      fsyncSync(descriptor)
-    } finally {
-      closeSync(descriptor)
-    }
+    writeNew(temporary, data, options.mode)
     // Unlike rename(2), link(2) fails if the target exists.
     if (options.exclusive === true) linkSync(temporary, path)
     else renameSync(temporary, path)
@@ -47,21 +40,15 @@ export function writeAtomically(path: string, data: string | Uint8Array, options
 export async function replaceAtomically(path: string, data: string, mode: number): Promise<void> {
   const temporary = temporaryOf(path)
   try {
-    const file = await open(temporary, 'wx', 0o600)
-    try {
+    {
+      await using file = await open(temporary, 'wx', 0o600)
       await file.writeFile(data)
       await file.chmod(mode)
       await file.sync()
-    } finally {
-      await file.close()
     }
     await rename(temporary, path)
-    const directory = await open(dirname(path), 'r')
-    try {
-      await directory.sync()
-    } finally {
-      await directory.close()
-    }
+    await using directory = await open(dirname(path), 'r')
+    await directory.sync()
   } finally {
     await rm(temporary, { force: true })
   }
@@ -85,11 +72,15 @@ function temporaryOf(path: string): string {
   return `${path}.${randomBytes(6).toString('hex')}.tmp`
 }
 
+function writeNew(path: string, data: string | Uint8Array, mode: number): void {
+  // Mode 0600 and 'wx' keep other users from reading the file early or planting a symlink.
+  using file = openFile(path, 'wx', 0o600)
+  writeFileSync(file.fd, data)
+  fchmodSync(file.fd, mode)
+  fsyncSync(file.fd)
+}
+
 function syncDirectory(path: string): void {
-  const descriptor = openSync(path, 'r')
-  try {
-    fsyncSync(descriptor)
-  } finally {
-    closeSync(descriptor)
-  }
+  using directory = openFile(path, 'r')
+  fsyncSync(directory.fd)
 }

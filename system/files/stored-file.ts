@@ -3,8 +3,9 @@
  * owned by root or by the daemon's user are trusted. The checks use the open descriptor, because the file at the path
  * could be replaced between the check and the read.
  */
-import { closeSync, constants, fstatSync, lstatSync, openSync, readFileSync, renameSync, statSync } from 'node:fs'
+import { constants, fstatSync, lstatSync, readFileSync, renameSync, statSync } from 'node:fs'
 import { dirname } from 'node:path'
+import { openFile, type OpenFile } from './open-file.ts'
 
 const ROOT = 0
 /**
@@ -29,16 +30,12 @@ export function trustedUsers(): readonly number[] {
  * @throws UntrustedFile, or the system error (ENOENT if the file does not exist)
  */
 export function readStored(path: string, bytesMax: number): Buffer {
-  const descriptor = openStored(path)
-  try {
-    const stats = fstatSync(descriptor)
-    if (!stats.isFile()) throw new UntrustedFile('it is not a regular file')
-    if (!trustedUsers().includes(stats.uid)) throw new UntrustedFile(`it is owned by user ${stats.uid}`)
-    if (stats.size > bytesMax) throw new Error(`it is larger than ${bytesMax} bytes`)
-    return readFileSync(descriptor)
-  } finally {
-    closeSync(descriptor)
-  }
+  using file = openStored(path)
+  const stats = fstatSync(file.fd)
+  if (!stats.isFile()) throw new UntrustedFile('it is not a regular file')
+  if (!trustedUsers().includes(stats.uid)) throw new UntrustedFile(`it is owned by user ${stats.uid}`)
+  if (stats.size > bytesMax) throw new Error(`it is larger than ${bytesMax} bytes`)
+  return readFileSync(file.fd)
 }
 
 /**
@@ -46,16 +43,16 @@ export function readStored(path: string, bytesMax: number): Buffer {
  * @param ownLinks follow a symlink if only a trusted user can have created it
  * @throws UntrustedFile for any other symlink, or the system error
  */
-export function openStored(path: string, ownLinks = false): number {
+export function openStored(path: string, ownLinks = false): OpenFile {
   // Without O_NONBLOCK, opening a named pipe would block startup.
   const flags = constants.O_RDONLY | constants.O_NONBLOCK
   try {
-    return openSync(path, flags | constants.O_NOFOLLOW)
+    return openFile(path, flags | constants.O_NOFOLLOW)
   } catch (error) {
     if (!(error instanceof Error && 'code' in error && error.code === 'ELOOP')) throw error
     const isOwn = ownLinks && trustedUsers().includes(lstatSync(path).uid) && !isOpenToOthers(dirname(path))
     if (!isOwn) throw new UntrustedFile('it is a symlink')
-    return openSync(path, flags)
+    return openFile(path, flags)
   }
 }
 

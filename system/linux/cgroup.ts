@@ -2,8 +2,9 @@
  * A cgroup (v2) below that of this process. It has no controllers, and only groups processes for eBPF programs. Its name
  * has the PID of its creator, so that the leftover of a crash can be recognized.
  */
-import { closeSync, existsSync, mkdirSync, openSync, readdirSync, rmdirSync, writeFileSync } from 'node:fs'
+import { closeSync, existsSync, mkdirSync, readdirSync, rmdirSync, writeFileSync } from 'node:fs'
 import koffi from 'koffi'
+import { openFile } from '../files/open-file.ts'
 import { readTextOr } from '../files/optional-file.ts'
 import { describeErrno, errno, setns, unshare } from './libc.ts'
 
@@ -57,7 +58,7 @@ export function removeLeftoverCgroups(): void {
  * in a temporary cgroup namespace, since a mount in the initial one would reset the options of the host's mount.
  */
 function mountOwnCgroup(): number {
-  const namespace = openSync('/proc/thread-self/ns/cgroup', 'r')
+  using namespace = openFile('/proc/thread-self/ns/cgroup', 'r')
   let context: number | undefined
   try {
     checked('unshare', unshare(CLONE_NEWCGROUP))
@@ -65,8 +66,7 @@ function mountOwnCgroup(): number {
     checked('fsconfig', call(FSCONFIG, context, FSCONFIG_CMD_CREATE, 0, 0, 0))
     return checked('fsmount', call(FSMOUNT, context, CLOEXEC, 0, 0, 0))
   } finally {
-    setns(namespace, CLONE_NEWCGROUP)
-    closeSync(namespace)
+    setns(namespace.fd, CLONE_NEWCGROUP)
     if (context !== undefined) closeSync(context)
   }
 }

@@ -165,6 +165,11 @@ export function recvmmsgInPool(fd: number, messages: number, count: number, flag
   )
 }
 
+/** For `using`: closes the descriptors at the end of the scope. */
+export function closing(...fds: number[]): Disposable {
+  return { [Symbol.dispose]: () => fds.forEach((fd) => close(fd)) }
+}
+
 /** Runs close(2) on the thread pool. Closing a packet socket waits for an RCU grace period, about 10 to 20 ms. */
 export function closeInPool(fd: number): void {
   closeAsync(fd, () => undefined)

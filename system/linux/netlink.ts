@@ -202,12 +202,9 @@ export function openSocket(protocol: number, flags = 0): number {
 export function withSocket<T>(protocol: number, options: readonly number[], act: (fd: number) => T): T | undefined {
   const fd = openSocket(protocol)
   if (fd < 0) return undefined
-  try {
-    for (const option of options) libc.setIntOption(fd, SOL_NETLINK, option, 1)
-    return act(fd)
-  } finally {
-    libc.close(fd)
-  }
+  using _socket = libc.closing(fd)
+  for (const option of options) libc.setIntOption(fd, SOL_NETLINK, option, 1)
+  return act(fd)
 }
 
 /** Parses one response datagram and updates `dump`. The datagram is valid only during the call. */
@@ -350,6 +347,10 @@ export class NetlinkDump {
   close(): void {
     this.#closed = true
     if (!this.#busy) this.#release()
+  }
+
+  [Symbol.dispose](): void {
+    this.close()
   }
 
   async #run(borrowed: DumpMemory, { request, take, again }: DumpHandler): Promise<boolean> {

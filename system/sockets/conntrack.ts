@@ -138,7 +138,7 @@ function trackedConnections(): number {
 }
 
 async function sendLoopbackDatagram(): Promise<boolean> {
-  const socket = createSocket('udp4')
+  await using socket = createSocket('udp4')
   try {
     const signal = AbortSignal.timeout(ECHO_MS)
     socket.bind(0, '127.0.0.1')
@@ -149,8 +149,6 @@ async function sendLoopbackDatagram(): Promise<boolean> {
     return true
   } catch {
     return false
-  } finally {
-    socket.close()
   }
 }
 

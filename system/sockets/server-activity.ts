@@ -38,24 +38,20 @@ export interface Activity {
 export async function readActivity(ports: readonly number[], visit: (activity: Activity) => void): Promise<void> {
   const scope = new SocketScope([], ports)
   const detail = { states: LISTED_STATES | (1 << TCP_TIME_WAIT), extensions: 1 << (INET_DIAG_INFO - 1) }
-  const dump = new NetlinkDump(libc.NETLINK_SOCK_DIAG, failure)
-  try {
-    for (const family of [libc.AF_INET, libc.AF_INET6]) {
-      const numberAt = family === libc.AF_INET ? u32 : numberOf
-      await dump.run({
-        request: (sequence) => dumpRequest(family, scope, sequence, detail),
-        take(type, bytes, at, end) {
-          if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
-          const address = numberAt(bytes, at + 8)
-          const event = eventOf(bytes, at, end, address === numberAt(bytes, at + 24))
-          if (event !== undefined) visit({ address, port: u16(bytes, at + 4), ...event })
-          return true
-        },
-        again: () => undefined,
-      })
-    }
-  } finally {
-    dump.close()
+  using dump = new NetlinkDump(libc.NETLINK_SOCK_DIAG, failure)
+  for (const family of [libc.AF_INET, libc.AF_INET6]) {
+    const numberAt = family === libc.AF_INET ? u32 : numberOf
+    await dump.run({
+      request: (sequence) => dumpRequest(family, scope, sequence, detail),
+      take(type, bytes, at, end) {
+        if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
+        const address = numberAt(bytes, at + 8)
+        const event = eventOf(bytes, at, end, address === numberAt(bytes, at + 24))
+        if (event !== undefined) visit({ address, port: u16(bytes, at + 4), ...event })
+        return true
+      },
+      again: () => undefined,
+    })
   }
 }
 

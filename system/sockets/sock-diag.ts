@@ -119,6 +119,10 @@ export class SockDiag {
   close(): void {
     this.#dump.close()
   }
+
+  [Symbol.dispose](): void {
+    this.close()
+  }
 }
 
 /** Creates the error for a failed socket or conntrack dump. */

@@ -151,22 +151,18 @@ function addressOf(hex: string): number | undefined {
 }
 
 async function readFileInto(list: SocketList, path: string): Promise<void> {
-  const file = await open(path, 'r').catch((error: NodeJS.ErrnoException) => {
+  await using file = await open(path, 'r').catch((error: NodeJS.ErrnoException) => {
     if (error.code === 'ENOENT' && path.endsWith('6')) return undefined // a kernel without IPv6
     throw error
   })
   if (file === undefined) return
-  try {
-    const buffer = Buffer.alloc(CHUNK_BYTES)
-    let rest = ''
-    for (;;) {
-      const { bytesRead } = await file.read(buffer, 0, CHUNK_BYTES, null)
-      if (bytesRead === 0) return
-      const lines = (rest + buffer.toString('latin1', 0, bytesRead)).split('\n')
-      rest = lines.pop() ?? ''
-      for (const line of lines) readLine(line, list)
-    }
-  } finally {
-    await file.close()
+  const buffer = Buffer.alloc(CHUNK_BYTES)
+  let rest = ''
+  for (;;) {
+    const { bytesRead } = await file.read(buffer, 0, CHUNK_BYTES, null)
+    if (bytesRead === 0) return
+    const lines = (rest + buffer.toString('latin1', 0, bytesRead)).split('\n')
+    rest = lines.pop() ?? ''
+    for (const line of lines) readLine(line, list)
   }
 }

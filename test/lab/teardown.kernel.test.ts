@@ -36,7 +36,7 @@ test.each(['with its files', 'without any file'])('removes namespaces whose name
 test('kills processes that start in the lab during teardown', async () => {
   const lab = await bareLab({ segments: 1, hostsPerSegment: 1 })
   const networks = new LabNetworks(lab.name, [])
-  onTestFinished(() => networks.close())
+  onTestFinished(() => networks[Symbol.dispose]())
   const enter = `ip netns exec ${lab.namespace('h1')}`
   const visitors = spawn('sh', ['-c', `while ${enter} true; do ${enter} sleep 60 & done 2>/dev/null`])
   const gone = once(visitors, 'exit')

@@ -31,7 +31,7 @@ const XDP_FLAGS_DRV_MODE = 4
 const UNMOVED_WORDS = 32
 
 /** File descriptors (close-on-exec) of loaded programs and their maps. */
-export interface KernelObject<Program extends string, Map extends string> {
+export interface KernelObject<Program extends string, Map extends string> extends Disposable {
   readonly programs: Readonly<Record<Program, number>>
   readonly maps: Readonly<Record<Map, number>>
   /** Closes all descriptors. Attached programs stay loaded and keep their maps. Idempotent. */
@@ -182,6 +182,7 @@ export function loadObject<Program extends string, Map extends string>({
       programs: record(programs, (name) => lib.programFd(lib.program(object, name))),
       maps: record(maps, (name) => lib.mapFd(lib.map(object, name))),
       close,
+      [Symbol.dispose]: close,
     }
   } catch (error) {
     close()

@@ -46,28 +46,25 @@ export async function halfOpenCheck(
 ): Promise<CheckResult> {
   const fd = openTcpSocket(address)
   if (fd < 0) return verdictOnErrno(errnoName())
-  try {
-    if (localAddress !== undefined) markLocal(fd)
-    if (
-      !setOptions(fd) ||
-      (localAddress !== undefined && libc.bind(fd, socketAddress(localAddress, 0), ADDRESS_BYTES) < 0)
-    ) {
-      return verdictOnErrno(errnoName())
-    }
-    const endMs = performance.now() + spec.timeoutMs
-    // Repeating connect(2) on a non-blocking socket returns the outcome of the handshake.
-    for (let calls = 0; libc.connect(fd, socketAddress(address, port), ADDRESS_BYTES) < 0; calls++) {
-      const code = errnoName()
-      if (!PENDING.has(code)) return verdictOnErrno(code)
-      if (calls === 0) continue
-      if (signal?.aborted === true || performance.now() >= endMs) return timedOut(spec)
-      // A check that cannot be aborted must not delay the exit of the process.
-      await sleep(POLL_MS, undefined, { ref: signal !== undefined })
-    }
-    return { outcome: 'passed', answer: 'SYN-ACK received' }
-  } finally {
-    libc.close(fd)
+  using _socket = libc.closing(fd)
+  if (localAddress !== undefined) markLocal(fd)
+  if (
+    !setOptions(fd) ||
+    (localAddress !== undefined && libc.bind(fd, socketAddress(localAddress, 0), ADDRESS_BYTES) < 0)
+  ) {
+    return verdictOnErrno(errnoName())
   }
+  const endMs = performance.now() + spec.timeoutMs
+  // Repeating connect(2) on a non-blocking socket returns the outcome of the handshake.
+  for (let calls = 0; libc.connect(fd, socketAddress(address, port), ADDRESS_BYTES) < 0; calls++) {
+    const code = errnoName()
+    if (!PENDING.has(code)) return verdictOnErrno(code)
+    if (calls === 0) continue
+    if (signal?.aborted === true || performance.now() >= endMs) return timedOut(spec)
+    // A check that cannot be aborted must not delay the exit of the process.
+    await sleep(POLL_MS, undefined, { ref: signal !== undefined })
+  }
+  return { outcome: 'passed', answer: 'SYN-ACK received' }
 }
 
 export function openTcpSocket(address: string): number {

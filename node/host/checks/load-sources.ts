@@ -17,8 +17,9 @@
  * All input here is untrusted. /proc/stat, /proc/pressure and cgroup v2's cpu.stat are cumulative counters, so a value
  * needs two samples, and their meters keep the previous one.
  */
-import { closeSync, constants, openSync, readFileSync, readSync } from 'node:fs'
+import { constants, readFileSync, readSync } from 'node:fs'
 import { open } from 'node:fs/promises'
+import { openFile } from '../../../system/files/open-file.ts'
 import { httpGet } from './http-get.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { errnoOf } from '../../base/errors.ts'
@@ -186,21 +187,17 @@ function fileReader({ path, key }: Load): Read {
   let seen = ''
   return async () => {
     // Open with O_NONBLOCK in case the path is a named pipe.
-    const file = await open(path!, constants.O_RDONLY | constants.O_NONBLOCK)
-    try {
-      const found = await file.stat()
-      if (!found.isFile()) return { problem: 'not a regular file' }
-      const { ino, size, mtimeMs, ctimeMs } = found
-      const version = `${ino} ${size} ${mtimeMs} ${ctimeMs}`
-      if (version === seen) return undefined
-      const bytes = Buffer.alloc(TEXT_BYTES_MAX + 1)
-      const { bytesRead } = await file.read(bytes, 0, bytes.length, 0)
-      seen = version
-      if (bytesRead > TEXT_BYTES_MAX) return { problem: `more than ${TEXT_BYTES_MAX} bytes` }
-      return readNumber(decodeText(bytes.subarray(0, bytesRead)), key)
-    } finally {
-      await file.close()
-    }
+    await using file = await open(path!, constants.O_RDONLY | constants.O_NONBLOCK)
+    const found = await file.stat()
+    if (!found.isFile()) return { problem: 'not a regular file' }
+    const { ino, size, mtimeMs, ctimeMs } = found
+    const version = `${ino} ${size} ${mtimeMs} ${ctimeMs}`
+    if (version === seen) return undefined
+    const bytes = Buffer.alloc(TEXT_BYTES_MAX + 1)
+    const { bytesRead } = await file.read(bytes, 0, bytes.length, 0)
+    seen = version
+    if (bytesRead > TEXT_BYTES_MAX) return { problem: `more than ${TEXT_BYTES_MAX} bytes` }
+    return readNumber(decodeText(bytes.subarray(0, bytesRead)), key)
   }
 }
 
@@ -208,13 +205,9 @@ function fileReader({ path, key }: Load): Read {
 
 /** Reads a procfs or cgroup file synchronously. The kernel generates it in memory, so the read does not block. */
 function kernelText(path: string): string {
-  const descriptor = openSync(path, 'r')
-  try {
-    const bytes = Buffer.alloc(KERNEL_BYTES_MAX)
-    return bytes.toString('latin1', 0, readSync(descriptor, bytes, 0, bytes.length, 0))
-  } finally {
-    closeSync(descriptor)
-  }
+  using file = openFile(path, 'r')
+  const bytes = Buffer.alloc(KERNEL_BYTES_MAX)
+  return bytes.toString('latin1', 0, readSync(file.fd, bytes, 0, bytes.length, 0))
 }
 
 /** Turns a counter into a rate. The first sample, and the first after a counter reset, yield no rate. */

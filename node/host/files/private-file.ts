@@ -49,28 +49,24 @@ export function readPrivateFile(file: PrivateFile): Uint8Array | undefined {
 }
 
 function read({ path, code, bytesMax, harm, afterRemoval, isNamed }: PrivateFile): Uint8Array {
-  const descriptor = openStored(path, true)
-  try {
-    const stats = fstatSync(descriptor)
-    const { mode, size, uid } = stats
-    const content = stats.isFile() && size <= bytesMax ? new Uint8Array(readFileSync(descriptor)) : undefined
-    if (!trustedUsers().includes(uid) && (content === undefined || isNamed?.(content) !== true)) {
-      throw new UntrustedFile(`it is owned by user ${uid}`)
-    }
-    if (!stats.isFile()) throw new NodeError(code, `${path} is not a regular file`)
-    const bits = exposedMode(mode)
-    if (bits !== undefined) {
-      throw new NodeError(code, `${path} has mode ${bits}: ${harm}`, {
-        remedy: `chmod 600 ${path}, or remove the file if other users may have read it: ${afterRemoval}`,
-      })
-    }
-    if (content === undefined || size === 0) {
-      throw new NodeError(code, `${path} has ${size} bytes; expected 1 to ${bytesMax}`)
-    }
-    return content
-  } finally {
-    closeSync(descriptor)
+  using file = openStored(path, true)
+  const stats = fstatSync(file.fd)
+  const { mode, size, uid } = stats
+  const content = stats.isFile() && size <= bytesMax ? new Uint8Array(readFileSync(file.fd)) : undefined
+  if (!trustedUsers().includes(uid) && (content === undefined || isNamed?.(content) !== true)) {
+    throw new UntrustedFile(`it is owned by user ${uid}`)
   }
+  if (!stats.isFile()) throw new NodeError(code, `${path} is not a regular file`)
+  const bits = exposedMode(mode)
+  if (bits !== undefined) {
+    throw new NodeError(code, `${path} has mode ${bits}: ${harm}`, {
+      remedy: `chmod 600 ${path}, or remove the file if other users may have read it: ${afterRemoval}`,
+    })
+  }
+  if (content === undefined || size === 0) {
+    throw new NodeError(code, `${path} has ${size} bytes; expected 1 to ${bytesMax}`)
+  }
+  return content
 }
 
 /** A key file that the operator supplies. Unlike a `PrivateFile`, it must exist and is never quarantined. */

@@ -16,6 +16,7 @@ import {
   rmSync,
 } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { openFile } from '../../../system/files/open-file.ts'
 import { makeDirectory } from './directory.ts'
 
 /** Matches the temporary directories that mkdtemp creates for the prefix `.c-`. */
@@ -70,12 +71,8 @@ export async function listenPrivately(
  */
 function removeTempDirectory(path: string): void {
   try {
-    const descriptor = openSync(path, DIRECTORY)
-    try {
-      rmSync(`/proc/self/fd/${descriptor}/s`, { force: true })
-    } finally {
-      closeSync(descriptor)
-    }
+    using directory = openFile(path, DIRECTORY)
+    rmSync(`/proc/self/fd/${directory.fd}/s`, { force: true })
     rmdirSync(path)
   } catch {
     // The directory belongs to another user or is already gone.

@@ -3,8 +3,9 @@
  * kills its children. Otherwise a leftover child, such as a cloud API call, could apply an outdated change later.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { closeSync, constants, openSync, readSync } from 'node:fs'
+import { constants, readSync } from 'node:fs'
 import type { Readable } from 'node:stream'
+import { openFile } from '../../../system/files/open-file.ts'
 import { errnoOf } from '../../base/errors.ts'
 import { withoutArguments } from '../../base/secrets.ts'
 
@@ -110,19 +111,16 @@ export function runProgram(program: HookProgram): Promise<ProgramFailure | undef
  * example `/bin/sh\r` in a file with Windows line endings. Returns '' if the file is not a script.
  */
 function interpreterFault(path: string): string {
-  let descriptor: number | undefined
   try {
-    descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
+    using file = openFile(path, constants.O_RDONLY | constants.O_NONBLOCK)
     const bytes = Buffer.alloc(INTERPRETER_BYTES_MAX)
-    const [, interpreter] = /^#!([^\n]*)\n/u.exec(bytes.toString('latin1', 0, readSync(descriptor, bytes))) ?? []
+    const [, interpreter] = /^#!([^\n]*)\n/u.exec(bytes.toString('latin1', 0, readSync(file.fd, bytes))) ?? []
     if (interpreter === undefined) return ''
     return interpreter.endsWith('\r')
       ? ': the script has Windows line endings (CR LF)'
       : `: check that the interpreter ${interpreter.trim()} exists`
   } catch {
     return ''
-  } finally {
-    if (descriptor !== undefined) closeSync(descriptor)
   }
 }
 

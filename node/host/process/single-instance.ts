@@ -17,19 +17,15 @@ export interface SingleInstance {
  * Acquires the lock until `release` is called or the process exits. The lock does not keep the process alive.
  * @throws NodeError E_ALREADY_RUNNING
  */
-export async function acquireSingleInstance(name = LOCK_NAME): Promise<SingleInstance> {
+export async function acquireSingleInstance(name = LOCK_NAME): Promise<SingleInstance & AsyncDisposable> {
   const server = createServer((socket) => socket.destroy())
   await new Promise<void>((resolve, reject) => {
     server.once('error', (error) => reject(lockError(error, name)))
     server.listen({ path: `\0${name}` }, resolve)
   })
   server.unref()
-  return {
-    release: () =>
-      new Promise<void>((resolve) => {
-        server.close(() => resolve())
-      }),
-  }
+  const release = () => new Promise<void>((resolve) => server.close(() => resolve()))
+  return { release, [Symbol.asyncDispose]: release }
 }
 
 /** Whether a daemon is running in this network namespace, including one that is starting or shutting down. */

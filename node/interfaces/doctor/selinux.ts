@@ -4,7 +4,8 @@
  * unpacked or copied inherit the type of their directory. With that type, the service stays in systemd's own domain,
  * which denies `execmem`.
  */
-import { closeSync, existsSync, openSync, readFileSync, readSync, realpathSync, writeSync } from 'node:fs'
+import { existsSync, readFileSync, readSync, realpathSync, writeSync } from 'node:fs'
+import { openFile } from '../../../system/files/open-file.ts'
 import { errnoOf } from '../../base/errors.ts'
 import { ask } from '../../host/firewall/read-firewall.ts'
 import { ok, problem, warning, type CheckResult } from './check.ts'
@@ -69,14 +70,10 @@ function domainWith(labels: string): Domain {
 
 /** Writes a query to a selinuxfs transaction file and reads the response. */
 function transact(file: string, request: string): string {
-  const descriptor = openSync(`${SELINUX}/${file}`, 'r+')
-  try {
-    writeSync(descriptor, request)
-    const answer = Buffer.alloc(ANSWER_BYTES_MAX)
-    return answer.toString('latin1', 0, readSync(descriptor, answer)).replace('\0', '').trim()
-  } finally {
-    closeSync(descriptor)
-  }
+  using transaction = openFile(`${SELINUX}/${file}`, 'r+')
+  writeSync(transaction.fd, request)
+  const answer = Buffer.alloc(ANSWER_BYTES_MAX)
+  return answer.toString('latin1', 0, readSync(transaction.fd, answer)).replace('\0', '').trim()
 }
 
 export function evaluateSelinux(facts: SelinuxFacts | undefined): readonly CheckResult[] {
