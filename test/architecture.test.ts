@@ -10,7 +10,7 @@ type Room = (typeof ROOMS)[number]
 /** Rooms that each room may import, besides itself. */
 const MAY_IMPORT: Readonly<Record<Room, readonly Room[]>> = {
   policy: [],
-  gossip: [],
+  gossip: ['system'],
   system: [],
   datapath: ['system'],
   node: ['policy', 'gossip', 'system', 'datapath'],
@@ -98,7 +98,6 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'packet/checksum': ['published-ports'],
   'packet/client-probe': ['resets'],
   'packet/ip-view': ['published-ports'],
-  'token-bucket': ['resets'],
   'paths/address-prober': ['evidence', 'host', 'linux'],
   'paths/anycast-beacons': ['host', 'linux', 'vips'],
   'paths/client-prober': ['host', 'linux'],
@@ -431,6 +430,12 @@ describe('top-level folders', () => {
       expect(foreign, file).toEqual([])
       expect(readFileSync(join(ROOT, file), 'utf8'), file).not.toMatch(/Math\.random|Date\.now|performance\./)
     }
+  })
+
+  it('gossip imports only modules of system/ that do no I/O', () => {
+    const imports = importsFrom(filesOf('gossip'), () => true).filter(({ to }) => roomOf(to) === 'system')
+    expect(imports.length).toBeGreaterThan(0)
+    expect(imports.filter(({ to }) => IO.some((pattern) => pattern.test(to)))).toEqual([])
   })
 
   it('the CLI loads heavy dependencies lazily', () => {

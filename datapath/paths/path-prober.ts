@@ -19,6 +19,7 @@
  *
  * The control plane acts on the path states. Only the tunnel MTU takes effect directly in the datapath.
  */
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { COUNTER } from '../counters.ts'
 import type { IpView } from '../packet/ip-view.ts'
 import {
@@ -33,7 +34,6 @@ import {
   writePathProbe,
   type PathProbe,
 } from '../packet/path-probe.ts'
-import { TokenBucket } from '../token-bucket.ts'
 import { PathHealth, PROBE_TIMEOUT_MS } from './path-health.ts'
 import {
   BY_IPIP,

@@ -20,10 +20,10 @@
  * is expired.
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import { MEMBERS_MAX } from '../snapshot.ts'
 import { RESETS_PER_SECOND } from '../flows/limits.ts'
-import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, FREE, type FlowTable, HALF_OPEN, LOCAL, RST } from './flow-table.ts'
 import { TCP_RST } from '../packet/ip-view.ts'
 import { EXISTING_RESET, type Routing } from './routing.ts'

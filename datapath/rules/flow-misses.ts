@@ -16,10 +16,10 @@
  * Stateless services route by hash and have no flow misses.
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { COUNTER } from '../counters.ts'
 import { isFar, LOOKUPS_PER_SECOND_MIN, ABSENT_MS, LOOKUP_TIMEOUT_MS } from '../flows/limits.ts'
 import { portsOf, vipOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from '../flows/transfer.ts'
-import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, HALF_OPEN, LOCAL, RST, type FlowTable } from './flow-table.ts'
 import { FLOW_MISSES_ASK, FLOW_MISSES_HOLD, FLOW_MISSES_PREVIOUS, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
 import { type Packet, REASON } from './packet.ts'

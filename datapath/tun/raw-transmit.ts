@@ -4,6 +4,7 @@
  * written to a separate buffer; payloads are sent from the receive slot without copying.
  */
 import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
+import { TokenBucket } from '../../system/token-bucket.ts'
 import type { ForwardingCore } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import * as libc from '../../system/linux/libc.ts'
@@ -11,7 +12,6 @@ import * as vnet from '../linux/vnet-header.ts'
 import { isIpv6Packet } from '../packet/checksum.ts'
 import { writeOuterHeader } from '../packet/ipip.ts'
 import { OUTER_HEADER_BYTES } from '../snapshot.ts'
-import { TokenBucket } from '../token-bucket.ts'
 import { FragmentCopies } from './fragment-copies.ts'
 import { SendBatch } from './send-batch.ts'
 import { put16, put32, u32 } from '../../system/ip/bytes.ts'

@@ -6,6 +6,7 @@
  * After a day without a member, an address is dialed only every ten minutes. After 30 days it is dropped, because
  * hosting providers soon reassign addresses. Seeds are dialed forever.
  */
+import { doubledMs } from '../../system/backoff.ts'
 
 /**
  * An address that has had no member for DESERTED_AFTER_MS is dialed rarely: each dial waits an extra DESERTED_PAUSE_MS.
@@ -126,7 +127,7 @@ export class DialTable {
 
   failed(entry: DialEntry, nowMs: number): void {
     entry.failures++
-    const delayMs = Math.min(this.#maxMs, this.#minMs * 2 ** Math.min(30, entry.failures - 1))
+    const delayMs = doubledMs([this.#minMs, this.#maxMs], entry.failures - 1)
     entry.nextAtMs = nowMs + delayMs * (0.8 + 0.4 * this.#random())
   }
 

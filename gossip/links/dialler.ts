@@ -8,11 +8,11 @@
  *
  * Only entries that need a dial are scanned. A stable cluster of any size has none.
  */
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { zeroDialCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
 import type { DialFailure, DialOutcome, DialStage, Network, PeerConnection } from '../network.ts'
 import type { DialTable, DialEntry } from './dial-table.ts'
-import { TokenBucket } from '../rate-limit.ts'
 
 interface DialNeeds {
   /** Whether the member has a connection that does not need replacing. */
@@ -108,8 +108,8 @@ export class Dialler {
     this.#results = results
     this.#now = now
     const { redialsPerSecondMax, hedgesPerSecondMax } = config
-    this.#redials = new TokenBucket(redialsPerSecondMax, Math.max(1, REDIAL_BURST_S * redialsPerSecondMax), now())
-    this.#hedges = new TokenBucket(hedgesPerSecondMax, Math.max(1, hedgesPerSecondMax), now())
+    this.#redials = new TokenBucket(redialsPerSecondMax, Math.max(1, REDIAL_BURST_S * redialsPerSecondMax))
+    this.#hedges = new TokenBucket(hedgesPerSecondMax, Math.max(1, hedgesPerSecondMax))
   }
 
   /** Earliest time at which `sweep` may have work. */

@@ -8,7 +8,7 @@
  */
 import { Server, type Socket } from 'node:net'
 import type { Transport } from '@libp2p/interface'
-import { TokenBucket } from '../rate-limit.ts'
+import { TokenBucket, TokenBuckets } from '../../system/token-bucket.ts'
 
 /**
  * Connections accepted per second from one host. The limit is high because all nodes of a test cluster may share one
@@ -26,14 +26,13 @@ const HOSTS_MAX = 2_048
 
 export class InboundGate {
   readonly #now: () => number
-  readonly #connects = new Map<string, TokenBucket>()
-  readonly #unknownPeers: TokenBucket
+  readonly #connects = new TokenBuckets(CONNECTS_PER_SECOND, CONNECTS_PER_SECOND, HOSTS_MAX)
+  readonly #unknownPeers = new TokenBucket(UNKNOWN_PEERS_PER_SECOND, UNKNOWN_PEERS_AT_ONCE)
   readonly #peers = new Set<string>()
 
   /** @param now ms, monotonic */
   constructor(now: () => number) {
     this.#now = now
-    this.#unknownPeers = new TokenBucket(UNKNOWN_PEERS_PER_SECOND, UNKNOWN_PEERS_AT_ONCE, now())
   }
 
   /** Marks a host as a peer after it has authenticated with the cluster key and an allowed identity. */
@@ -50,11 +49,7 @@ export class InboundGate {
   /** Whether another connection from this host is within the rate limits. */
   admits(host: string): boolean {
     const nowMs = this.#now()
-    const connects = this.#connects.get(host) ?? new TokenBucket(CONNECTS_PER_SECOND, CONNECTS_PER_SECOND, nowMs)
-    this.#connects.delete(host)
-    this.#connects.set(host, connects)
-    if (this.#connects.size > HOSTS_MAX) this.#connects.delete(this.#connects.keys().next().value!)
-    return connects.take(nowMs) && (this.isPeer(host) || this.#unknownPeers.take(nowMs))
+    return this.#connects.take(host, nowMs) && (this.isPeer(host) || this.#unknownPeers.take(nowMs))
   }
 }
 

@@ -2,6 +2,7 @@
  * Connection state for one peer. PeerLink tracks the health of a single connection, and Peering selects the active
  * connection. This module does no I/O: the time is passed in.
  */
+import { doubledMs } from '../../system/backoff.ts'
 import type { PeerConnection } from '../network.ts'
 import type { GossipConfig } from '../config.ts'
 import { PeerRateLimit } from '../rate-limit.ts'
@@ -265,7 +266,7 @@ export class Peering {
 
   #timeouts(isNeighbour: boolean): LinkTimeouts {
     return {
-      silentMs: this.#config.silentStreamMs * 2 ** Math.min(this.#silences, SILENCES_MAX),
+      silentMs: doubledMs([this.#config.silentStreamMs, Infinity], Math.min(this.#silences, SILENCES_MAX)),
       idleMs: isNeighbour ? Infinity : this.#config.linkIdleMs,
     }
   }

@@ -10,9 +10,9 @@
  * A request is delivered at most once, and a retry is a new request. The response arrives on whichever connection is
  * active at that time.
  */
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { RPC_BYTES_MAX, RPC_TIMEOUT_MS_MAX, encodeRpc, isTopic, type RpcError, type RpcMessage } from './rpc-codec.ts'
 import { zeroRpcCounters, type RpcCounters } from '../counters.ts'
-import { CpuBudget, TokenBucket } from '../rate-limit.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../topic.ts'
 
 /** Maximum outstanding requests from this node, per member and in total. */
@@ -103,7 +103,8 @@ interface Served {
 interface Rates {
   readonly requests: TokenBucket
   readonly refusals: TokenBucket
-  readonly processor: CpuBudget
+  /** In ms of CPU time. The cost is known only after the work, so a member can overdraw it. */
+  readonly processor: TokenBucket
 }
 
 export class RpcEndpoint {
@@ -232,7 +233,7 @@ export class RpcEndpoint {
     this.counters.questionsReceived++
     const rates = this.#ratesOf(from)
     // Apply the rate limits before sending any response, even a `no handler` error.
-    if (!rates.requests.take(this.#now()) || rates.processor.isOverdrawn(this.#now())) {
+    if (!rates.requests.take(this.#now()) || !rates.processor.has(this.#now(), 0)) {
       this.refuse(from, seq)
       return undefined
     }
@@ -266,7 +267,7 @@ export class RpcEndpoint {
     let spentMs = 0
     const add = (ms: number): void => {
       spentMs += ms
-      rates.processor.spend(ms, this.#now())
+      rates.processor.charge(this.#now(), ms)
       this.counters.questionsProcessorMs += ms
       this.counters.slowestRequestMs = Math.max(this.counters.slowestRequestMs, spentMs)
     }
@@ -330,11 +331,10 @@ export class RpcEndpoint {
     if (known !== undefined) return known
     const oldest = this.#rates.size >= RATES_MAX ? this.#rates.keys().next().value : undefined
     if (oldest !== undefined) this.#rates.delete(oldest)
-    const nowMs = this.#now()
     const rates = {
-      requests: new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, nowMs),
-      refusals: new TokenBucket(REFUSALS_PER_SECOND_MAX, REFUSALS_BURST, nowMs),
-      processor: new CpuBudget(CPU_SHARE, CPU_MS_MAX, nowMs),
+      requests: new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST),
+      refusals: new TokenBucket(REFUSALS_PER_SECOND_MAX, REFUSALS_BURST),
+      processor: new TokenBucket(1_000 * CPU_SHARE, CPU_MS_MAX),
     }
     this.#rates.set(from, rates)
     return rates

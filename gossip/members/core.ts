@@ -7,6 +7,7 @@
  *     tick ─▶ failure-detector.ts: probe fails ─▶ member-status.ts: suspect, dead ─▶ event, broadcast
  *     message ─▶ exchange.ts ─▶ roster.ts: records, status updates ─▶ member-status.ts
  */
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { type CoreCounters, zeroCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
 import { fillDelta, Exchange } from './exchange.ts'
@@ -22,7 +23,6 @@ import type { LoadReport, Member, MembershipEvent, OwnRecord, Setting, SignedSet
 import { Awareness, StallDetector } from './local-health.ts'
 import { FailureDetector } from './failure-detector.ts'
 import { Broadcasts, type PendingUpdate } from './broadcasts.ts'
-import { TokenBucket } from '../rate-limit.ts'
 
 export type CoreOutput =
   | { type: 'send'; to: string; channel: Channel; message: Message }
@@ -104,7 +104,7 @@ export class GossipCore {
     this.#broadcasts = new Broadcasts(config)
     this.#settings = new Settings(signer, verify, options.admits)
     for (const signed of options.settings ?? []) this.#settings.receive(signed, nowMs)
-    this.#settingUpdateLimit = new TokenBucket(SETTING_UPDATES_PER_SECOND, 2 * SETTING_UPDATES_PER_SECOND, nowMs)
+    this.#settingUpdateLimit = new TokenBucket(SETTING_UPDATES_PER_SECOND, 2 * SETTING_UPDATES_PER_SECOND)
     this.#roster = new Roster({
       config,
       signer,

@@ -21,6 +21,7 @@
  * prober then waits long enough for two consecutive TCP retransmissions. This does not delay the detection of a dead
  * target, because its intermediaries send nacks. A false suspicion requires all k + 1 paths to fail at once.
  */
+import { doubledMs } from '../../system/backoff.ts'
 import type { GossipConfig } from '../config.ts'
 import type { Message } from './messages.ts'
 import { isPresent, type MemberState } from './member-table.ts'
@@ -563,7 +564,7 @@ export class DisputedMembers {
   isSettled({ id, record, heardAtMs }: DisputedMember, maxWaitMs: number, nowMs: number): boolean {
     const dispute = this.#disputes.get(id)
     if (dispute === undefined || dispute.atMs < heardAtMs || dispute.incarnation >= record.incarnation) return false
-    return nowMs - dispute.atMs <= maxWaitMs * 2 ** Math.min(DOUBLINGS_MAX, dispute.refuted + 1)
+    return nowMs - dispute.atMs <= doubledMs([maxWaitMs, Infinity], Math.min(DOUBLINGS_MAX, dispute.refuted + 1))
   }
 }
 

@@ -3,6 +3,7 @@
  * incarnation. It does so to refute a suspicion (SWIM, section 4.2), or to supersede a record from an earlier run after
  * a restart or a clock step backwards.
  */
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { VERSION_MAX } from '../checks.ts'
 import { GossipError } from '../errors.ts'
 import {
@@ -19,7 +20,6 @@ import type { MemberRecord, OwnRecord } from '../types.ts'
 import type { GossipConfig } from '../config.ts'
 import { PROTOCOL_VERSION, type DigestEntry } from './messages.ts'
 import type { Awareness, StallDetector } from './local-health.ts'
-import { TokenBucket } from '../rate-limit.ts'
 import type { CoreCounters } from '../counters.ts'
 
 export class OwnMember {
@@ -135,8 +135,8 @@ interface RefutationParts {
  */
 export class Refutation {
   readonly #parts: RefutationParts
-  readonly #refutations = new TokenBucket(REFUTATIONS_PER_SECOND, REFUTATIONS_PER_SECOND, 0)
-  readonly #jumps = new TokenBucket(JUMPS_PER_SECOND, JUMPS_AT_ONCE, 0)
+  readonly #refutations = new TokenBucket(REFUTATIONS_PER_SECOND, REFUTATIONS_PER_SECOND)
+  readonly #jumps = new TokenBucket(JUMPS_PER_SECOND, JUMPS_AT_ONCE)
   #duplicateIdReportedMs = -Infinity
 
   constructor(parts: RefutationParts) {

@@ -2,6 +2,7 @@
  * The member list. Merges received records and status updates, and emits membership events. Status transitions of other
  * members are in member-status.ts. This node's reaction to gossip about itself is in own-member.ts.
  */
+import { TokenBuckets } from '../../system/token-bucket.ts'
 import { isGenuine } from './accusations.ts'
 import type { GossipConfig } from '../config.ts'
 import { isSignedBy, type RecordReader, type ParsedRecord, type SignedRecord } from './member-record.ts'
@@ -14,7 +15,6 @@ import type { ForgetReason, Member, MemberRecord, MembershipEvent, OwnRecord } f
 import type { Awareness, StallDetector } from './local-health.ts'
 import { type AccusationResult, MemberStatuses, type StatusActions, Suspicions } from './member-status.ts'
 import type { CoreCounters } from '../counters.ts'
-import { SignatureLimits } from '../rate-limit.ts'
 
 /** A message with more records than this is treated as bulk reconciliation, and its records are not rebroadcast. */
 const BROADCAST_RECORDS_MAX = 16
@@ -80,7 +80,8 @@ export class Roster {
   readonly #counters: CoreCounters
   readonly #actions: RosterActions
   #byName: MemberState[] | undefined
-  readonly #limits: SignatureLimits
+  /** Signature verifications per sender, which take 0.1 ms each. Skipped items are sent again in a later exchange. */
+  readonly #limits: TokenBuckets
   /**
    * Observed remote addresses of connected peers, by id. The latest address is first, followed by earlier ones that the
    * peer also advertises.
@@ -99,7 +100,7 @@ export class Roster {
     this.#config = config
     this.#counters = counters
     this.#actions = actions
-    this.#limits = new SignatureLimits(config.signaturesPerSecondMax, 2 * config.membersMax)
+    this.#limits = new TokenBuckets(config.signaturesPerSecondMax, 2 * config.membersMax)
     const { table, suspicions, overlay } = this
     this.statuses = new MemberStatuses({
       ...parts,

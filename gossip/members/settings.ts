@@ -15,13 +15,13 @@
  *     bytes:  map { n: name, v: version, w: writer's peer id, t: writer's wall clock, ms since 1970, x: value }
  */
 import { createHash } from 'node:crypto'
+import { TokenBucket } from '../../system/token-bucket.ts'
 import { isBytes, isInteger, isPeerId, isRecord, isVersion, VERSION_MAX } from '../checks.ts'
 import { packValue, unpackValue } from './bounded-msgpack.ts'
 import { GossipError } from '../errors.ts'
 import { SIGNATURE_BYTES } from './member-record.ts'
 import type { Signer, Verifier } from './identity.ts'
 import type { Setting, SignedSetting } from '../types.ts'
-import { TokenBucket } from '../rate-limit.ts'
 
 export const SETTING_VALUE_BYTES_MAX = 1_024
 /** Maximum encoded size of a setting: the value plus its metadata. */
@@ -92,7 +92,7 @@ export class Settings {
     if (setting === undefined || !this.#hasCapacity(setting)) return 'refused'
     const before = this.#held.get(setting.name)
     if (before !== undefined && !this.#isAfter(setting, before)) return 'older'
-    const rate = this.#rates.get(setting.name) ?? new TokenBucket(UPDATES_PER_SECOND_MAX, UPDATES_BURST, nowMs)
+    const rate = this.#rates.get(setting.name) ?? new TokenBucket(UPDATES_PER_SECOND_MAX, UPDATES_BURST)
     if (rate.readyAtMs(nowMs) > nowMs) return 'limited'
     if (!this.#verify(setting.writer, Buffer.concat([DOMAIN, signed.bytes]), signed.signature)) return 'forged'
     // Charge the rate limit only after verification, so that forged settings cannot exhaust it.

@@ -13,6 +13,7 @@
  * the ordering guarantee of the network interface, because the protocol core must tolerate it.
  */
 import type { Channel, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
+import { doubledMs } from '../../system/backoff.ts'
 import type { Conditions } from './conditions.ts'
 import type { ProcessLoop } from './process-loop.ts'
 import type { Traffic } from './traffic.ts'
@@ -333,7 +334,7 @@ class DatagramPipe implements Pipe {
 
 /** Wait for a retransmission: that for the first one · 2^k, at most two minutes. */
 function backoffMs(tries: number, firstMs: number): number {
-  return Math.min(RETRANSMIT_MAX_MS, firstMs * 2 ** tries)
+  return doubledMs([firstMs, RETRANSMIT_MAX_MS], tries)
 }
 
 /** Sizes of buffers, which are powers of two, from 2^8 on. */

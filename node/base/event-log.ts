@@ -6,7 +6,7 @@
  *
  *     eventLog.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'previous owner h2 is dead' })
  */
-import { TokenBucket } from '../../gossip/rate-limit.ts'
+import { TokenBucket } from '../../system/token-bucket.ts'
 import type { EventJson } from './schema/control-api.ts'
 import type { Logger } from './log.ts'
 
@@ -149,7 +149,7 @@ export class EventLog {
   #linesOf(type: EventType): { rate: TokenBucket; unlogged: number } {
     const known = this.#lines.get(type)
     if (known !== undefined) return known
-    const lines = { rate: new TokenBucket(LINES_PER_SECOND_MAX, LINES_BURST, this.#now()), unlogged: 0 }
+    const lines = { rate: new TokenBucket(LINES_PER_SECOND_MAX, LINES_BURST), unlogged: 0 }
     this.#lines.set(type, lines)
     return lines
   }

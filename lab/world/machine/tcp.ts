@@ -3,6 +3,7 @@
  * and the rules for RSTs and challenge ACKs (RFC 5961). It has no congestion control, half-close or TIME_WAIT.
  */
 import { TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN } from '../../../datapath/packet/ip-view.ts'
+import { doubledMs } from '../../../system/backoff.ts'
 import { NO_DATA, type Segment, segmentOf, tcpFrame, type Tuple, tupleOf } from '../network/frames.ts'
 
 const MSS = 1_360
@@ -214,7 +215,7 @@ export class TcpSocket {
   #arm(): void {
     this.#cancelTimer?.()
     if (this.#unacknowledged.length === 0) return
-    const timeoutMs = Math.min(RTO_MS_MAX, (this.#isOpening ? SYN_RTO_MS : RTO_MS) * 2 ** this.#retries)
+    const timeoutMs = doubledMs([this.#isOpening ? SYN_RTO_MS : RTO_MS, RTO_MS_MAX], this.#retries)
     this.#cancelTimer = this.#host.after(timeoutMs, () => {
       if (this.#retries++ === (this.#isOpening ? SYN_RETRIES : RETRIES)) this.#end('timeout')
       else this.#retransmit()

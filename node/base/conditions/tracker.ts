@@ -1,5 +1,5 @@
 /** Tracks how long each condition of this node has lasted, applies its delay, and reports its start and end. */
-import { TokenBucket } from '../../../gossip/rate-limit.ts'
+import { TokenBuckets } from '../../../system/token-bucket.ts'
 import { conditionJson, withExplanations, type Condition, type ConditionJson } from './condition.ts'
 import { CONDITIONS, type ConditionCode, type ConditionType } from './table.ts'
 
@@ -18,7 +18,7 @@ interface Tracked {
 export class ConditionTracker {
   readonly #onChange: OnChange
   readonly #types: Readonly<Record<ConditionCode, Pick<ConditionType, 'delayMs' | 'hasEvent'>>>
-  readonly #rates = new Map<string, TokenBucket>()
+  readonly #rates = new TokenBuckets(REPORTS_PER_SECOND_MAX, REPORTS_BURST)
   #tracked = new Map<string, Tracked>()
 
   /** @param onChange not called for a condition that is `info`, is explained, or has its own event type */
@@ -48,11 +48,7 @@ export class ConditionTracker {
     for (const [at, one] of active.entries()) {
       const { tracked, hasEvent } = due[at]!
       if (tracked.reported || hasEvent || one.severity === 'info' || one.explainedBy !== undefined) continue
-      const rate = this.#rates.getOrInsertComputed(
-        one.code,
-        () => new TokenBucket(REPORTS_PER_SECOND_MAX, REPORTS_BURST, nowMs),
-      )
-      if (!rate.take(nowMs)) continue
+      if (!this.#rates.take(one.code, nowMs)) continue
       tracked.reported = one
       this.#onChange('raised', one)
     }

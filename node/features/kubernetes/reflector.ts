@@ -5,7 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
-import { doubledMs } from '../../base/backoff.ts'
+import { doubledMs } from '../../../system/backoff.ts'
 import { ApiError, failureText, hasStatus, type ApiClient, type WatchEvent } from './client.ts'
 import type { ListMetadata } from './list-parser.ts'
 

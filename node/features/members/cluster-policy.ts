@@ -5,9 +5,9 @@
  * A policy received by gossip is saved to disk and passed to the control plane. Peers can query whether
  * it is in effect. A policy from a newer version that cannot be parsed is relayed but not applied.
  */
-import { TokenBucket } from '../../../gossip/rate-limit.ts'
 import type { Topic } from '../../../gossip/topic.ts'
 import type { Member, Membership, Setting } from '../../../gossip/types.ts'
+import { TokenBucket } from '../../../system/token-bucket.ts'
 import type { PolicyJson } from '../../base/schema/control-api.ts'
 import { parseJson } from '../../base/bounded-json.ts'
 import { NodeError } from '../../base/errors.ts'
@@ -89,7 +89,7 @@ export class ClusterPolicy {
 
   constructor(options: ClusterPolicyOptions) {
     this.#options = options
-    this.#eventLimit = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST, options.nowMs())
+    this.#eventLimit = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST)
     this.#policy = this.#configured = options.initial
     const { membership, file, log, warnings } = options
     this.#saver = new Saver({

@@ -13,7 +13,7 @@
  */
 import { createHash, hkdfSync } from 'node:crypto'
 import type { QueryOutgoingPacket, QueryPacket, ResponseOutgoingPacket, ResponsePacket } from 'multicast-dns'
-import { TokenBucket } from '../../../gossip/rate-limit.ts'
+import { TokenBucket } from '../../../system/token-bucket.ts'
 import { isUnicast, parseAddress } from '../../base/config/ipv4.ts'
 
 type Question = QueryOutgoingPacket['questions'][number]
@@ -80,7 +80,7 @@ export class MdnsRecords {
     this.#random = random
     this.#startedMs = nowMs
     this.#nextQueryMs = nowMs
-    this.#decoded = new TokenBucket(RECORDS_PER_SECOND_MAX, RECORDS_BURST, nowMs)
+    this.#decoded = new TokenBucket(RECORDS_PER_SECOND_MAX, RECORDS_BURST)
     this.setTags(tags, nowMs)
   }
 

@@ -1,5 +1,5 @@
 /** When to repeat a failed request to a provider. DPR retries, so the providers' libraries do not. */
-import { doubledMs } from '../../base/backoff.ts'
+import { doubledMs } from '../../../system/backoff.ts'
 import { RateLimited } from './errors.ts'
 
 const FIRST_PAUSE_MS = 1_000

@@ -12,10 +12,10 @@ import {
   type TestTarget,
 } from '../../../datapath/paths/path-states.ts'
 import { tunnelMtuTo, type Snapshot } from '../../../datapath/snapshot.ts'
-import { TokenBucket } from '../../../gossip/rate-limit.ts'
 import type { MemberRecord, Membership } from '../../../gossip/types.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { IPV6_MTU_MIN } from '../../../system/ip/protocols.ts'
+import { TokenBucket } from '../../../system/token-bucket.ts'
 import { isPlaceholder } from '../../base/config/placeholder.ts'
 import {
   TOO_MANY_RUNS,
@@ -69,7 +69,7 @@ export class PathTestResponder {
 
   constructor(sources: PathTestResponderSources) {
     this.#of = sources
-    this.#runs = new TokenBucket(RUNS_PER_SECOND, RUNS_BURST, sources.now())
+    this.#runs = new TokenBucket(RUNS_PER_SECOND, RUNS_BURST)
     this.close = sources.membership.onAsk(TOPIC_PATH_TEST, async (_from, request, signal) => {
       const response = await this.#respond(request, signal)
       if (!sources.isSteering()) throw new Error('steering is off')

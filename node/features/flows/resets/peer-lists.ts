@@ -6,9 +6,9 @@
  * addresses and ports. A peer can feign reboots, so all lists share a rate limit.
  */
 import type { ProbedConnection } from '../../../../datapath/flows/flow.ts'
-import { TokenBucket } from '../../../../datapath/token-bucket.ts'
 import { isInvalidClient } from '../../../../system/ip/client-address.ts'
 import { isInvalidIpv6Client } from '../../../../system/ip/ipv6-number.ts'
+import { TokenBucket } from '../../../../system/token-bucket.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { type Connections, keyOf } from './connections.ts'

@@ -11,6 +11,7 @@ import { sliceHandoffFlows, type StaleFlows } from '../../../../datapath/flows/t
 import type { Member } from '../../../../gossip/types.ts'
 import { ipNumber } from '../../../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP } from '../../../../system/ip/protocols.ts'
+import { TokenBuckets } from '../../../../system/token-bucket.ts'
 import type { PreviousVipOwner } from '../../../state/claims.ts'
 import { claimsOf } from '../../../state/floating-ips.ts'
 import {
@@ -23,7 +24,6 @@ import {
 } from './flow-messages.ts'
 import { exceedsLimits, PULL_MS, pullFrom, type PullProgress } from './flow-pull.ts'
 import type { OwnFlows } from './own-flows.ts'
-import { PeerQuota } from './peer-quota.ts'
 import { PulledClaims } from './pulled-claims.ts'
 import type { Difference, Peer } from './reconciler.ts'
 import { memberOf, nameOf, type SyncContext, validationOf } from './sync-context.ts'
@@ -93,7 +93,7 @@ export class EntryFlows {
   readonly #changed: () => void
   readonly #syncs = new Map<string, Sync>()
   readonly #pairs = new Map<string, WeakMap<Peer, Pair>>()
-  readonly #lateQuota = new PeerQuota(() => LATE_PER_SECOND_MAX)
+  readonly #lateQuota = new TokenBuckets(LATE_PER_SECOND_MAX, LATE_PER_SECOND_MAX)
   #entryNodes = new Map<string, { nodes: string; changedMs: number }>()
   #followed: unknown[] = []
 
@@ -196,7 +196,7 @@ export class EntryFlows {
       throw new CannotAnswer('unsolicited flow notification')
     if (!this.#isSubscribed(this.#pairs.get(address)?.get(peer)))
       throw new CannotAnswer('the flow sync has already ended')
-    if (!this.#lateQuota.take(from, page.flows.length, now())) throw new CannotAnswer('flow rate limit exceeded')
+    if (!this.#lateQuota.take(from, now(), page.flows.length)) throw new CannotAnswer('flow rate limit exceeded')
     // The pull has covered the established flows.
     const begun = { ...page, flows: page.flows.filter(({ state }) => state === HALF_OPEN) }
     const { flows } = acceptedFlows(begun, validationOf(this.#context, page.address, from))

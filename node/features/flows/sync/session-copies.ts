@@ -12,6 +12,7 @@ import { SESSION_IDLE_MS } from '../../../../datapath/flows/limits.ts'
 import { pagesOf } from '../../../../datapath/flows/pages.ts'
 import { ENDED_WORDS, rowsOf } from '../../../../datapath/flows/transfer.ts'
 import { ipNumber } from '../../../../system/ip/ip-text.ts'
+import { TokenBuckets } from '../../../../system/token-bucket.ts'
 import {
   acceptedFlows,
   CannotAnswer,
@@ -23,7 +24,6 @@ import {
   type PulledFlows,
 } from './flow-messages.ts'
 import { sessionAt } from './flow-pull.ts'
-import { PeerQuota } from './peer-quota.ts'
 import { Backlogs } from './reconciler.ts'
 import { type SyncContext, validationOf } from './sync-context.ts'
 
@@ -71,7 +71,7 @@ export class SessionCopies {
   isWaiting = false
   readonly #context: SyncContext
   readonly #unreported: Backlogs<Session>
-  readonly #quota = new PeerQuota(() => 2 * PEER_COPIES_MAX)
+  readonly #quota = new TokenBuckets(2 * PEER_COPIES_MAX, 2 * PEER_COPIES_MAX)
   readonly #copies = new Map<string, Copies>()
   /** For each address with local sessions, the standbys that have been sent all of them. */
   readonly #standbys = new Map<number, string | undefined>()
@@ -115,7 +115,7 @@ export class SessionCopies {
     const { view, now } = this.#context
     const [generation, atMs] = [view().indexOf(from)?.generation, now()]
     if (generation === undefined || word !== 'ends') throw new CannotAnswer('unsolicited flow notification')
-    if (!this.#quota.take(from, flows.length, atMs)) throw new CannotAnswer('flow rate limit exceeded')
+    if (!this.#quota.take(from, atMs, flows.length)) throw new CannotAnswer('flow rate limit exceeded')
     const copies: Copies = this.#copiesOf(from) ?? {
       generation,
       sessions: new Map<string, Session>(),

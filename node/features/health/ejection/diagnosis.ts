@@ -9,9 +9,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { FlowAccess } from '../../../../datapath/flows/access.ts'
 import type { FlowTuple } from '../../../../datapath/flows/flow.ts'
 import type { LocalSockets } from '../../../../system/sockets/local-sockets.ts'
-import { TokenBucket } from '../../../../gossip/rate-limit.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import type { Membership } from '../../../../gossip/types.ts'
+import { TokenBucket } from '../../../../system/token-bucket.ts'
 import type { EjectionStage } from '../../../base/schema/control-api.ts'
 import type { Counts } from './handshake-history.ts'
 
@@ -69,7 +69,7 @@ export class Diagnosis {
   /** Registers the handler for requests from peers. */
   constructor(options: DiagnosisOptions) {
     this.#options = options
-    this.#rate = new TokenBucket(REQUESTS_PER_SECOND, REQUESTS_BURST, options.now())
+    this.#rate = new TokenBucket(REQUESTS_PER_SECOND, REQUESTS_BURST)
     options.membership.onAsk(TOPIC_HANDSHAKE, async (_from, flow) => {
       const stage = this.#rate.take(options.now()) ? await this.#inspect(flow) : 'unknown'
       return Uint8Array.of(STAGES.indexOf(stage))

@@ -11,8 +11,8 @@
  * failures of enough distinct clients (client-log.ts).
  */
 import type { HandshakeClients } from '../../../../datapath/datapath.ts'
+import { doubledMs } from '../../../../system/backoff.ts'
 import type { Restriction } from '../../../state/inputs.ts'
-import { doubledMs } from '../../../base/backoff.ts'
 import { ClientLog } from './client-log.ts'
 import {
   completesMost,

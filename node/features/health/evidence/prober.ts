@@ -5,10 +5,10 @@
 import type { AddressReply } from '../../../../datapath/paths/address-prober.ts'
 import type { PingedHost, PingResult } from '../../../../datapath/paths/host-ping.ts'
 import type { NeighbourCounters, NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
-import { TokenBucket } from '../../../../gossip/rate-limit.ts'
 import type { Attachment, Member } from '../../../../gossip/types.ts'
 import { formatMac, parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
 import { parseIpv6 } from '../../../../system/ip/ip-text.ts'
+import { TokenBucket } from '../../../../system/token-bucket.ts'
 import type { HostProbes, NeighbourProber } from '../../../host/probes.ts'
 import { lacksEthernet } from '../../../host/links/vpn.ts'
 
@@ -197,7 +197,7 @@ export class Prober {
   #admit(purpose: Purpose, count = 1): boolean {
     const nowMs = this.#nowMs()
     const rate = PROBES_PER_SECOND[purpose]
-    const bucket = this.#buckets.getOrInsertComputed(purpose, () => new TokenBucket(rate, rate, nowMs))
+    const bucket = this.#buckets.getOrInsertComputed(purpose, () => new TokenBucket(rate, rate))
     return !this.#isClosed && bucket.take(nowMs, count)
   }
 

@@ -13,6 +13,7 @@
  *
  * Half and minority stop removing an address that another node has restored, for as long as that node is active.
  */
+import { doubledMs } from '../../../../system/backoff.ts'
 import { isPublicIpv4 } from '../../../base/config/ipv4.ts'
 import type { AddressStates, TrackedAddress } from './address-states.ts'
 import { typeOf, type AddressType } from '../../../host/dns/provider.ts'
@@ -172,7 +173,7 @@ export class RecordPlan {
     if (forMs === undefined) return false
     if (share === 'majority') return Math.min(forMs, now() - restoredMs!) >= RESTORED_WAIT_MS
     const quietMs = now() - Math.max(restoredMs ?? -Infinity, this.#foreignChangeMs)
-    if (restorations > 0 && quietMs < ACTIVE_MS * 2 ** (restorations - 1)) return false
+    if (restorations > 0 && quietMs < doubledMs([ACTIVE_MS, Infinity], restorations - 1)) return false
     return share === 'half' || forMs >= MINORITY_WAIT_MS
   }
 }

@@ -5,6 +5,7 @@
  * The node stays cut off for as long as no other node receives the address. An address that works nowhere therefore
  * visits each node once.
  */
+import { doubledMs } from '../../../../system/backoff.ts'
 
 /** Silence before a retry. AWS delivers packets up to 6 s after it has confirmed a move. */
 const SILENT_MS = 7_000
@@ -41,7 +42,7 @@ export class MoveRetries {
   }
 
   get isDue(): boolean {
-    const pauseMs = SILENT_MS * 2 ** Math.max(0, this.#count - RETRIES.quick)
+    const pauseMs = doubledMs([SILENT_MS, Infinity], Math.max(0, this.#count - RETRIES.quick))
     return this.#count < (this.#missesClients ? RETRIES.max : RETRIES.own) && this.#pausedMs >= pauseMs
   }
 

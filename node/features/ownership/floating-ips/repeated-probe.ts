@@ -1,5 +1,5 @@
 /** Repeats a probe, and tells a target that has stopped answering from one that never did. */
-import { doubledMs } from '../../../base/backoff.ts'
+import { doubledMs } from '../../../../system/backoff.ts'
 
 const MISSES_MIN = 3
 

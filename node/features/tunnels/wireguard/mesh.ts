@@ -18,6 +18,7 @@ import {
   type WireguardKind,
   type WireguardPeer,
 } from '../../../../datapath/host/wireguard.ts'
+import { doubledMs } from '../../../../system/backoff.ts'
 import { HostError } from '../../../../system/errors.ts'
 import { createCommands, type Commands } from '../../../../system/linux/command.ts'
 import { boottimeMs } from '../../../../system/linux/libc.ts'
@@ -33,7 +34,6 @@ import type { RecordedEvent } from '../../../base/event-log.ts'
 import { Saver } from '../../../host/files/saver.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { Warnings } from '../../../base/warnings.ts'
-import { doubledMs } from '../../../base/backoff.ts'
 import { createWireguardKey, loadOrCreateWireguardKey, type WireguardKey } from './key-file.ts'
 import { Handshakes, KeyOrigins, peersOf, type MemberPeer } from './peers.ts'
 import { encryptionOf, encryptsByDefault, type EncryptionKeys } from '../../../base/config/encryption.ts'
