@@ -1,6 +1,6 @@
 /** Formats the responses of `dpr ban`, `dpr unban` and `dpr bans`. */
 import type { BanJson, BansJson, UnbanJson } from '../node/base/schema/ban-api.ts'
-import { duration, someOf } from '../node/base/format.ts'
+import { duration } from '../node/base/format.ts'
 import { textTable, type TextColumn } from './tables.ts'
 
 const COLUMNS: readonly TextColumn[] = [
@@ -10,23 +10,23 @@ const COLUMNS: readonly TextColumn[] = [
   { title: 'REASON', least: 16 },
 ]
 
-export function renderBans({ bans, olderNodes }: BansJson, width = Infinity): string {
+export function renderBans({ bans }: BansJson, width = Infinity): string {
   if (bans.length === 0) return 'no bans'
   const rows = bans.map(({ block, leftMs, writer, reason }) => [block, duration(leftMs), writer, reason])
   const suspended = bans.flatMap(({ block, coversMember }) =>
     coversMember === null ? [] : [`warning: ${block} is not enforced, because it covers the node ${coversMember}`],
   )
-  return [textTable(COLUMNS, rows, width), ...suspended, ...olderWarning(olderNodes)].join('\n')
+  return [textTable(COLUMNS, rows, width), ...suspended].join('\n')
 }
 
 /** @param forMs the requested duration; a longer ban that already existed stays unchanged */
-export function renderBanned({ bans, olderNodes }: BansJson, forMs: number): string {
+export function renderBanned({ bans }: BansJson, forMs: number): string {
   const lines = bans.map(({ block, leftMs }) =>
     leftMs > Math.round(forMs)
       ? `${block} is already banned for ${duration(leftMs)}; to shorten the ban, unban it first`
       : `${block} banned for ${duration(leftMs)}`,
   )
-  return [...lines, ...olderWarning(olderNodes)].join('\n')
+  return lines.join('\n')
 }
 
 export function renderUnbanned({ lifted, unmatched, stillBanned }: UnbanJson): string {
@@ -44,8 +44,4 @@ export function renderUnbanned({ lifted, unmatched, stillBanned }: UnbanJson): s
 
 function stillCovered({ block, writer, leftMs }: BanJson): string {
   return `the ban of ${block} (set by ${writer}) still covers it for ${duration(leftMs)}`
-}
-
-function olderWarning(names: readonly string[]): string[] {
-  return names.length === 0 ? [] : [`warning: nodes with an older version do not enforce bans: ${someOf(names)}`]
 }

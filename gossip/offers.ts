@@ -24,9 +24,9 @@ export interface Offer {
   /** Worst health across all VIPs. */
   health: Health
   ipv6: Health
-  /** Set if the server answers nothing. Applies only where its health is `failing`. Older versions ignore it. */
+  /** Set if the server answers nothing. Applies only where its health is `failing`. */
   isHung?: true
-  /** Set if the service was removed, and stays only until its connections end. Older versions ignore it. */
+  /** Set if the service was removed, and stays only until its connections end. */
   isWithdrawn?: true
   /** The member's fixed share of new connections, in thousandths. Absent if the policy determines its share. */
   share?: number

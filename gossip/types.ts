@@ -26,7 +26,7 @@ export interface Attachment {
   mtu: number
   /**
    * The interface's address and prefix length in each subnet that overlaps a VIP range, such as `10.2.0.1/24`. Absent
-   * without VIP ranges. Older nodes set it only on Kubernetes.
+   * without VIP ranges.
    */
   subnets?: string[]
 }
@@ -86,7 +86,7 @@ export interface DnsUpdateTask {
   task: string
   /** False after the member's updates have failed. Members without failures are preferred. */
   works: boolean
-  /** The provider and the first record name, for display. Absent in older versions. */
+  /** The provider and the first record name, for display. A hook has no record name. */
   provider?: string
   record?: string
   /** The content of the records. Only the member that runs the task reports it. */
@@ -172,7 +172,7 @@ export interface Unfit {
   lacksBackend: AddressSet
   /** The member is not cut off, but has no reply from its router either. */
   unconfirmed?: AddressSet
-  /** The member's replies would not reach the VIP's subnet. Older versions ignore this field. */
+  /** The member's replies would not reach the VIP's subnet. */
   unrouted?: AddressSet
 }
 
@@ -198,8 +198,7 @@ export interface MemberRecord {
   gossipPort: number
   /**
    * Additional IPv6 address for gossip and WireGuard, with the same ports. An IPv6-only host uses a placeholder from
-   * 0.0.0.0/8 as its node IP, which never appears unencrypted on the wire. Absent if there is none, and in older
-   * versions.
+   * 0.0.0.0/8 as its node IP, which never appears unencrypted on the wire. Absent if there is none.
    */
   gossipIpv6?: string
   attachments: Attachment[]
@@ -207,25 +206,25 @@ export interface MemberRecord {
   homes: string[]
   /** The floating VIPs among `homes` that the node's file does not list. Absent if there are none. */
   keptVips?: string[]
-  /** The anycast VIPs among `homes`. Absent if there are none, and in older versions. */
+  /** The anycast VIPs among `homes`. Absent if there are none. */
   anycast?: Anycast[]
   /**
    * Node IPs that clients connect to, each with its alias address. The alias addresses are also listed in `homes`.
-   * Absent if there are none, and in older versions, which ignore these addresses.
+   * Absent if there are none.
    */
   own?: OwnAddress[]
   /**
    * Other IPv4 and IPv6 source addresses that local programs may use, such as secondary and temporary addresses. Absent
-   * if there are none, and in older versions.
+   * if there are none.
    */
   sourceAddresses?: string[]
   announces: Claim[]
   /** VIPs that this node accepts and steers. Peers must not redirect flows for other VIPs to it. */
   accepts: string[]
-  /** Labels that services select nodes by. Absent if there are none, and in older versions. */
+  /** Labels that services select nodes by. Absent if there are none. */
   labels?: Readonly<Record<string, string>>
-  /** The state of each of the member's services, packed as in offers.ts. Absent in older versions. */
-  offers?: Uint8Array
+  /** The state of each of the member's services, packed as in offers.ts. */
+  offers: Uint8Array
   /** Offers that refuse connections on only some VIPs. Absent if there are none. */
   unservedOffers?: UnservedOffer[]
   /**
@@ -237,47 +236,46 @@ export interface MemberRecord {
   transitionStep?: number
   /** The single ports that the member's services have on all VIPs, each with its worst health across the VIPs. */
   services: ServiceRecord[]
-  /** Ports that refuse connections on only some VIPs. Absent in older versions, which means unknown. */
-  unserved?: UnservedRecord[]
+  /** Ports that refuse connections on only some VIPs. */
+  unserved: UnservedRecord[]
   /**
-   * Whether the host has a return route to IPv6 clients. Absent in older versions and if there is no IPv6 VIP. IPv6
+   * Whether the host has a return route to IPv6 clients. Absent if there is no IPv6 VIP. IPv6
    * flows are redirected to the member only if this is true.
    */
   routesIpv6?: boolean
-  /** Whether the member accepts tunneled packets of its own local clients. Absent in older versions, which do not. */
+  /** Whether the member accepts tunneled packets of its own local clients. */
   localClients?: boolean
   /**
    * Whether the member supports the `nat` forwarding mode: it restores the VIP in packets addressed to its node IP.
-   * Absent in older versions, which do not support it.
    */
   restores?: boolean
-  /** Encryption of redirected packets. Absent if they are unencrypted, and in older versions. */
+  /** Encryption of redirected packets. Absent if they are unencrypted. */
   encryption?: Encryption
-  /** Absent in older versions, and if the member's file has no `encryption` key and its default is `none`. */
+  /** Absent in 0.4.0, and if the member's file has no `encryption` key and its default is `none`. */
   encryptionStage?: EncryptionStage
-  /** Replaces `encryption` in the stages `pending` and `ready`, because older versions would encrypt at once. */
+  /** Replaces `encryption` in the stages `pending` and `ready`, because 0.4.0 would encrypt at once. */
   wireguardOffer?: Encryption
   /**
    * UDP port on the node IP for unencrypted UDP-encapsulated tunnels. A member that sets this field also uses UDP
-   * encapsulation toward other members that set it. Absent if the member supports only IPIP, as older versions do.
+   * encapsulation toward other members that set it. Absent if the member supports only IPIP.
    */
   tunnelPort?: number
-  /** The member's DNS update tasks. Absent if there are none, and in older versions. */
+  /** The member's DNS update tasks. Absent if there are none. */
   names?: DnsUpdateTask[]
-  /** The peers' node IPs that this member has tested. Always present in node-IP mode, except in older versions. */
+  /** The peers' node IPs that this member has tested. Always present in node-IP mode. */
   witnessed?: WitnessedAddress[]
   /**
    * Set if the node IP is private and should not be published in DNS: never (`withhold`), or not if the cluster is on a
    * public network (`auto`).
    */
   privateAddress?: 'auto' | 'withhold'
-  /** The VIPs that a provider's API moves. Absent if there are none, and in older versions, which ignore them. */
+  /** The VIPs that a provider's API moves. Absent if there are none. */
   floatingIps?: FloatingIpsRecord
-  /** Absent if no address can move, and in older versions. */
+  /** Absent if no address can move. */
   unfit?: Unfit
-  /** The shared document that the member holds. Absent in older versions. */
+  /** The shared document that the member holds. Absent only in the records of 0.3.0 and older (node/state/old-peers.ts). */
   document?: DocumentRecord
-  /** Id of the member's hash key, 24 hex digits. Absent during its startup, and in older versions. */
+  /** Id of the member's hash key, 24 hex digits. Absent during its startup. */
   hashKey?: string
   /** Present if the member sends and accepts load pushes: 16 hex digits that are random for each daemon. */
   pushNonce?: string
@@ -291,10 +289,9 @@ export interface MemberRecord {
   protocol: { min: number; max: number }
   software: string
   /**
-   * Configuration values that should match on all members, by key, so that operators can compare them. Absent in older
-   * versions. The set of keys may differ between versions.
+   * Configuration values that should match on all members, by key, so that operators can compare them. The set of keys may differ between versions.
    */
-  configured?: Readonly<Record<string, string>>
+  configured: Readonly<Record<string, string>>
 }
 
 /**
@@ -326,7 +323,7 @@ export interface RequestCounts {
 }
 
 export interface RequestFigures extends RequestCounts {
-  /** Absent in the reports of older versions. */
+  /** Absent if the report is truncated. */
   detail?: RequestDetail
 }
 
@@ -540,7 +537,7 @@ export interface Membership {
    *
    * Rejects with a GossipError:
    * - `E_ASK_UNREACHABLE`: no connection could be made, or it closed.
-   * - `E_ASK_NO_HANDLER`: the member has no handler for the topic, or its version has no RPC support.
+   * - `E_ASK_NO_HANDLER`: the member has no handler for the topic.
    * - `E_ASK_TOO_LATE`: the request timed out.
    * - `E_ASK_REFUSED`: too many requests at either end, or the request is too large.
    * - `E_ASK_FAILED`: the handler threw, or its response was too large.

@@ -31,7 +31,7 @@ import { freezeFloatingIps, isFloatingIps } from './floating-ip-fields.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { isCanonicalIpv6, joinIpv6, splitIpv6 } from './ipv6-fields.ts'
 import { packUnserved, readUnserved, UNSERVED_MAX } from './unserved-fields.ts'
-import { isOffers, OFFER_ID_MAX } from '../offers.ts'
+import { isOffers, OFFER_ID_MAX, packOffers } from '../offers.ts'
 import { ENCRYPTION_STAGES, SOURCE_ADDRESSES_MAX, SUBNETS_MAX, UNFIT_ADDRESSES_MAX } from '../types.ts'
 import type {
   AddressSet,
@@ -86,7 +86,7 @@ const ACCEPTS_MAX = 1_024
 const ATTACHMENTS_MAX = 16
 /** Maximum node IPs in `own`: one IPv4 and one IPv6 address per interface. */
 const OWN_MAX = 2 * ATTACHMENTS_MAX
-/** Maximum entries in `services`. Older versions reject a longer list. */
+/** Maximum entries in `services`. Peers reject a longer list. */
 export const PORT_SERVICES_MAX = 64
 /** Maximum entries in `roles`, which then take 1 KiB. */
 export const ROLES_MAX = 64
@@ -99,13 +99,16 @@ const CONFIGURED_VALUE_MAX = 160
 const RESTART_LEASE_MS_MAX = 600_000
 const DOMAIN = Buffer.from('dpr-gossip-facts-1\0')
 
+/** Values for the fields that old releases have omitted. Their records remain in stored files. */
+const OMITTED = { offers: packOffers([]), unserved: [], configured: {} }
+
 export function signRecord(parsed: ParsedRecord, signer: Signer): SignedRecord {
-  const { unserved, unservedOffers, ...record } = parsed.record
+  const { unservedOffers, ...record } = parsed.record
   const bytes = packValue({
     v: parsed.version,
     left: parsed.left,
     ...splitIpv6(withoutOthers(record)),
-    ...(unserved !== undefined && { unserved: packUnserved(unserved, ipv4First(record.accepts)) }),
+    unserved: packUnserved(record.unserved, ipv4First(record.accepts)),
     ...(unservedOffers !== undefined && { unservedOffers: packUnserved(unservedOffers, ipv4First(record.accepts)) }),
   })
   return { bytes, signature: signer.sign(Buffer.concat([DOMAIN, bytes])) }
@@ -116,10 +119,7 @@ function ipv4First(addresses: readonly string[]): string[] {
   return [...addresses.filter((address) => !isCanonicalIpv6(address)), ...addresses.filter(isCanonicalIpv6)]
 }
 
-/**
- * Removes anycast VIPs and alias addresses from `homes`. Older versions would treat them as floating VIPs without an
- * owner and start answering ARP for them.
- */
+/** Removes anycast VIPs and alias addresses from `homes`. */
 function withoutOthers(record: MemberRecord): MemberRecord {
   const others = apartFrom(record)
   return others.length === 0 ? record : { ...record, homes: record.homes.filter((vip) => !others.includes(vip)) }
@@ -148,7 +148,7 @@ export function parseRecord(bytes: Uint8Array): RecordVerdict {
   const { unserved: packed, unservedOffers: packedOffers, ...plain } = map
   const wrong = wrongField(plain, isIpv4)
   if (wrong !== undefined) return { ok: false, reason: `facts: ${wrong}` }
-  const record = plain as unknown as MemberRecord
+  const record = { ...OMITTED, ...plain } as unknown as MemberRecord
   const joined = joinIpv6(record, map['ipv6'])
   if (joined === undefined) return { ok: false, reason: 'facts: ipv6' }
   const others = apartFrom(record).filter((address) => !joined.homes.includes(address))
@@ -342,9 +342,9 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     announces: frozenList(map.announces, ({ address, epoch }) => ({ address, epoch })),
     accepts: frozenList(map.accepts, (address) => address),
     services: frozenList(map.services, freezeService),
-    ...(map.unserved !== undefined && { unserved: frozenList(map.unserved, freezeUnserved) }),
+    unserved: frozenList(map.unserved, freezeUnserved),
     ...(map.labels !== undefined && { labels: Object.freeze({ ...map.labels }) }),
-    ...(map.offers !== undefined && { offers: new Uint8Array(map.offers) }),
+    offers: new Uint8Array(map.offers),
     ...(map.unservedOffers !== undefined && {
       unservedOffers: frozenList(map.unservedOffers, (one) => ({ ...freezeUnserved(one), id: one.id })),
     }),
@@ -378,7 +378,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     capacityFlows: map.capacityFlows,
     protocol: Object.freeze({ min: map.protocol.min, max: map.protocol.max }),
     software: escapeToken(map.software),
-    ...(map.configured !== undefined && { configured: Object.freeze({ ...map.configured }) }),
+    configured: Object.freeze({ ...map.configured }),
   })
 }
 

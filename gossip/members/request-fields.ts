@@ -1,6 +1,6 @@
 /**
- * Request metrics in the tail of a load report (load-report-codec.ts). Older releases relay the tail unchanged. They
- * read only the node's counts, or only the report's flow count. Numbers are on logarithmic scales.
+ * Request metrics in the tail of a load report (load-report-codec.ts). Peers relay the tail unchanged.
+ * Numbers are on logarithmic scales.
  *
  *     tail      counts of the node │ flags 1 byte │ meanMs 2 bytes │ services
  *     counts    inFlight 2 bytes │ responseMs 2 bytes │ rate 2 bytes │ precision 1 byte

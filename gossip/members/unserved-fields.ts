@@ -1,6 +1,6 @@
 /**
- * Wire encoding of services that a member serves on only some VIPs. Older versions ignore this field and use
- * `services`, where such a service is listed as refused. A cluster may have a thousand VIPs, so the field is a bitmap
+ * Wire encoding of services that a member serves on only some VIPs. `services` lists such a service
+ * as refused. A cluster may have a thousand VIPs, so the field is a bitmap
  * over the record's `accepts` list: IPv4 addresses first, then IPv6.
  *
  *     unserved:  list of maps { protocol, port, health, ipv6?, at: bit n of byte n >> 3 for address n }

@@ -6,6 +6,7 @@
 import { generateKeyPairFromSeed, privateKeyToProtobuf } from '@libp2p/crypto/keys'
 import { readRecord, type RecordReader } from '../../gossip/members/member-record.ts'
 import { createSigner, verifySignature, type Signer, type Verifier } from '../../gossip/members/identity.ts'
+import { packOffers } from '../../gossip/offers.ts'
 import type { OwnRecord } from '../../gossip/types.ts'
 import { hash32 } from './random.ts'
 
@@ -53,6 +54,9 @@ export function recordOf(member: number, boot: number, changes: Partial<OwnRecor
     announces: [],
     accepts: ['10.2.0.1'],
     services: [{ protocol: 'tcp', port: 80, health: 'healthy' }],
+    unserved: [],
+    offers: packOffers([]),
+    configured: {},
     draining: false,
     restartLeaseMs: 0,
     capacity: 1,

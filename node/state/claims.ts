@@ -125,7 +125,7 @@ export class ClaimIndex {
 export const NOPREEMPT_KEY = 'nopreempt'
 
 export function waivesFailback({ record }: Member): boolean {
-  return record.configured?.[NOPREEMPT_KEY] === 'true'
+  return record.configured[NOPREEMPT_KEY] === 'true'
 }
 
 /** Whether a node advertises a VIP only because no file lists it. Such a VIP does not fail back. */

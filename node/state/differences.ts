@@ -81,7 +81,7 @@ interface Alike {
 function alike(members: readonly Member[]): Alike[] {
   const kinds = new Map<string, Alike>()
   for (const { record } of members) {
-    const { software, configured = {} } = record
+    const { software, configured } = record
     const key = [software, ...Object.entries(configured).flat()].join('\n')
     const kind = kinds.get(key)
     if (kind === undefined) kinds.set(key, { says: valuesOf(record), names: [record.name] })
@@ -92,14 +92,13 @@ function alike(members: readonly Member[]): Alike[] {
 
 /** Returns the values to compare by key, each as a list. */
 function valuesOf({ software, configured }: MemberRecord): Alike['says'] {
-  // A git checkout reports `0.1.0+2d37f33` and a package `0.1.0+20261220.2d37f33`. Releases and older versions report
-  // no commit.
+  // A git checkout reports `0.1.0+2d37f33` and a package `0.1.0+20261220.2d37f33`. Releases report no commit.
   const [version, build] = software.split('+', 2)
   const commit = build?.split('.').at(-1)!.slice(0, COMMIT_DIGITS)
   return {
     version: [version!],
     ...(commit !== undefined && { commit: [commit] }),
-    ...Object.fromEntries(Object.entries(configured ?? {}).map(([key, value]) => [key, [value]])),
+    ...Object.fromEntries(Object.entries(configured).map(([key, value]) => [key, [value]])),
   }
 }
 

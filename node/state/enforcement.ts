@@ -1,6 +1,6 @@
 /**
  * Finds the peers that must not own a VIP, because they would ignore `failClosed` or `targetPort` of a service at that
- * VIP: they run an older version, or their configuration lacks the setting. Pure.
+ * VIP: their configuration lacks the setting. Pure.
  */
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import { needsEnforcement } from '../base/config/gates.ts'

@@ -9,7 +9,6 @@ import { floatingIpOf } from './floating-ips.ts'
 export const FITNESS = { cutOff: 0, lacksBackend: 1, fit: 2 } as const
 export type Fitness = (typeof FITNESS)[keyof typeof FITNESS]
 
-/** A node with an older version advertises no faults, and counts as fit. */
 export function fitnessOf(record: MemberRecord, address: string): Fitness {
   if (includes(record.unfit?.cutOff, address) || floatingIpOf(record, address)?.isCutOff === true) return FITNESS.cutOff
   return includes(record.unfit?.lacksBackend, address) ? FITNESS.lacksBackend : FITNESS.fit
@@ -22,7 +21,7 @@ export function isFitter(record: MemberRecord, than: MemberRecord, address: stri
   return fitnessOf(record, address) > other
 }
 
-/** Whether a live peer's link has passed its test. An older version does not test its links. */
+/** Whether a live peer's link has passed its test. */
 export function isConnected({ self, status, record }: Member, address: string): boolean {
   const isLive = status === 'alive' || status === 'suspect'
   const isTested = record.unfit !== undefined && !includes(record.unfit.unconfirmed, address)

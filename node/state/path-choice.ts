@@ -9,8 +9,8 @@
  *
  * If only one of two nodes requires encryption, cleartext paths between them are closed, and are not probed.
  *
- * A path is not used until a probe over it has been answered. If a peer cannot be probed (an older protocol version, or
- * a datapath that sends no probes), the path is chosen from its member record alone.
+ * A path is not used until a probe over it has been answered. If the datapath sends no probes,
+ * the path is chosen from its member record alone.
  */
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
@@ -23,9 +23,6 @@ import { isPlaceholder } from '../base/config/placeholder.ts'
 import { isBeforeSwitch, requiresEncryption } from './encryption-stage.ts'
 import { NO_MAC } from '../../system/ip/bytes.ts'
 import { encryptionOf, type EncryptionKeys, type EncryptionScope } from '../base/config/encryption.ts'
-
-/** First gossip protocol version in which nodes answer path probes. */
-const PROBED_SINCE_PROTOCOL = 2
 
 /**
  * How long the tunnel must answer probes while the MAC path does not, before flows move to the tunnel. When a peer's
@@ -203,7 +200,7 @@ export function probeOf(
   allowedPaths: AllowedPaths,
   candidates: readonly string[],
 ): string | undefined {
-  if (record.protocol.max < PROBED_SINCE_PROTOCOL || allowedPaths.modes.length === 0) return undefined
+  if (allowedPaths.modes.length === 0) return undefined
   const accepted = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
   // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
   return accepted ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)

@@ -37,7 +37,6 @@ export function missingSegmentFinder(
   const neighbours = new Map<Member, Member[]>()
   return (address, preferredOwner) => {
     const { attachments } = preferredOwner.record
-    // An older node would claim the VIP anyway.
     if (multihomed.length === 0 || attachments.every(({ subnets }) => subnets === undefined)) return undefined
     if (!neighbours.has(preferredOwner)) neighbours.set(preferredOwner, otherwiseAttached(preferredOwner, multihomed))
     const assumed = segmentOf(address, attachments)

@@ -6,11 +6,10 @@ import type { BanJson } from '../../node/base/schema/ban-api.ts'
 const ONE: BanJson = { block: '203.0.113.7/32', leftMs: 600_000, writer: 'h1', reason: 'spam', coversMember: null }
 const WIDE: BanJson = { ...ONE, block: '203.0.113.0/24', leftMs: 7_200_000, writer: 'h2', reason: '' }
 
-it('a ban says if a longer one exists, and names the older nodes', () => {
-  expect(renderBanned({ bans: [ONE, WIDE], olderNodes: ['h3'] }, 600_000).split('\n')).toEqual([
+it('a ban says if a longer one exists', () => {
+  expect(renderBanned({ bans: [ONE, WIDE], olderNodes: [] }, 600_000).split('\n')).toEqual([
     '203.0.113.7/32 banned for 10 min',
     '203.0.113.0/24 is already banned for 2.0 h; to shorten the ban, unban it first',
-    'warning: nodes with an older version do not enforce bans: h3',
   ])
 })
 

@@ -1,4 +1,5 @@
 /** Test fixture: a complete member record with overridable fields. */
+import { packOffers } from '../../gossip/offers.ts'
 import type { LoadReport, Member, MemberRecord } from '../../gossip/types.ts'
 
 /** Attachment of the host that the tests look from. */
@@ -12,6 +13,9 @@ export const HOST_ATTACHMENT = {
   mtu: 1_500,
   up: true,
 }
+
+/** Makes a record like one of release 0.3.0. */
+export const TOO_OLD = { document: undefined } as unknown as Partial<MemberRecord>
 
 export function memberOf(
   name: string,
@@ -34,11 +38,15 @@ export function memberOf(
       announces: [],
       accepts: [],
       services: [{ protocol: 'tcp', port: 80, health: 'healthy' }],
+      unserved: [],
+      offers: packOffers([]),
+      document: { version: 0, hash: '' },
+      configured: {},
       draining: false,
       restartLeaseMs: 0,
       capacity: 1,
       capacityFlows: 100,
-      protocol: { min: 1, max: 1 },
+      protocol: { min: 2, max: 2 },
       software: '0.1.0',
       ...record,
     },

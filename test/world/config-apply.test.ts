@@ -7,6 +7,7 @@ import { parseServicesFile } from '../../node/base/config/services-file.ts'
 import { someOf } from '../../node/base/format.ts'
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { run, type Options } from './changes.ts'
+import { TOO_OLD } from '../node/members.ts'
 import { inCluster, type Cluster } from './cluster.ts'
 import { applyOn, keyOf, marked, markOn, OPERATOR, storedOn, TRUST, untilMark } from './documents.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
@@ -117,11 +118,14 @@ describe('dpr config apply', { tags: 'long' }, () => {
       expect(seen).toEqual(['validated', 'away', 'validated'])
     }))
 
-  test('refuses the first apply while an old member is known, even if it is down', () =>
-    withScriptedPeer(TWO, async (c) => {
+  test('is refused next to a peer that is too old, unless that peer is down', () =>
+    withScriptedPeer(TWO, async (c, peer) => {
+      peer.advertise(TOO_OLD)
+      await c.pass(1_000)
+      expect(await run(c, 1)).toMatch(/E_APPLY_REFUSED: h2: too old/u)
       c.isolate('h2')
       await c.pass(10_000)
-      expect(await run(c, 1)).toMatch(/E_APPLY_REFUSED: h2: too old/u)
+      expect(await run(c, 1)).toMatchObject({ nodes: [{ name: 'h1' }, { name: 'h2', state: 'away' }] })
     }))
 
   test.each(['h1', 'h2'])('reports the loser of a concurrent change on %s', (on) =>

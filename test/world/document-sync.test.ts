@@ -88,11 +88,11 @@ describe('distribution', { tags: 'long' }, () => {
       expect(await c.warnings(['h2'])).not.toContain(FILE)
     }))
 
-  it('reports what a node cannot apply, and a member that is too old', () =>
+  it('reports what a node cannot apply', () =>
     withScriptedPeer(TWO, async (c) => {
       expect(await codesOn(c, 'h1')).toEqual([])
       await applyOn(c, 'h1', [...marked(1), { protocol: 'sctp', port: 9 }])
-      expect(await codesOn(c, 'h1')).toEqual(['document-unapplied', 'document-unsupported'])
+      expect(await codesOn(c, 'h1')).toEqual(['document-unapplied'])
     }))
 })
 

@@ -143,17 +143,8 @@ describe('the hash key', { tags: 'long' }, () => {
       expect(await conditionsOn(c, 'h1')).toEqual([])
     }))
 
-  it('names a node that keeps another key, and after a rotation a node that is too old', () =>
+  it('names a node that keeps another key', () =>
     withScriptedPeer({ config: SETUP.config }, async (c, peer) => {
-      expect(await conditionsOn(c, 'h1')).toEqual([])
-      await expect(rotate(c, 'h1')).rejects.toThrow('h3 runs a version that is too old')
-      const { disk, config } = c.node('h1')
-      disk.set('/etc/dpr/other', disk.get(KEY_FILE)!).set(KEY_FILE, Buffer.from(clusterKeyText(new Uint8Array(32))))
-      await c.reload('h1', { gossip: { ...(config['gossip'] as object), otherClusterKeyFiles: ['/etc/dpr/other'] } })
-      expect(await c.warnings(['h1'])).toContain('the older version on h3')
-      // A starting node of this version has not voted yet.
-      peer.advertise({ document: peer.peers[0]!.record.document! })
-      await c.pass(2_000)
       expect(await conditionsOn(c, 'h1')).toEqual([])
       peer.advertise({ hashKey: '0'.repeat(24) })
       await c.pass(2_000)

@@ -22,7 +22,7 @@ export interface BanJson {
 /** Response to `GET /v1/bans` and `POST /v1/ban`. */
 export interface BansJson {
   bans: BanJson[]
-  /** Names of the live nodes that run an older version, and do not enforce bans. */
+  /** Always empty. */
   olderNodes: string[]
 }
 

@@ -1,6 +1,5 @@
 /**
- * Replicates the ban list over RPC (Demers et al. 1987). Each node talks to at most six neighbors, on rings that skip
- * older versions.
+ * Replicates the ban list over RPC (Demers et al. 1987). Each node talks to at most six neighbors.
  *
  * - Push: a changed entry is flooded from neighbor to neighbor, and crosses 300 nodes in about five hops.
  * - Pull (anti-entropy): a node sends its digest and receives the entries of the buckets that differ. It pulls from a
@@ -35,11 +34,6 @@ const RETRY_MS_MAX = 8_000
 /** Rate limit and burst for the entries from one member. The burst is a full list with all its tombstones. */
 const ROWS_PER_SECOND_MAX = 2_000
 const ROWS_BURST = BANS_MAX + TOMBSTONES_MAX + PAGE_ROWS
-
-/** Whether a member's version has bans. They were introduced in the same release as the record field `offers`. */
-export function hasBans({ record }: Member): boolean {
-  return record.offers !== undefined
-}
 
 interface Neighbour {
   readonly id: string
@@ -96,7 +90,7 @@ export class BanSync {
     const rateOf = (id: string) => this.#rates.get(id) ?? new TokenBucket(ROWS_PER_SECOND_MAX, ROWS_BURST, now())
     this.#rates = new Map(members.map(({ record: { id } }) => [id, rateOf(id)]))
     const onRing = (id: string) => ({ id, places: ringPositionsOf(id) })
-    const peers = members.filter((member) => present(member) && hasBans(member)).map(({ record }) => onRing(record.id))
+    const peers = members.filter(present).map(({ record }) => onRing(record.id))
     const ids = ringNeighbours(onRing(membership.id), peers, RINGS)
     for (const { id, pause } of this.#neighbours.values()) {
       if (ids.has(id)) continue

@@ -12,10 +12,9 @@ import { Saver } from '../../host/files/saver.ts'
 import { duration, someOf } from '../../base/format.ts'
 import type { Logger } from '../../base/log.ts'
 import type { Warnings } from '../../base/warnings.ts'
-import { present } from '../../state/claims.ts'
 import type { BanFile } from './ban-file.ts'
 import { BanList, BANS_MAX, keyOf, type Ban } from './ban-list.ts'
-import { BanSync, hasBans } from './ban-sync.ts'
+import { BanSync } from './ban-sync.ts'
 import { addressesOf, enclosingBlocks, MemberAddresses, subnetOf, type MemberAddress } from './blocks.ts'
 import { Throttle } from './throttle.ts'
 
@@ -58,7 +57,6 @@ export class Bans {
   #members = new MemberAddresses([])
   /** The input of `#members`, as text. */
   #membersText = ''
-  #olderNodes: string[] = []
   /** For each banned block, the member that it covers. Caches the lookups until the member addresses change. */
   #covered = new Map<string, MemberAddress | null>()
   /** The end of each enforced block's longest ban, on the monotonic clock. */
@@ -111,7 +109,7 @@ export class Bans {
     const wanted = covering === undefined ? undefined : new Set(enclosingBlocks(covering))
     const bans = this.#list.active(nowMs).filter(({ block }) => wanted?.has(block) ?? true)
     bans.sort((a, b) => b.untilMs - a.untilMs)
-    return { bans: bans.map((ban) => this.#json(ban, nowMs)), olderNodes: this.#olderNodes }
+    return { bans: bans.map((ban) => this.#json(ban, nowMs)), olderNodes: [] }
   }
 
   /**
@@ -147,7 +145,7 @@ export class Bans {
     }
     const because = reason === '' ? '' : `: ${reason}`
     await this.#apply(drafts, nowMs, (what) => `banned ${what} for ${duration(forMs)}${because}`)
-    return { bans: drafts.map((ban) => this.#json(ban, nowMs)), olderNodes: this.#olderNodes }
+    return { bans: drafts.map((ban) => this.#json(ban, nowMs)), olderNodes: [] }
   }
 
   /**
@@ -208,8 +206,6 @@ export class Bans {
   #follow(): void {
     const members = this.#options.membership.members()
     this.#sync.follow(members)
-    const older = members.filter((member) => present(member) && !member.self && !hasBans(member))
-    this.#olderNodes = older.map(({ record }) => record.name)
     const addresses = addressesOf(members)
     const text = JSON.stringify(addresses)
     if (text === this.#membersText) return

@@ -17,7 +17,7 @@ import { answerPeers, askPeer, type Asking } from '../health/evidence/messages.t
 /** Concurrent requests, to all peers together. Each peer gets one at a time. */
 const REQUESTS_MAX = 16
 const RESPONSES_MAX = 8_192
-const RETRY_MS = { failed: 2_000, older: 60_000 }
+const RETRY_MS = 2_000
 /** Services may differ for this long after either node has received a shared document. */
 const APPLY_MS = 15_000
 
@@ -67,7 +67,7 @@ export class PeerServices {
 
   /** Returns the keys of one of a peer's offers, and requests them if necessary. Undefined if the peer does not tell. */
   keysOf(peer: MemberRecord, id: number): ServiceKeys | 'pending' | undefined {
-    const { digest } = findOffer(peer.offers!, id)!
+    const { digest } = findOffer(peer.offers, id)!
     const key = `${peer.id} ${id} ${digest}`
     const known = this.#responses.get(key)
     if (known !== undefined && this.#nowMs() < known.retryMs) this.#dueMs = Math.min(this.#dueMs, known.retryMs)
@@ -80,9 +80,7 @@ export class PeerServices {
     const { members, membershipState, self } = clusterState
     const own = self.member.record.offers
     const differs = this.#differs.get([membershipState], () =>
-      members.some(
-        ({ status, record: { offers } }) => status === 'alive' && own && offers && !haveSameDefinitions(own, offers),
-      ),
+      members.some(({ status, record: { offers } }) => status === 'alive' && !haveSameDefinitions(own, offers)),
     )
     if (differs) this.conditions(clusterState, isShared)
   }
@@ -109,23 +107,17 @@ export class PeerServices {
         const keys = this.keysOf(peer, id)
         return keys === 'pending' ? undefined : keys
       }
-      return serviceConditions(services.table.all, members, { isShared, isCompared, keysOf })
+      return serviceConditions(services.table.all, members, { isCompared, keysOf })
     })
   }
 
-  async #ask({ id: peer, document }: MemberRecord, id: number, digest: number, key: string): Promise<void> {
+  async #ask({ id: peer }: MemberRecord, id: number, digest: number, key: string): Promise<void> {
     this.#asked.add(peer)
     const response = await askPeer(this.#membership, peer, SERVICE_KEYS_QUERY, { id })
-    const keys = response !== 'older version' && response?.digest === digest ? response : undefined
+    const keys = response?.digest === digest ? response : undefined
     this.#asked.delete(peer)
     if (this.#responses.size >= RESPONSES_MAX) this.#responses.delete(this.#responses.keys().next().value!)
-    // A starting node has no handler yet, like an older one.
-    const retryMs = keys
-      ? Infinity
-      : response === 'older version' && document === undefined
-        ? RETRY_MS.older
-        : RETRY_MS.failed
-    this.#responses.set(key, { keys, retryMs: this.#nowMs() + retryMs })
+    this.#responses.set(key, { keys, retryMs: keys ? Infinity : this.#nowMs() + RETRY_MS })
     this.#version++
   }
 }

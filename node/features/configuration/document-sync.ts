@@ -56,7 +56,6 @@ interface Peer {
   name: string
   /** Whether the peer has finished its catch-up, so that it would have a document if the cluster had one. */
   hasStarted: boolean
-  /** Undefined if the peer's release has no shared document. */
   advertised: DocumentRecord | undefined
   /** When to fetch the advertised document if the peer is not a neighbor. */
   distantAtMs: number
@@ -187,11 +186,6 @@ export class DocumentSync {
       const holders = namesOf(untrusted.filter((one) => one.header === header).map(({ peer }) => peer))
       const text = `ignoring ${describeDocument(header)} of the shared document on ${holders}: operatorKeys does not list its signer ${header.signer}`
       all.push({ code: 'document-untrusted', text })
-    }
-    const old = documents.current?.services ? [...this.#peers.values()].filter((peer) => !peer.advertised) : []
-    if (old.length > 0) {
-      const text = `DPR on ${namesOf(old)} is too old for the shared document, and uses the services of its own file`
-      all.push({ code: 'document-unsupported', text })
     }
     return all
   }

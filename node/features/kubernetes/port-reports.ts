@@ -26,14 +26,12 @@ const ANSWER_MS = 3_000
 /** Interval between polls, and the interval while a node has not responded. */
 const POLL_MS = 10_000
 const RETRY_MS = 1_000
-/** A daemon that has just started has no handler either. One that serves this long without it is an older version. */
-const OLDER_AFTER_MS = 3_000
 
 export type PortUser = (typeof USERS)[number]
 type Ports = ReadonlyMap<string, PortUser>
 
 export interface PortReport {
-  /** Undefined for an older version, which cannot report. */
+  /** Undefined until the node has reported. */
   ports: Ports | undefined
   /** Whether the report is from the last poll. */
   isCurrent: boolean
@@ -45,8 +43,6 @@ export class PortReports {
   readonly #nowMs: () => number
   /** By node name. */
   #reports = new Map<string, PortReport>()
-  /** Since when each serving member has had no handler. */
-  readonly #unhandledMs = new Map<string, number>()
   /** The Services that existed before the last poll. */
   #polled = new Set<KubeService>()
   #polledMs = -Infinity
@@ -73,7 +69,6 @@ export class PortReports {
       !this.#polled.has(service) && service.ports.some(({ id }, at) => id !== service.assigned.ports[at])
     if (!this.isDue && !services.some(isNew)) return this.#reports
     const members = membersByName(this.#membership.members())
-    for (const name of this.#unhandledMs.keys()) if (!members.has(name)) this.#unhandledMs.delete(name)
     this.#polledMs = Infinity
     const reports = await Promise.all([...members].map(async ([name, one]) => [name, await this.#ask(one)] as const))
     this.#reports = new Map(reports)
@@ -83,20 +78,15 @@ export class PortReports {
   }
 
   async #ask(member: Member): Promise<PortReport> {
-    const { id, name, draining, accepts } = member.record
+    const { id, name } = member.record
     const previous = { ports: this.#reports.get(name)?.ports, isCurrent: false }
     if (member.self) return { ports: await this.#own(), isCurrent: true }
-    const sinceMs = this.#unhandledMs.get(name) ?? this.#nowMs()
-    this.#unhandledMs.delete(name)
     if (!present(member)) return previous
     try {
       const response = await this.#membership.ask(id, TOPIC_PORTS, new Uint8Array(0), ANSWER_MS)
       return { ports: await inTimeSlices(decodePorts(response)), isCurrent: true }
-    } catch (error) {
-      const isStarting = draining && accepts.length === 0
-      if ((error as { code?: string }).code !== 'E_ASK_NO_HANDLER' || isStarting) return previous
-      this.#unhandledMs.set(name, sinceMs)
-      return this.#nowMs() - sinceMs < OLDER_AFTER_MS ? previous : { ports: undefined, isCurrent: true }
+    } catch {
+      return previous
     }
   }
 }

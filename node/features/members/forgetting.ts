@@ -10,7 +10,7 @@
  * a deleted entry from one that was evicted from the full list.
  *
  * The old id of a reinstalled host (gossip/replaced.ts) is removed in the same way, by any peer that has authenticated its
- * successor. The removal thereby also reaches older versions and nodes without a connection to the successor.
+ * successor. The removal thereby also reaches nodes without a connection to the successor.
  */
 import { isArrayOf, isPeerId, isRecord, isVersion, VERSION_MAX } from '../../../gossip/checks.ts'
 import { GossipError } from '../../../gossip/errors.ts'
@@ -35,7 +35,7 @@ const GIVEN_UP_MAX = 12
  * numbers.
  */
 const FORETOLD_MAX = VERSION_MAX / 2
-/** Incarnation value that marks an undone removal. No member has incarnation 0, so older versions ignore the entry. */
+/** Incarnation value that marks an undone removal. No member has incarnation 0. */
 const RECALLED = 0
 /**
  * Time for which a replaced member stays listed. The datapath resets flows only to listed members, and takes this long

@@ -83,22 +83,13 @@ export class HashKeyAgreement {
 
   get conditions(): Condition[] {
     const { cluster, isNeeded } = this.#options
-    const isInherited = cluster.hashKey.origin !== cluster.keys.fingerprints[0]
-    if (this.#stage !== 'running' || (!isInherited && this.#isUnanimous()) || !isNeeded()) return []
+    if (this.#stage !== 'running' || this.#isUnanimous() || !isNeeded()) return []
     const own = idOf(cluster.hashKey)
-    const peers = this.#livePeers().filter(({ hashKey, restartLeaseMs }) => hashKey !== own && restartLeaseMs === 0)
-    const { older, other } = Object.groupBy(peers, ({ hashKey, document }) =>
-      hashKey ? 'other' : document ? 'starting' : 'older',
+    const names = this.#livePeers().flatMap(({ name, hashKey = own, restartLeaseMs }) =>
+      hashKey !== own && restartLeaseMs === 0 ? name : [],
     )
-    const names = (some: typeof peers) => someOf(some.map(({ name }) => name))
-    const harm = 'so a sticky client can reach two nodes'
-    const conditions: Condition[] = []
-    if (other) conditions.push({ code: 'hash-key-differs', text: `the hash key differs on ${names(other)}, ${harm}` })
-    if (older && isInherited) {
-      const text = `the older version on ${names(older)} loses the hash key if it starts after a key rotation, ${harm}`
-      conditions.push({ code: 'hash-key-differs', key: 'older', text, remedy: `upgrade ${names(older)}` })
-    }
-    return conditions
+    const text = `the hash key differs on ${someOf(names)}, so a sticky client can reach two nodes`
+    return names.length === 0 ? [] : [{ code: 'hash-key-differs', text }]
   }
 
   #note({ self, record: { id, hashKey } }: Member): void {

@@ -140,7 +140,7 @@ export function membersToAsk(membership: Pick<Membership, 'id' | 'members'>): st
   return [...inOrder.filter(isLater), ...inOrder.filter((id) => !isLater(id))].slice(0, ASKED_MAX)
 }
 
-/** Returns the observed addresses by peer id. Omits peers that fail to respond, including older versions. */
+/** Returns the observed addresses by peer id. Omits peers that fail to respond. */
 export async function queryObservedAddresses(
   ids: readonly string[],
   membership: Pick<Membership, 'ask'>,

@@ -102,7 +102,7 @@ const PARSED = new WeakMap<InSubnets, IpBlock[]>()
 
 function subnetsOf(attachment: InSubnets): IpBlock[] {
   if (!PARSED.has(attachment)) {
-    // Older nodes advertise no subnets, but a segment's default name is its IPv4 subnet.
+    // A node without VIP ranges advertises no subnets, but a segment's default name is its IPv4 subnet.
     const prefixes = [attachment.segment, ...(attachment.subnets ?? [])].flatMap((text) => parseIpPrefix(text) ?? [])
     PARSED.set(
       attachment,

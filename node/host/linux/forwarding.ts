@@ -137,7 +137,6 @@ function chooseClassifier(
   if (datapath === 'tun') return withBypass(config, delivery, log)
   const requirement = tunRequirement(config)
   if (requirement !== undefined) {
-    // Do not reword the end of this text. Older versions match on it.
     const reason = `${requirement}; nothing needs to be done`
     log.info({ event: 'engine', reason }, 'using the TUN datapath')
     return { ...withBypass(config, delivery, log), reason }

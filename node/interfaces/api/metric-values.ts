@@ -221,8 +221,7 @@ export const HANDOFF_EVENT_MEANINGS: Meanings = {
   lateTold: 'late flows that this node reported to peers',
   lateMissed: 'late flows that this node failed to report',
   endsTold: 'local connections whose close (for example by a server RST) this node reported to the entry node',
-  endsMissed:
-    'closed local connections that were not reported, or whose entry node is too old to understand the report',
+  endsMissed: 'closed local connections that were not reported',
   endsHeard: 'closed connections reported by backend nodes. This node no longer counts them as active',
   silentAsked:
     'redirected flows that were idle for a minute, so this node asked the backend node whether they are still open',
@@ -232,8 +231,7 @@ export const HANDOFF_EVENT_MEANINGS: Meanings = {
   orphansDenied: 'subset of `orphansAsked`: no peer has the connection',
   orphansUnanswered:
     'subset of `orphansAsked`: inconclusive, because a peer did not respond, or is dead but its host may still be up',
-  orphansInferred:
-    'subset of `orphansFound`: attributed to the only peer whose version is too old to support flow lookups',
+  orphansInferred: 'always 0',
   orphansDropped: 'flow lookups skipped because too many were pending',
   orphansHeard: 'flow lookups received from peers',
   orphansDisputed: 'subset of `orphansFound`: two or more peers claim the connection. See the event `flow-disputed`',

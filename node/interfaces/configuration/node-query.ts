@@ -4,6 +4,7 @@ import type { Topic } from '../../../gossip/topic.ts'
 import type { Member, Membership } from '../../../gossip/types.ts'
 import { errnoOf } from '../../base/errors.ts'
 import { CONFIG_QUERY_MS_MAX, type NodeResult } from '../../base/schema/config-api.ts'
+import { isTooOld } from '../../state/old-peers.ts'
 import { failureText } from '../cluster-query/cluster-query.ts'
 import { printable } from './messages.ts'
 
@@ -52,8 +53,8 @@ export async function queryNodes<Response>(
     const { id, name } = record
     const without = (state: 'away' | 'skipped' | 'too-old' | 'failed', why: string) => ({ name, id, self, state, why })
     if (!self && (skip.includes(name) || skip.includes(id))) return without('skipped', 'skipped')
-    if (!self && record.document === undefined) return without('too-old', 'too old for a shared document')
     if (status === 'dead' || status === 'left') return without('away', status === 'dead' ? 'down' : 'stopped')
+    if (isTooOld(record)) return without('too-old', 'too old for a shared document')
     try {
       const givenUp = new Promise<undefined>((resolve) => giveUps.set(id, () => resolve(undefined)))
       const bytes = await Promise.race([givenUp, send(id)])

@@ -2,8 +2,8 @@
  * Services in member records: what this node advertises, and how it reads the records of its peers. Each node decides
  * from its own configuration whether it runs a service, so all entry nodes see the same backend nodes. Pure.
  *
- * A record lists services twice. `offers` has every service, by name. `services` has plain port numbers, for older
- * versions and for peers that have the same port under another name, as during a rolling configuration change.
+ * A record lists services twice. `offers` has every service, by name. `services` has plain port numbers, for
+ * peers that have the same port under another name, as during a rolling configuration change.
  */
 import { createHash } from 'node:crypto'
 import { PORT_SERVICES_MAX } from '../../../gossip/members/member-record.ts'
@@ -21,17 +21,7 @@ import type { MemberRecord, ServiceRecord, UnservedRecord } from '../../../gossi
 import { failsClosed, hasGate, needsEnforcement } from '../../base/config/gates.ts'
 import { mergePorts } from '../../base/config/ports.ts'
 import { firstWord } from '../../base/format.ts'
-import {
-  byAnyName,
-  entryOf,
-  isGossiped,
-  isPlainPort,
-  runsOn,
-  serviceName,
-  singlePorts,
-  worstOf,
-  type Backends,
-} from './service.ts'
+import { byAnyName, entryOf, isGossiped, runsOn, serviceName, singlePorts, worstOf, type Backends } from './service.ts'
 import type { Health, OwnService, Selectable, Service } from './service.ts'
 import type { StoredServices } from './store.ts'
 
@@ -192,7 +182,7 @@ export function offerIdOf(name: string): number {
 /** Whether a member has the service with another definition. */
 export function hasOtherSettings({ offers }: ServingRecord, service: Service): boolean {
   const { id, digest } = hashesOf(service)
-  return offers !== undefined && (findOffer(offers, id)?.digest ?? digest) !== digest
+  return (findOffer(offers, id)?.digest ?? digest) !== digest
 }
 
 /** Like `byAnyName`, with the hashes of the names. */
@@ -236,7 +226,7 @@ export function serviceOn(record: ServingRecord, service: Service, backends?: Ba
   }
   const { offers } = record
   const entry = entryOf(service)
-  const offer = offers && (byAnyId(service, (id) => findOffer(offers, id)) ?? renamedOffer(record, entry))
+  const offer = byAnyId(service, (id) => findOffer(offers, id)) ?? renamedOffer(record, entry)
   const term = record.roles?.find(([id]) => id === offer?.id)?.[1]
   // A node that lacks the settings may advertise health without a check, or has no server at the service port.
   if (term === undefined && needsEnforcement(entry)) return offer && NO_BACKEND
@@ -260,15 +250,14 @@ export function serviceOn(record: ServingRecord, service: Service, backends?: Ba
 
 /** Finds the same definition under another name, as during a rolling rename. A digest is short, so check `nodes` too. */
 function renamedOffer(record: ServingRecord, service: Service): Offer | undefined {
-  return runsOn(service, record) ? findOfferByDigest(record.offers!, hashesOf(service).digest) : undefined
+  return runsOn(service, record) ? findOfferByDigest(record.offers, hashesOf(service).digest) : undefined
 }
 
 /** Finds a service in a record that does not have its name. All of its ports must be listed as plain port numbers. */
 function byPortNumbers(record: ServingRecord, service: Service): MemberService | undefined {
-  if (record.offers === undefined && !isPlainPort(service)) return undefined
   const states = singlePorts(service).flatMap((port) => {
     const isIt = (one: ServiceRecord): boolean => one.protocol === service.protocol && one.port === port
-    const listed = record.unserved?.find(isIt) ?? record.services.find(isIt)
+    const listed = record.unserved.find(isIt) ?? record.services.find(isIt)
     return listed === undefined ? [] : [stateOf(listed)]
   })
   if (states.length < service.ports.length) return undefined

@@ -1,6 +1,5 @@
 /** A service: the unit of configuration, routing, health and display (docs/services.md). */
 import type { ServiceRecord } from '../../../gossip/types.ts'
-import { hasGate } from '../../base/config/gates.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import type { PortRange } from '../../base/config/ports.ts'
 import { matches, selects } from '../../base/config/selectors.ts'
@@ -96,18 +95,6 @@ export function rankOf({ nodes, backups = [] }: Pick<Service, 'nodes' | 'backups
 /** Whether each node checks the health of the service itself, and advertises it to its peers. */
 export function isGossiped({ hasBackends }: Service): boolean {
   return hasBackends !== true
-}
-
-/** Whether a version that knows services only as port numbers can be a backend node of this service. */
-export function isPlainPort(service: Service): boolean {
-  const { ports, vips, nodes } = service
-  return (
-    !hasGate(service) &&
-    ports.length === 1 &&
-    ports[0]!.first === ports[0]!.last &&
-    vips === undefined &&
-    nodes === undefined
-  )
 }
 
 /** Returns the ports that are not part of a range. A server must listen on them, whereas it opens range ports on demand. */

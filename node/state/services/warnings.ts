@@ -6,7 +6,7 @@ import { matches } from '../../base/config/selectors.ts'
 import { someOf } from '../../base/format.ts'
 import { differencesIn } from '../differences.ts'
 import { differingKeys, hashesOf, hasOtherSettings, offerIdOf, serviceOn, type ServiceKeys } from './advertised.ts'
-import { isGossiped, isPlainPort, serviceName, type Service } from './service.ts'
+import { isGossiped, serviceName, type Service } from './service.ts'
 import { withCode, type Condition } from '../../base/conditions/condition.ts'
 
 /** Maximum number of a peer's differing services, and of its additional ones, that are looked up. */
@@ -14,8 +14,6 @@ const LOOKUPS_MAX = 8
 const NAMED_MAX = 16
 
 interface Comparison {
-  /** Whether this node's services come from the shared document. */
-  isShared?: boolean
   isCompared?: (peer: MemberRecord) => boolean
   /** Looks up one of the peer's offers. */
   keysOf?: (peer: MemberRecord, id: number) => ServiceKeys | undefined
@@ -24,7 +22,7 @@ interface Comparison {
 export function serviceConditions(
   all: readonly Service[],
   members: readonly Member[],
-  { isShared = false, isCompared = () => true, keysOf }: Comparison = {},
+  { isCompared = () => true, keysOf }: Comparison = {},
 ): Condition[] {
   const services = all.filter(isGossiped)
   const self = members.find((member) => member.self)!.record
@@ -34,12 +32,12 @@ export function serviceConditions(
   return [
     ...selectorWarnings(services, records),
     ...withCode('selector-mismatch', overlapWarnings(services, records)),
-    ...[...Map.groupBy(compared, (peer) => remedyFor(peer, self, isShared))].flatMap(([remedy, some]) => [
+    ...[...Map.groupBy(compared, (peer) => remedyFor(peer, self))].flatMap(([remedy, some]) => [
       ...withCode(
         'services-differ',
         settingWarnings(services, some, keysOf).map((text) => `${text}; ${remedy}`),
       ),
-      ...listWarnings(services, self, some, keysOf).map((text): Condition => ({
+      ...listWarnings(services, some, keysOf).map((text): Condition => ({
         code: 'setting-differs',
         key: 'services',
         text,
@@ -49,10 +47,8 @@ export function serviceConditions(
   ]
 }
 
-function remedyFor({ document }: MemberRecord, self: MemberRecord, isShared: boolean): string {
-  if (document === undefined && isShared) return 'upgrade DPR there'
-  if (document === undefined) return 'upgrade DPR there, and use the same services on every node'
-  return document.hash === self.document?.hash
+function remedyFor({ document }: MemberRecord, self: MemberRecord): string {
+  return document?.hash === self.document?.hash
     ? 'use the same services on every node'
     : 'the nodes have different shared documents: check that operatorKeys match, then run dpr config apply'
 }
@@ -144,13 +140,11 @@ function settingWarnings(
 }
 
 function disagreements(services: readonly Service[], peer: MemberRecord, keysOf: Comparison['keysOf']) {
-  const { offers, roles = [] } = peer
+  const { roles = [] } = peer
   const ignored = services.filter((service) => hasGate(service) && !roles.some(([id]) => id === hashesOf(service).id))
-  const different = services.filter((service) =>
-    offers ? hasOtherSettings(peer, service) : !isPlainPort(service) || hasEntryRules(service),
-  )
+  const different = services.filter((service) => hasOtherSettings(peer, service))
   const keys = different.map((service, i) => {
-    const theirs = offers && i < LOOKUPS_MAX ? keysOf?.(peer, hashesOf(service).id) : undefined
+    const theirs = i < LOOKUPS_MAX ? keysOf?.(peer, hashesOf(service).id) : undefined
     return theirs === undefined ? [] : differingKeys(service, theirs)
   })
   const named = keys.flatMap((some, i) =>
@@ -160,21 +154,17 @@ function disagreements(services: readonly Service[], peer: MemberRecord, keysOf:
   )
   const unnamed = about(
     different.filter((service, i) => keys[i]!.length === 0 && !ignored.includes(service)),
-    (names) =>
-      offers
-        ? `different settings for ${names} than on this node`
-        : `an older version of DPR, which ignores the settings of ${names} for connections that arrive there`,
+    (names) => `different settings for ${names} than on this node`,
   )
   return { named, general: [...ignoredSettings(ignored), ...unnamed] }
 }
 
 /**
- * Compares which services the nodes have. A peer without offers knows only port numbers. Withdrawn services do not
- * count, because each node keeps them until its own connections have ended.
+ * Compares which services the nodes have. Withdrawn services do not count,
+ * because each node keeps them until its own connections have ended.
  */
 function listWarnings(
   services: readonly Service[],
-  self: MemberRecord,
   peers: readonly MemberRecord[],
   keysOf: Comparison['keysOf'],
 ): string[] {
@@ -182,35 +172,24 @@ function listWarnings(
   const withdrawnIds = new Set(withdrawn.map((one) => hashesOf(one).id))
   const own = new Map(kept.toSorted((a, b) => a.port - b.port).map((one) => [hashesOf(one).id, one.name]))
   const namesOn = (peer: MemberRecord): string[] | undefined => {
-    const ids = offerIds(peer.offers!).filter(
-      (id) => own.has(id) || !(withdrawnIds.has(id) || findOffer(peer.offers!, id)?.isWithdrawn),
+    const ids = offerIds(peer.offers).filter(
+      (id) => own.has(id) || !(withdrawnIds.has(id) || findOffer(peer.offers, id)?.isWithdrawn),
     )
     const extra = ids.filter((id) => !own.has(id))
     if (extra.length === 0 && ids.length === own.size) return undefined
     const ports = new Map(portsOf(peer).map((name) => [offerIdOf(name), name]))
     const named = extra.slice(0, LOOKUPS_MAX).flatMap((id) => ports.get(id) ?? keysOf?.(peer, id)?.name ?? [])
-    const common = [...own].flatMap(([id, name]) => (findOffer(peer.offers!, id) ? name : []))
+    const common = [...own].flatMap(([id, name]) => (findOffer(peer.offers, id) ? name : []))
     const rest = extra.length - named.length
     return [...common, ...named.toSorted(), ...(rest === 0 ? [] : [`${rest} that this node lacks`])]
   }
-  const compare = (mine: string[], some: MemberRecord[], listOf: typeof namesOn) =>
-    differencesIn(
-      'services',
-      mine,
-      some.flatMap((peer) => {
-        const list = listOf(peer)
-        return list === undefined ? [] : { names: [peer.name], says: { services: list } }
-      }),
-    )
-  const { older = [], newer = [] } = Object.groupBy(peers, ({ offers }) => (offers ? 'newer' : 'older'))
-  return [...compare([...own.values()], newer, namesOn), ...compare(portsOf(self), older, portsOf)]
+  const lists = peers.flatMap((peer) => {
+    const list = namesOn(peer)
+    return list === undefined ? [] : { names: [peer.name], says: { services: list } }
+  })
+  return differencesIn('services', [...own.values()], lists)
 }
 
 function portsOf({ services }: MemberRecord): string[] {
   return services.toSorted((a, b) => a.port - b.port).map(serviceName)
-}
-
-/** Whether the service has settings that the entry node applies. */
-function hasEntryRules({ policy, affinity, allow, deny }: Service): boolean {
-  return [policy, affinity, allow, deny].some((setting) => setting !== undefined)
 }

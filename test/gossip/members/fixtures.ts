@@ -1,4 +1,5 @@
 /** Deterministic identities, records and random numbers for the membership tests. */
+import { packOffers } from '../../../gossip/offers.ts'
 import { hash } from 'node:crypto'
 import { generateKeyPairFromSeed, privateKeyToProtobuf } from '@libp2p/crypto/keys'
 import { lanConfig } from '../../../gossip/config.ts'
@@ -35,6 +36,9 @@ export function recordOf(index: number, changes: Partial<OwnRecord> = {}): OwnRe
     announces: [],
     accepts: ['10.1.0.101'],
     services: [{ protocol: 'tcp', port: 80, health: 'healthy' }],
+    unserved: [],
+    offers: packOffers([]),
+    configured: {},
     draining: false,
     restartLeaseMs: 0,
     capacity: 1,

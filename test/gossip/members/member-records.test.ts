@@ -71,6 +71,12 @@ describe('member records', () => {
     expect(admit(table, parsedRecord(b), b)).toBe('refused')
   })
 
+  test('the record of an old release is read, because stored files have it', () => {
+    const current = unpackValue(signRecord(parsedRecord(b), b).bytes) as Record<string, unknown>
+    const { offers: _offers, unserved: _unserved, configured: _configured, ...old } = current
+    expect(parseRecord(packValue(old))).toEqual(parseRecord(packValue(current)))
+  })
+
   test('a field from a later version is relayed intact', () => {
     const map = { ...(unpackValue(signRecord(parsedRecord(b), b).bytes) as object), restarting: { untilMs: 5 } }
     const bytes = packValue(map)
@@ -78,8 +84,8 @@ describe('member records', () => {
     const core = coreOf(a)
     deliver(core, { ...EMPTY_DELTA, records: [{ bytes, signature }] })
     const [answer] = sends(core.receive(1, c.id, emptyPing()))
-    const relayed = answer?.type === 'ack' ? answer.delta.records.map((record) => unpackValue(record.bytes)) : []
-    expect(relayed).toContainEqual(map)
+    const relayed = answer?.type === 'ack' ? answer.delta.records.map((record) => Buffer.from(record.bytes)) : []
+    expect(relayed).toContainEqual(Buffer.from(bytes))
   })
 
   test.each([
@@ -159,7 +165,7 @@ describe('member records', () => {
     })
   })
 
-  test('hide anycast VIPs from older versions, which would claim them', () => {
+  test('list anycast VIPs apart from the floating VIPs', () => {
     const anycast = ['10.1.0.110', '2001:db8::110'].map((address) => ({ address, announced: true }))
     const homes = ['10.1.0.101', '2001:db8::101', ...anycast.map(({ address }) => address)]
     const parsed = parsedRecord(a)

@@ -34,7 +34,7 @@ const tailOf = (services: ReturnType<typeof serviceOf>[]) =>
   sourceCode('flows', { ...FIGURES, detail: { services, isComplete: true, meanMs: 40 } }).tail!
 const read = (tail: Uint8Array) => requestsOf(sourceCode('flows', FIGURES).kind, tail)!
 
-it('services follow the bytes that older versions read', () => {
+it('services follow the counts of the node', () => {
   const services = [serviceOf(0xffff), serviceOf(7, { ...FIGURES, inFlight: 2 })]
   const tail = tailOf(services)
   expect(tail.subarray(0, 7)).toEqual(sourceCode('flows', FIGURES).tail)

@@ -5,6 +5,7 @@ import { clusterWideSettings, differences } from '../../../node/state/difference
 import { serviceConditions } from '../../../node/state/services/warnings.ts'
 import { memberOf } from '../members.ts'
 import { textsOf } from '../base/conditions.ts'
+import { memberWith, servicesFrom } from './services/fixtures.ts'
 
 /** Settings that the record of a node with this configuration repeats. */
 function configured(changes = '', ranges = '[10.1.0.96/28]'): Record<string, string> {
@@ -16,10 +17,6 @@ ${changes}`
   return clusterWideSettings(parseConfig(text, 'c.yaml'))
 }
 
-function services(...ports: number[]): MemberRecord['services'] {
-  return ports.map((port) => ({ protocol: 'tcp', port, health: 'healthy' }))
-}
-
 const SAME = configured()
 const SELF = memberOf('h1', { configured: SAME, software: '0.1.0+aaaaaaa' }, { self: true })
 const alike = (name: string, changes: Partial<MemberRecord> = {}): Member =>
@@ -28,11 +25,6 @@ const alike = (name: string, changes: Partial<MemberRecord> = {}): Member =>
 describe('configuration drift warnings', () => {
   const rows: [name: string, others: Member[], says: string[]][] = [
     ['no differences', [alike('h2'), alike('h3')], []],
-    [
-      'another service',
-      [alike('h2', { services: services(443, 80) })],
-      ['h2 has services tcp/80, tcp/443; this node has tcp/80'],
-    ],
     [
       'service health is not a difference',
       [alike('h2', { services: [{ protocol: 'tcp', port: 80, health: 'refused' }] })],
@@ -53,7 +45,6 @@ describe('configuration drift warnings', () => {
         'h2 has policy.tolerance 0.2; this node has 0.05',
       ],
     ],
-    ['an older version that does not advertise its configuration', [memberOf('h2')], []],
     [
       'a newer version that advertises more or fewer keys',
       [alike('h2', { configured: { 'gossip.preset': 'wan', later: 'x' } })],
@@ -97,8 +88,8 @@ describe('configuration drift warnings', () => {
 
   it('a long service list shows only the services that the other side lacks', () => {
     const ports = Array.from({ length: 40 }, (_, i) => 8_000 + i)
-    const self = { ...SELF, record: { ...SELF.record, services: services(443, ...ports) } }
-    expect(textsOf(serviceConditions([], [self, alike('h2', { services: services(...ports) })]))).toEqual([
+    const all = servicesFrom([443, ...ports].map((port) => `{ protocol: tcp, port: ${port} }`).join())
+    expect(textsOf(serviceConditions(all, [memberWith('h1', all), memberWith('h2', all.slice(1))]))).toEqual([
       'h2 has services only the 40 that both have; this node has tcp/443 and the 40 that both have',
     ])
   })

@@ -185,20 +185,11 @@ describe('the snapshot', () => {
     ['suspect', { status: 'suspect' }, {}, true],
     ['draining, because its flows still need a path', {}, { draining: true }, true],
     ['dead, because only gossip may be blocked', { status: 'dead', deadReason: 'silent' }, {}, true],
-    ['on a protocol version without probes', {}, { protocol: { min: 1, max: 1 } }, false],
     ['without any locally steered address', {}, { accepts: ['10.1.0.110'] }, false],
   ])('probe decision for a node that is %s', (_name, changes, record, probed) => {
     const cluster = new Cluster()
     cluster.become(changes, record)
     expect(cluster.member().probe !== undefined).toBe(probed)
-  })
-
-  it('a node with an older protocol gets flows although it answers no probes', () => {
-    const cluster = new Cluster()
-    cluster.paths = found('unknown', 'unknown')
-    expect(cluster.member().eligible).toBe(false)
-    cluster.become({}, { protocol: { min: 1, max: 1 } })
-    expect(cluster.member()).toMatchObject({ eligible: true, mode: 'mac' })
   })
 
   it('a node whose path recovers goes through slow start', () => {

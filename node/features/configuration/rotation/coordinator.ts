@@ -121,7 +121,7 @@ export class RotationCoordinator {
     this.#failIfAny([
       ...this.#nodes.flatMap(({ name, problem }) => (problem === undefined ? [] : `${name}: ${problem}`)),
       ...failed.flatMap(({ name, self, failure }) => {
-        if (failure === 'unsupported') return `${name} runs a version that is too old, or is still starting`
+        if (failure === 'unsupported') return `${name} is still starting, or runs a version that is too old`
         return self ? 'this node does not respond' : []
       }),
     ])

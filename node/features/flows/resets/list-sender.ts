@@ -27,8 +27,6 @@ interface Copy {
   keys: Set<string>
   /** The peer's incarnation at its last confirmation. After a restart, the peer may have lost the list. */
   confirmed: number | undefined
-  /** The incarnation at which the peer did not know the request. An upgrade raises it. */
-  unsupported: number | undefined
   isAvoided: boolean
   failedMs: number
   isSending: boolean
@@ -66,12 +64,8 @@ export class ListSender {
     const wanted = this.#assign(members)
     for (const id of new Set([...wanted.keys(), ...this.#copies.keys()])) {
       const peer = byId.get(id)!
-      if (peer.status === 'alive' && this.#isSupported(peer)) void this.#update(peer, wanted.get(id) ?? [])
+      if (peer.status === 'alive') void this.#update(peer, wanted.get(id) ?? [])
     }
-  }
-
-  #isSupported({ record }: Member): boolean {
-    return this.#copies.get(record.id)?.unsupported !== record.incarnation
   }
 
   /** Returns the connections by the id of the peer that should list them. */
@@ -81,7 +75,7 @@ export class ListSender {
     for (const [vip, listed] of Map.groupBy(longLived.all, ([, connection]) => connection.vip)) {
       const address = connections.addressOf(vip)
       if (address === undefined || address.own !== undefined) continue
-      const ids = keepersOf(address, members).flatMap((peer) => (this.#isSupported(peer) ? peer.record.id : []))
+      const ids = keepersOf(address, members).map(({ record }) => record.id)
       const id = ids.find((one) => this.#copies.get(one)?.isAvoided !== true) ?? ids[0]
       if (id !== undefined) wanted.set(id, (wanted.get(id) ?? []).concat(listed))
     }
@@ -104,8 +98,7 @@ export class ListSender {
         if (!(await this.#append(id, copy, wanted))) throw new Error('the peer has refused the list')
       }
       copy.confirmed = incarnation
-    } catch (error) {
-      if ((error as { code?: unknown }).code === 'E_ASK_NO_HANDLER') copy.unsupported = incarnation
+    } catch {
       copy.failedMs = this.#options.nowMs()
       this.#agreed = ''
     } finally {
@@ -133,7 +126,6 @@ function emptyCopy(): Copy {
     list: 0,
     keys: new Set(),
     confirmed: undefined,
-    unsupported: undefined,
     isAvoided: false,
     failedMs: -Infinity,
     isSending: false,

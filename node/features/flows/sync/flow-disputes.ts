@@ -10,7 +10,7 @@
  *                └─▶ otherwise prefer claimants that gave no wrong number, then those with fewer than `LOSSES_MAX`
  *                    recent losses, then the current holder; else choose at random
  *
- * Losing a dispute has no other penalty. A node that has just started or runs an older version reports no sequence
+ * Losing a dispute has no other penalty. A node that has just started reports no sequence
  * number, but still gets every connection that no other node claims. All disputes are counted. Each is logged as an
  * event that names both nodes, at most once a minute per pair of nodes.
  */
@@ -29,8 +29,7 @@ import { nameOf, type SyncInputs } from './sync-context.ts'
 const SURE_WINDOW = 65_536
 /**
  * A Linux client that reuses its TIME_WAIT port skips 65,537 sequence numbers (`tcp_twsk_unique`). Its SYN adds one,
- * and so does its old FIN unless the peer has seen a later packet. A narrower window would not do, because a peer of an
- * older version can report a number that is two large packets old.
+ * and so does its old FIN unless the peer has seen a later packet.
  */
 const TIME_WAIT_JUMPS: ReadonlySet<number> = new Set([65_538, 65_539])
 /**

@@ -183,7 +183,7 @@ export class FlowHandoff {
       orphansFound: counters.found,
       orphansDenied: counters.denied,
       orphansUnanswered: counters.unanswered,
-      orphansInferred: counters.inferred,
+      orphansInferred: 0,
       orphansDropped: counters.dropped,
       orphansHeard: counters.heard,
       orphansDisputed: disputes.disputed,

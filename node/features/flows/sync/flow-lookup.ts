@@ -1,8 +1,8 @@
 /**
  * Flow lookup: finds the backend node of a connection that has no flow entry. The datapath holds the packets and
  * reports the flows (rules/flow-misses.ts). This module asks all live peers in batches, and the peer with the socket
- * claims the flow. Results go into the flow table (rules/handoff-flows.ts), which releases the held packets. If exactly
- * one peer is too old to support lookups, unclaimed flows are assigned to that peer. Lookups from peers are answered
+ * claims the flow. Results go into the flow table (rules/handoff-flows.ts), which releases the held packets.
+ * Lookups from peers are answered
  * from the flow table, which mirrors the kernel's sockets.
  *
  *   request   | 1 version | 1 flags | 2 zero | 12 per flow: client, service address, ports |
@@ -11,8 +11,7 @@
  * Status 1 means established. Status 2 means closing, closed or unconfirmed. It is used only if no peer reports status
  * 1, because the client may have reused its port for a new connection on another node. Status 3 means half-open on an
  * anycast address, and takes precedence over status 2. Flag 1 requests each client's next TCP sequence number (0 if
- * unknown), which flow-disputes.ts uses to verify status 1 and 2. If an older version responds without sequence
- * numbers, the decision waits briefly for the other peers.
+ * unknown), which flow-disputes.ts uses to verify status 1 and 2.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { FLOW_STATES } from '../../../../datapath/flows/flow.ts'
@@ -82,10 +81,6 @@ export interface FlowLookupCounters {
   found: number
   denied: number
   unanswered: number
-  /**
-   * Number of unclaimed flows that were assigned to the only peer that does not support lookups. Included in `found`.
-   */
-  inferred: number
   /** Number of flows not looked up because the queue was full. */
   dropped: number
   /** Number of flows that peers looked up on this node. */
@@ -140,7 +135,6 @@ export class FlowLookup {
     found: 0,
     denied: 0,
     unanswered: 0,
-    inferred: 0,
     dropped: 0,
     heard: 0,
   }
@@ -295,7 +289,6 @@ export class FlowLookup {
     const unverified: [place: number, id: string, next: number][] = []
     const matched = new Set<number>()
     let timeouts = 0
-    const unversed: string[] = []
     await Promise.all([
       seen,
       ...asked.map(async (id) => {
@@ -304,7 +297,6 @@ export class FlowLookup {
         const held = await seen
         markResponded()
         if (response === 'silent') timeouts++
-        else if (response === 'unversed') unversed.push(id)
         else {
           for (const [place, word] of response.words.entries()) {
             const next = response.sequences[place]!
@@ -346,13 +338,6 @@ export class FlowLookup {
       nobodys = byPeer.get(undefined) ?? []
     }
     this.counters.found += count - nobodys.length
-    const [last] = unversed
-    if (nobodys.length > 0 && timeouts === 0 && unversed.length === 1 && isEverybodyAsked()) {
-      this.counters.found += nobodys.length
-      this.counters.inferred += nobodys.length
-      await this.#take(last!, tuplesAt(flows, nobodys), sinceMs, HALF_OPEN)
-      return
-    }
     // Flows that an earlier lookup left unresolved would time out if the wait ended before their retry.
     if (timeouts === 0 && now() - this.#lateMs > LOOKUP_TIMEOUT_MS) {
       this.#lateSinceMs = Infinity
@@ -362,7 +347,6 @@ export class FlowLookup {
       if (now() - this.#lateMs >= RETRANSMITTED_MS) this.#lateSinceMs = now()
       this.#lateMs = now()
     }
-    timeouts += unversed.length
     if (timeouts > 0 || !isEverybodyAsked()) {
       // Leave the flows unresolved. The datapath's hold timeout applies, if the snapshot sets one.
       if (nobodys.length > 0) this.openMs = now()
@@ -375,19 +359,18 @@ export class FlowLookup {
 
   /**
    * Sends a lookup to one peer.
-   * @returns the status of each flow; `timeouts` without a valid response; `unversed` if the peer does not support
-   * lookups
+   * @returns the status of each flow; `silent` without a valid response
    */
-  async #askOne(id: string, request: Uint8Array, count: number): Promise<FlowsAnswer | 'silent' | 'unversed'> {
+  async #askOne(id: string, request: Uint8Array, count: number): Promise<FlowsAnswer | 'silent'> {
     for (let attempt = 1; ; attempt++) {
       try {
         const answer = await this.#options.asking.ask(id, TOPIC_WHO, request, ANSWER_MS)
         return decodeFlowsAnswer(answer, count) ?? 'silent'
       } catch (error) {
         const { code } = error as { code?: unknown }
-        if (code === 'E_ASK_NO_HANDLER') return 'unversed'
         // A peer that has just started rejects lookups until it has loaded its flows, so retry.
-        if (code !== 'E_ASK_FAILED' || attempt === ATTEMPTS) return 'silent'
+        const isStarting = code === 'E_ASK_FAILED' || code === 'E_ASK_NO_HANDLER'
+        if (!isStarting || attempt === ATTEMPTS) return 'silent'
         await sleep(RETRY_MS)
       }
     }

@@ -11,8 +11,7 @@
  *   QUIC      | 2 flow index | 4, 4 connection id hash | 1 connection id length |
  *   ended     | 4 version | 16 per flow: client, service address, ports, initial sequence number |
  *
- * Integers are big-endian. At 8 bytes per flow, 100,000 flows take thirteen pages. Version 0.1 nodes do not request
- * local UDP sessions or QUIC connection ids, and get none.
+ * Integers are big-endian. At 8 bytes per flow, 100,000 flows take thirteen pages.
  */
 
 import { FLOW_STATES } from '../../../../datapath/flows/flow.ts'
@@ -42,11 +41,6 @@ export const REPORT_MS = 1_000
 export const SUBSCRIPTION_MS = 10_000
 /** The same if the VIP moves late. A failback waits up to 17 s for an unreachable peer and the release (vip-transfer.ts). */
 export const SUBSCRIPTION_MS_MAX = 20_000
-
-/** Whether a request has failed because the peer's version does not know it. */
-export function isUnsupported(error: unknown): boolean {
-  return (error as { code?: unknown }).code === 'E_ASK_NO_HANDLER'
-}
 
 /** Thrown to reject a request that is invalid or exceeds a rate limit. */
 export class CannotAnswer extends Error {}
@@ -96,7 +90,7 @@ export interface PullRequest {
    * connections, or instead of them.
    */
   udpSessions: 'none' | 'too' | 'only'
-  /** Set to request the ages of UDP flows. Older versions cannot decode them, and ignore this request. */
+  /** Set to request the ages of UDP flows. */
   ages?: true
   /** List id from the first page; 0 starts a new list. */
   list: number

@@ -27,7 +27,6 @@ import {
   encodeEnded,
   encodeReports,
   flowOfRow,
-  isUnsupported,
   MESSAGE_FLOWS_MAX,
   REPORT_MS,
   SUBSCRIPTION_MS,
@@ -49,8 +48,6 @@ const ENDED_WAITING_MAX = 65_536
 /** Limits the ended flows that are sent to one peer to half of `ENDED_PER_SECOND_MAX`. */
 const ENDED_PAUSE_MS = 100
 const ENDED_PER_SECOND_MAX = 40_000
-/** A peer that does not support the report may have been upgraded after this time. */
-const UNSUPPORTED_PAUSE_MS = 60_000
 const IDLE_MS = 60_000
 /** Share of this node's lookup quota for idle flows. The rest is reserved for flow misses. */
 const IDLE_SHARE = 0.1
@@ -193,15 +190,9 @@ export class FlowUpdates {
 
   async #sendEnded({ id }: Peer, rows: number[][]): Promise<number> {
     const { asking, now } = this.#context
-    try {
-      await asking.ask(id, TOPIC_OVER, encodeEnded(Uint32Array.from(rows.flat())), REPORT_MS)
-      this.counters.endsTold += rows.length
-      return now() + ENDED_PAUSE_MS
-    } catch (error) {
-      if (!isUnsupported(error)) throw error
-      this.counters.endsMissed += rows.length
-      return now() + UNSUPPORTED_PAUSE_MS
-    }
+    await asking.ask(id, TOPIC_OVER, encodeEnded(Uint32Array.from(rows.flat())), REPORT_MS)
+    this.counters.endsTold += rows.length
+    return now() + ENDED_PAUSE_MS
   }
 
   /** One scan serves all peers. */

@@ -167,8 +167,6 @@ export class AddressProbes {
     if (route === undefined) return this.#conclude(all, 'unknown', 'this node has no interface from which to probe it')
     const report = await reports.recent(entry, vip.address)
     if (report === undefined) return this.#conclude(all, 'unknown', `${name} does not respond`)
-    // An older datapath would count a probe as a client.
-    if (report === 'older version') return this.#conclude(all, 'unknown', `${name} runs an older version`)
     const startedMs = nowMs()
     const bySyn = all.filter(({ target }) => mustAnswer(target, entry, clusterState()))
     const byArp = all.filter((one) => !bySyn.includes(one))
@@ -211,7 +209,7 @@ export class AddressProbes {
       reports.ask(entry, vip.address, services, true),
       ...(isUnresolved ? [] : due.map((one) => this.#forgetIfBlocked(one, entry, route))),
     ])
-    if (typeof report !== 'object' || witness === 'failed' || clusterState().isStale)
+    if (report === undefined || witness === 'failed' || clusterState().isStale)
       return this.#conclude(due, 'unknown', seen)
     const guess = isUnresolved
       ? 'a switch port or VLAN has probably failed'

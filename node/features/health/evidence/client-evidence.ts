@@ -176,7 +176,7 @@ export class ClientEvidence {
     ])
     const json = this.json()
     for (const [i, response] of responses.entries()) {
-      for (const { address, isAnswering, why, services } of typeof response === 'object' ? response : []) {
+      for (const { address, isAnswering, why, services } of response ?? []) {
         if (!here.has(address)) continue
         const own = json.addresses.find((one) => one.address === address && one.state === 'unverified')
         if (own) Object.assign(own, isAnswering ? BY_PROBE : { why: `${peers[i]!.record.name} reports: ${why}` })
@@ -229,8 +229,7 @@ export class ClientEvidence {
   async #inspectOn(id: string, request: ServerRequest): Promise<ServerFinding> {
     const { clusterState, membership } = this.#options
     if (id === clusterState().self.id) return this.#inspect(request)
-    const response = await askPeer(membership, id, SERVER_QUERY, request)
-    return response === undefined || response === 'older version' ? 'unknown' : response
+    return (await askPeer(membership, id, SERVER_QUERY, request)) ?? 'unknown'
   }
 
   async #inspect(request: ServerRequest): Promise<ServerFinding> {

@@ -14,8 +14,6 @@ const FRESH_MS = { busy: 4_000, idle: 28_000 }
 /** A peer repeats its query at least this often while an address is silent. */
 const CAUSE_MS = 5_000
 
-type Response = TrafficReport | 'older version' | undefined
-
 export interface EntryReportsOptions {
   clusterState: () => ClusterState
   membership: Asking
@@ -27,14 +25,19 @@ export interface EntryReportsOptions {
 
 export class EntryReports {
   readonly #options: EntryReportsOptions
-  readonly #latest = new Map<string, { response: Response; life: string; atMs: number }>()
+  readonly #latest = new Map<string, { response: TrafficReport; life: string; atMs: number }>()
   readonly #causes = new Map<string, { cause: string; atMs: number }>()
 
   constructor(options: EntryReportsOptions) {
     this.#options = options
   }
 
-  async ask(entry: Member, address: string, services: string[] = [], isSilent = false): Promise<Response> {
+  async ask(
+    entry: Member,
+    address: string,
+    services: string[] = [],
+    isSilent = false,
+  ): Promise<TrafficReport | undefined> {
     const { membership, nowMs } = this.#options
     const response = await askPeer(membership, entry.record.id, TRAFFIC_QUERY, { address, services, isSilent })
     if (response !== undefined) this.#latest.set(address, { response, life: lifeOf(entry), atMs: nowMs() })
@@ -42,7 +45,7 @@ export class EntryReports {
   }
 
   /** Like `ask`, but reuses a recent report. */
-  async recent(entry: Member, address: string): Promise<Response> {
+  async recent(entry: Member, address: string): Promise<TrafficReport | undefined> {
     const { clusterState, nowMs } = this.#options
     const { report } = clusterState().members.find(({ record }) => record.id === entry.record.id) ?? entry
     const freshMs = FRESH_MS[report.load > 0 || (report.requests?.rate ?? 0) >= 0.5 ? 'busy' : 'idle']
@@ -53,7 +56,7 @@ export class EntryReports {
   /** Returns the latest report about an address, and its time. */
   latest(address: string): (TrafficReport & { atMs: number }) | undefined {
     const known = this.#latest.get(address)
-    return typeof known?.response === 'object' ? { ...known.response, atMs: known.atMs } : undefined
+    return known && { ...known.response, atMs: known.atMs }
   }
 
   /** Answers a peer's query. */

@@ -1,10 +1,9 @@
-/** The requests with which nodes compare their evidence. All are JSON, and older versions have no handler for them. */
+/** The requests with which nodes compare their evidence. All are JSON. */
 import { z } from 'zod'
 import { TokenBucket } from '../../../../gossip/rate-limit.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import type { Membership } from '../../../../gossip/types.ts'
 import { parseJson, type JsonLimits } from '../../../base/bounded-json.ts'
-import { errnoOf } from '../../../base/errors.ts'
 import { escapeInvisible } from '../../../base/text.ts'
 
 /** Maximum number of pairs of address and service in one round of probes, and so in one message. */
@@ -84,12 +83,12 @@ export async function askPeer<Request, Response>(
   id: string,
   query: Query<Request, Response>,
   request: Request,
-): Promise<Response | 'older version' | undefined> {
+): Promise<Response | undefined> {
   try {
     const bytes = await membership.ask(id, topicOf(query), Buffer.from(JSON.stringify(request)), query.timeoutMs)
     return readMessage(query.response, bytes)
-  } catch (error) {
-    return errnoOf(error) === 'E_ASK_NO_HANDLER' ? 'older version' : undefined
+  } catch {
+    return undefined
   }
 }
 

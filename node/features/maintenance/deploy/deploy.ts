@@ -27,7 +27,7 @@ export const CLIENT_MS = 15_000
 const TICK_MS_MAX = 1_000
 /** How long a failed deploy elsewhere or a missing majority must last before a waiting deploy gives up. */
 export const OBSTACLE_MS = 10_000
-/** Minimum time for peers to learn of a drain or undrain. Older versions do not confirm it. */
+/** Minimum time for peers to learn of a drain or undrain. */
 const PROPAGATION_MS = 1_000
 /** Maximum wait for the confirmation of every peer. One unresponsive peer must not stop all deploys. */
 const ALL_PEERS_MS = 15_000

@@ -81,11 +81,11 @@ export class Deploys {
       offersDigest: () => digestOf(member(membership.id)!),
       send: senderOf(membership),
       voters: () =>
-        votersOf(membership.members(), canVote).map(({ record: { id }, status }) => ({
+        votersOf(membership.members(), () => true).map(({ record: { id }, status }) => ({
           id,
           isLive: status !== 'dead',
         })),
-      isMember: (id) => canVote(member(id)),
+      isMember: (id) => member(id) !== undefined,
       nameOf: (id) => member(id)?.record.name ?? id,
       incarnation: () => member(membership.id)!.record.incarnation,
       viewOf: (id) => viewOf(control.clusterState, id),
@@ -161,14 +161,6 @@ export class Deploys {
   }
 }
 
-/**
- * Versions without service offers have no handler for the topic, and cannot deploy either. The member record shows this
- * on both sides of a partition, whereas `E_ASK_NO_HANDLER` also comes from a daemon that is starting.
- */
-function canVote(member: Member | undefined): boolean {
-  return member?.record.offers !== undefined
-}
-
 function viewOf({ known }: ClusterState, id: string): Sighting {
   const node = known.find((one) => one.id === id)
   if (node === undefined) return { view: 'unreachable' }
@@ -177,7 +169,7 @@ function viewOf({ known }: ClusterState, id: string): Sighting {
 }
 
 function digestOf({ record }: Member): number {
-  return crc32(record.offers ?? '')
+  return crc32(record.offers)
 }
 
 function senderOf(membership: Pick<Membership, 'ask'>): Send {

@@ -48,7 +48,7 @@ const responseSchema = z.object({
   hasFailed: z.boolean().optional(),
   /** How the responding node sees the caller. `unreachable`: not drained, but it cannot redirect flows to the caller. */
   view: z.enum(['drained', 'unreachable', 'usable']).optional(),
-  /** Digest of the caller's services as the responding node knows them. Absent in older versions. */
+  /** Digest of the caller's services as the responding node knows them. */
   offers: z.number().optional(),
   /** Response to `check`: the latest attempt that has ended. Absent while the deploy continues or has failed. */
   released: attemptSchema.optional(),

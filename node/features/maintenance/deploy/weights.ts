@@ -4,7 +4,6 @@ import type { RecordPublisher } from '../../members/record-publisher.ts'
 import type { WeightJson, WeightsJson } from '../../../base/schema/deploy-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { EventLog } from '../../../base/event-log.ts'
-import { someOf } from '../../../base/format.ts'
 import { stateOn } from '../../../state/service-state.ts'
 import { requireLocalService } from './local-service.ts'
 import { StoredState, type StateOptions } from './stored-state.ts'
@@ -79,11 +78,6 @@ function weightsOf({ services, known }: ClusterState): WeightsJson {
       warnings.push(`${total}, but these nodes get all connections, because no other node runs the service`)
     return fixed
   })
-  const older = live.flatMap(({ member: { record } }) => (record.offers === undefined ? record.name : []))
-  if (weights.length > 0 && older.length > 0)
-    warnings.push(
-      `${someOf(older)}: an older version of DPR, which ignores fixed shares for connections that arrive there`,
-    )
   return { weights, warnings }
 }
 

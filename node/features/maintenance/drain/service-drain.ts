@@ -1,5 +1,5 @@
 /**
- * The part of a drain that concerns single services. It uses fields of the member record that older entry nodes obey too.
+ * The part of a drain that concerns single services.
  *
  *     paused      weight 0: the service gets no new flows, while the node's other services continue (`deploy --service`)
  *     withdrawn   the node advertises that it does not run the UDP service, so entry nodes move its existing flows

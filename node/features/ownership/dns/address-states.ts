@@ -12,7 +12,7 @@
  *     failed       no         no     node IP at which the witnesses no longer reach the node
  *     offline      no         no     node IP that its node has lost, or that has lost its default route
  */
-import { WITNESSED_MAX, type Member, type MemberRecord } from '../../../../gossip/types.ts'
+import type { Member, MemberRecord } from '../../../../gossip/types.ts'
 import { isPublicIpv4 } from '../../../base/config/ipv4.ts'
 import { Quorum, votersOf, type Share } from '../../../state/quorum.ts'
 import { addressHealth, isAnswering, type AddressHealth, type DnsInput } from './dns-addresses.ts'
@@ -129,17 +129,10 @@ export class AddressStates {
       }
     }
     const nodeIps = members.flatMap((member) => (member.record.own ?? []).map(({ address }) => ({ member, address })))
-    // Older versions are no witnesses. The first upgraded node has to trust its own addresses, and in a large cluster also
-    // those that it cannot verify alone.
-    const isOlder = ({ record }: Member): boolean => record.witnessed === undefined
-    const peers = members.filter(({ self, status }) => !self && status !== 'left')
-    const isUpgrading = 2 * peers.filter(isOlder).length > peers.length
-    const isTrusted = (member: Member) =>
-      isUpgrading && (member.self || (isOlder(member) && nodeIps.length > WITNESSED_MAX))
     this.#evidence = new Map(
       nodeIps.flatMap(({ member, address }) => {
         const key = witnessKey(member.record.id, address)
-        const assumed = former.has(key) || isTrusted(member) ? 'verified' : undefined
+        const assumed = former.has(key) ? 'verified' : undefined
         const evidence = current.get(key) ?? this.#evidence.get(key) ?? assumed
         return evidence === undefined ? [] : [[key, evidence]]
       }),
@@ -164,7 +157,7 @@ function hasRecovered(last: TrackedAddress | undefined, nowMs: number): boolean 
   return nowMs - last.sinceMs >= RECOVERY_MS[Math.min(last.failuresMs.length, RECOVERY_MS.length - 1)]!
 }
 
-/** Whether a node reports its own node IP as offline. Older versions ignore a witness's entry about itself. */
+/** Whether a node reports its own node IP as offline. */
 export function isReportedOffline(address: string, { record }: Member): boolean {
   return record.witnessed?.some((one) => one.id === record.id && one.address === address && !one.ok) === true
 }

@@ -16,8 +16,7 @@ export function dnsJson(clusterState: Pick<DnsInput, 'members' | 'nowMs' | 'conf
   return [...Map.groupBy(tasks, ({ task }) => task)].map(([task, advertised]) => {
     const updater = dnsUpdaterOf(task, clusterState)
     const { works = false, holds } = updater?.record.names?.find((one) => one.task === task) ?? {}
-    const { provider = task === 'hook' ? 'hook' : 'rfc2136', record = null } =
-      advertised.find((one) => one.provider !== undefined) ?? {}
+    const { provider = 'unknown', record = null } = advertised[0]!
     return {
       provider,
       record,

@@ -1,6 +1,6 @@
 /**
  * Selects the services for which a cut-off node stops being a backend node, because its replies would not reach the
- * clients. It advertises them as a drain does, which older entry nodes obey too. Pure.
+ * clients. It advertises them as a drain does. Pure.
  *
  * A service is yielded only while other nodes are known to be connected, so an outage of the router changes nothing.
  */

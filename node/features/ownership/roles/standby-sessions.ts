@@ -9,13 +9,13 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import { shutsDownSessions } from '../../../base/config/gates.ts'
 import { selectedOf } from '../../../routing/group-table.ts'
 import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
+import { isTooOld } from '../../../state/old-peers.ts'
 import { groupAt, type ServiceGroup, type ServiceState } from '../../../state/service-state.ts'
 import { differingKeys, hashesOf } from '../../../state/services/advertised.ts'
 import type { Service } from '../../../state/services/service.ts'
 import type { PeerServices } from '../../access/peer-services.ts'
 import { isRunning } from '../../health/evidence/probe-plan.ts'
-import { addressesOf, hasRoles, termOf } from './roles.ts'
-import { isOlderClaim } from './terms.ts'
+import { addressesOf, hasRoles } from './roles.ts'
 
 /** Time for all entry nodes to learn of the new role, so that a client that is reset does not come back here. */
 const FIRST_SCAN_MS = 500
@@ -134,14 +134,13 @@ function successorIn(cluster: ClusterState, service: Service, group: ServiceGrou
 }
 
 function mustEnd({ service, successor: { member } }: LostRole, peers: StandbySessionsParts['peers']): boolean {
-  if (!shutsDownSessions(service) || !selectsAlike(service, member.record, peers)) return false
-  return service.mode !== 'single-primary' || !isOlderClaim(termOf(member, service))
+  return shutsDownSessions(service) && !isTooOld(member.record) && selectsAlike(service, member.record, peers)
 }
 
 /** Nodes with different settings may each select the other. */
 function selectsAlike(service: Service, peer: MemberRecord, peers: StandbySessionsParts['peers']): boolean {
   const { id, digest } = hashesOf(service)
-  const offer = peer.offers && findOffer(peer.offers, id)
+  const offer = findOffer(peer.offers, id)
   if (offer === undefined || offer.digest === digest) return offer !== undefined
   const keys = peers.keysOf(peer, id)
   return typeof keys === 'object' && differingKeys(service, keys).every((key) => NO_SELECTION_KEYS.has(key))

@@ -1,5 +1,5 @@
 /**
- * This node's claim to be the primary or active node of one service (`MemberRecord.roles`). Entry nodes of all versions
+ * This node's claim to be the primary or active node of one service (`MemberRecord.roles`). Entry nodes
  * select the highest term. The sides of a partition start from the same term, and each adds a step that grows with its
  * right to the role, so the winner is settled before they meet (docs/design/primary.md#terms). No I/O.
  */
@@ -12,17 +12,12 @@ import { activeNodesOf, termOf } from './roles.ts'
 
 /** The term of a claim that loses to every other. */
 const PROVISIONAL = 1
-/** All other terms are multiples of this. Older versions add 1, so their claims can be recognized. */
+/** All other terms are multiples of this. */
 const UNIT = 16
 /** In units. They are far apart, so that repeated steps of one kind do not add up to the next. */
 const STEPS = { nothing: 0, witness: 1, defense: 2 ** 6, majority: 2 ** 12, promotion: 2 ** 14 }
 /** Time in which a starting node receives all member records from its first peers. */
 const RECORDS_MS = 1_000
-
-/** Whether a claim is from an older version, which claims the role also for a server that was not promoted. */
-export function isOlderClaim(term: number): boolean {
-  return term > PROVISIONAL && term % UNIT !== 0
-}
 
 interface ClaimInput {
   cluster: ClusterState
@@ -109,7 +104,7 @@ export class RoleClaim {
 
   #claim(reach: Reach, { cluster, state, nowMs }: ClaimInput): void {
     if (STEPS[reach] > this.#step) return this.#raise(STEPS[reach], nowMs)
-    // The first term of an older version is 1 too, and a tie could displace that node.
+    // A tie could displace the node that has the role.
     if (this.term === 0 && cluster.members.every((one) => one.self || termOf(one, state.service) !== PROVISIONAL))
       this.term = PROVISIONAL
   }

@@ -13,6 +13,7 @@ import {
 } from '../../../state/claims.ts'
 import { Enforcement } from '../../../state/enforcement.ts'
 import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
+import { isTooOld } from '../../../state/old-peers.ts'
 import type { RestartLeases } from '../../../state/restart-leases.ts'
 import type { ClaimVerifier, Concern } from './claim-verifier.ts'
 import type { FailoverInput } from './failover-actions.ts'
@@ -80,7 +81,7 @@ export class Candidacy {
   /** Returns why this node should take a VIP from its live owner; undefined if it should not. */
   transferFrom({ address, preferredOwners }: Vip, owner: Member): TransferKind | undefined {
     const advantage = this.#advantageOver(owner, address)
-    if (advantage < 0) return undefined
+    if (advantage < 0 || (isTooOld(owner.record) && !owner.record.draining)) return undefined
     if (advantage > 0 && !this.#isUnable(address)) return 'unfit'
     if (owner.record.draining) return 'drained'
     const isFailback =

@@ -66,7 +66,7 @@ function start(): void {
 
 /** Adds or replaces a peer that has no bans. */
 function setMember(id: string, record: Partial<MemberRecord> = {}, status: Member['status'] = 'alive'): void {
-  const member = memberOf(id, { id, ...(!id.startsWith('old') && { offers: new Uint8Array() }), ...record }, { status })
+  const member = memberOf(id, { id, ...record }, { status })
   membership.change([...membership.list.filter((one) => one.record.id !== id), member])
   for (const { name } of [TOPIC_BANS_PULL, TOPIC_BANS_PUSH]) membership.asks.prepare(id, name, () => encodePage([]))
   notify?.({ type: 'facts', member })
@@ -135,14 +135,6 @@ describe('propagation', () => {
     await bans.close()
     start()
     expect(enforced).toEqual([[A, B]])
-  })
-
-  it('sends nothing to older nodes, routes around them and names them', async () => {
-    const older = Array.from({ length: 40 }, (_, n) => `old${n}`)
-    for (const name of older) setMember(name)
-    expect((await bans.ban([A], HOUR_MS, '')).olderNodes).toEqual(older)
-    await after(60_000)
-    expect([new Set(membership.asks.asked.map(({ to }) => to)), pushes().length]).toEqual([new Set(['h2']), 1])
   })
 })
 

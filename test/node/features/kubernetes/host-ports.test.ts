@@ -164,10 +164,4 @@ describe('reports', () => {
     state.failure = 'E_ASK_TOO_LATE'
     expect(await ofPeerAt(10_000)).toEqual({ ports: state.ports, isCurrent: false })
   })
-
-  it('a node counts as an older version only if it persistently has no handler', async () => {
-    const { state, ofPeerAt } = start()
-    state.failure = 'E_ASK_NO_HANDLER'
-    expect([await ofPeerAt(0), await ofPeerAt(3_000)]).toEqual([{ isCurrent: false }, { isCurrent: true }])
-  })
 })

@@ -119,8 +119,8 @@ describe('ports', () => {
       BOTH,
     ],
     ['an API server on another host', 'tcp/8443', { slices: [{ ...API_SERVER, apiServers: ['10.9.0.1'] }] }, BOTH],
-    ['an older version', 'tcp/80', { n2: { ports: undefined, isCurrent: true } }, BOTH],
-    ['an older version may run etcd', 'tcp/2379', { n2: { ports: undefined, isCurrent: true } }, 'PortConflict'],
+    ['a node without a report', 'tcp/80', { n2: { ports: undefined, isCurrent: true } }, BOTH],
+    ['a node without a report may run etcd', 'tcp/2379', { n2: { ports: undefined, isCurrent: true } }, 'PortConflict'],
     ['a node is added only after its report', 'tcp/80', { n2: { ...N2, isCurrent: false } }, IP1],
     ['an excluded node', 'tcp/8080', { nodes: [nodeOf('n1'), nodeOf('n2', { isExcluded: true })] }, IP1],
   ])('%s', (_name, port, inputs, outcome) => {

@@ -172,7 +172,7 @@ describe('forgetting a member', () => {
       await soon()
       expect(membership.list.at(-1)).toEqual(gone)
       expect(told.at(-1)).toBe(`member-recalled h3: h1 restored the forgotten member h3 (${ID})`)
-      // The member is not forgotten again either by a node that hears the same list later, or by an older version.
+      // The member is not forgotten again by a node that receives the same list later.
       make()
       await soon()
       expect(names()).toEqual(['h1', 'h2', 'h3'])

@@ -104,7 +104,7 @@ describe('saved members', () => {
   })
 })
 
-test('member records are kept with their age, the first page where older versions read it', async () => {
+test('member records are kept with their age', async () => {
   const known = await load()
   const pages = [Buffer.of(1, 2, 255), Buffer.of(3), Buffer.of(4)]
   known.noteRecords(pages, 'k1')

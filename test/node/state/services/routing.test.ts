@@ -78,11 +78,9 @@ describe('backend nodes', () => {
 
   it.each([
     ['name: web, port: 80, affinity: client', 'h1 h2'],
-    [`port: 80, vips: [${A}]`, 'h1'],
-    ['port: 80, nodes: [h1, h2]', 'h1'],
     ['ports: [80, 81]', 'h1'],
     ['ports: [80-81]', 'h1'],
-  ])('include an older version only for a plain port: %s', (keys, expected) => {
+  ])('include a node that lists all ports, but not the name: %s', (keys, expected) => {
     const services = tcp(keys)
     expect(backends(services, [memberWith('h1', services), memberOf('h2')], A, 80)).toBe(expected)
   })
@@ -101,7 +99,7 @@ describe('backend nodes', () => {
   })
 })
 
-it('older versions see only the ports that a node serves on all VIPs', () => {
+it('a record lists only the ports that a node serves on all VIPs', () => {
   const services = tcp('ports: [80, 100-200]', 'port: 25, nodes: [h2]', `port: 443, vips: [${A}]`)
   expect(memberWith('h1', services).record.services).toEqual([
     { protocol: 'tcp', port: 80, health: 'healthy' },
@@ -187,26 +185,22 @@ describe('warnings', () => {
     expect(serviceConditions(on('h1'), [memberWith('h1', on('h1')), memberWith('h2', on('h2'))])).toEqual([])
   })
 
-  it.each<[own: string[], peer: string[] | 'older', warning: string | undefined]>([
+  it.each<[own: string[], peer: string[], warning: string | undefined]>([
     [[`${web}, nodes: [h1, h2]`], [`${web}, nodes: [h2, h1], check: { type: tcp }`], undefined],
-    [[web], 'older', undefined],
     [[`${web}, nodes: [role=web]`], [`${web}, nodes: [role=web]`], 'no node runs web (nodes: role=web)'],
     [[`${web}, nodes: [h1, h9]`], [`${web}, nodes: [h1, h9]`], 'no node matches h9'],
     [[`${web}, affinity: client`], [web], 'h2: different settings for web'],
     [[web, `port: 443, vips: [${A}]`], [web], `h2 has services web; this node has web, tcp/443@${A}`],
     [[web], [web, `port: 443, vips: [${A}]`], 'h2 has services web, 1 that this node lacks; this node has web'],
     [['port: 80'], ['port: 80', 'port: 81'], 'h2 has services tcp/80, tcp/81; this node has tcp/80'],
-    [['port: 81'], 'older', 'h2 has services tcp/80; this node has tcp/81'],
-    [[`${web}, deny: [10.0.0.0/8]`], 'older', 'h2: an older version of DPR, which ignores the settings of web'],
     [[primary], [primary], undefined],
-    [[primary], 'older', 'h2: does not enforce failClosed, single-primary or targetPort of web'],
     [[primary], [web], 'h2: does not enforce failClosed, single-primary or targetPort of web'],
     [[`${web}, targetPort: 81`], [web], 'connections that arrive there may fail'],
     [[`${web}, backups: [h2]`], [web], 'h2: ignores mode, backups and onMarkedDown of web'],
     [[`${web}, backups: [h2]`], [`${web}, backups: [h1]`], 'h2: different settings for web'],
     [[`${web}, backups: [h9]`], [`${web}, backups: [h9]`], 'no node matches h9 in the backups of web'],
   ])('%j beside %j: %s', (own, peer, warning) => {
-    const members = [memberWith('h1', tcp(...own)), peer === 'older' ? memberOf('h2') : memberWith('h2', tcp(...peer))]
+    const members = [memberWith('h1', tcp(...own)), memberWith('h2', tcp(...peer))]
     expect(textsOf(serviceConditions(tcp(...own), members))).toEqual(
       warning === undefined ? [] : [expect.stringContaining(warning)],
     )

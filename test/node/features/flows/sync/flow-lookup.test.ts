@@ -88,7 +88,7 @@ class Scene {
     for (const reject of this.#stuck.splice(0)) reject(new Error('no answer'))
   }
 
-  /** Sequence numbers, which follow a member's words on the flows; one of an earlier version sends none. */
+  /** Sequence numbers, which follow a member's words on the flows; a member may send none. */
   #sequences(id: string, count: number): Uint8Array {
     const next = this.next.get(id)
     const view = new DataView(new ArrayBuffer(next === undefined ? 0 : 4 * count))
@@ -214,21 +214,6 @@ describe('flows without an entry', () => {
     expect([scene.denied, scene.questions.counters.unanswered], 'was absent before').toEqual([[], 4])
   })
 
-  it('are assigned to the only peer without lookup support if all other peers deny them', async () => {
-    scene.members.set('a', 'knows no questions')
-    await scene.ask(flowsOf(2))
-    expect([[...scene.taken[0]!.destination], scene.denied]).toEqual([[1, 1], []])
-    scene.members.set('b', 'is silent')
-    await scene.ask(flowsOf(2))
-    scene.members.set('b', 'knows no questions')
-    await scene.ask(flowsOf(2))
-    scene.members.set('b', 'has none')
-    scene.isAnyAbsent = true
-    await vi.advanceTimersByTimeAsync(SLOTS_MS)
-    await scene.ask(flowsOf(2))
-    expect([scene.taken.length, scene.denied.length, scene.questions.counters.unanswered]).toEqual([1, 0, 6])
-  })
-
   it.each([
     ['closed', 'had all'],
     ['half-open', 'opens all'],
@@ -271,6 +256,7 @@ describe('flows without an entry', () => {
     ['found on a peer that was not ready at first', 'has all', [1, 0, 0]],
     ['denied if that peer then has none', 'has none', [0, 1, 0]],
     ['unresolved if that peer never becomes ready', 'cannot tell yet', [0, 0, 1]],
+    ['unresolved if that peer has no handler', 'knows no questions', [0, 0, 1]],
   ])('are %s', async (_name, then, [taken, denied, open]) => {
     scene.members.set('b', 'cannot tell yet')
     const asked = scene.ask(flowsOf(1))
@@ -304,7 +290,7 @@ describe('flows that one peer claims while another is unresponsive', () => {
     ['are assigned immediately if the sequence numbers match', 5_000 + 65_536, 0],
     ['wait for the other peers if the match may be a guess', 5_000 + 65_537, 100],
     ['wait for the other peers if the claimant has no sequence number', 0, 100],
-    ['wait for the other peers if the claimant runs an older version', undefined, 100],
+    ['wait for the other peers if the claimant reports no sequence number', undefined, 100],
   ])('%s', async (_name, next, afterMs) => {
     if (next !== undefined) scene.next.set('b', next)
     const asked = scene.ask(flowsOf(1))
@@ -405,7 +391,7 @@ it('sequence numbers are disclosed only on request, and only to entry nodes for 
   const answer = async (asked: AskedFlows): Promise<number[]> => [...(await scene.questions.answer('a', asked))]
   const question = { ...asking(2), areSequencesWanted: true }
   expect(await answer(question)).toEqual([1, 0, 0, 0, 1, 1, 0, 0, 0x13, 0x88, 0, 0, 0x13, 0x88])
-  expect(await answer(asking(2)), 'as earlier versions ask').toEqual([1, 0, 0, 0, 1, 1])
+  expect(await answer(asking(2)), 'without the flag').toEqual([1, 0, 0, 0, 1, 1])
   scene.announcer = 'b'
   expect(await answer(question)).toEqual([1, 0, 0, 0, 1, 1, ...Array<number>(8).fill(0)])
 })

@@ -104,10 +104,10 @@ describe('pages', () => {
       { client: 1, state, id: Uint32Array.of(3, 4, 20) },
     ])
     expect((await one.ask('c', P, { udpSessions: 'only' })).flows).toHaveLength(2)
-    expect((await one.ask('b', P)).flows, 'a member of version 0.1').toHaveLength(1)
+    expect((await one.ask('b', P)).flows, 'without the request').toHaveLength(1)
   })
 
-  it('contain the ages of UDP sessions only on request, because older versions cannot decode them', async () => {
+  it('contain the ages of UDP sessions only on request', async () => {
     const one = new Answering()
     one.entries = 1
     one.udpSessions = true

@@ -52,12 +52,6 @@ describe('ended local connections', () => {
     a.emit('ended', ended(65_540), 0)
     expect(a.handoff.figures()).toMatchObject({ endsMissed: 4 })
   })
-
-  it('are not reported for a minute to a peer that does not support the message', async () => {
-    for (const count of [1, 2]) a.emit('ended', ended(count), 0)
-    expect(await reports(61_000)).toEqual(['b 0: 1', 'b 60000: 2'])
-    expect(a.handoff.figures()).toMatchObject({ endsTold: 0, endsMissed: 3 })
-  })
 })
 
 describe('redirected flows', () => {

@@ -10,7 +10,6 @@ import { serviceTableOf } from '../../../../../node/state/services/table.ts'
 import { Warnings } from '../../../../../node/base/warnings.ts'
 import { scratchDirectory } from '../../../../scratch.ts'
 import { clusterStateOf } from '../../../cluster-states.ts'
-import { memberOf } from '../../../members.ts'
 import { configWith, memberWith } from '../../../state/services/fixtures.ts'
 
 const config = configWith(
@@ -76,7 +75,6 @@ test('a weight that cannot be stored is not applied', () => {
 test.each([
   ['add up to 120%, so they are scaled', [peer(0.7)]],
   ['add up to 60%, but these nodes get all connections', [peer(0.1)]],
-  ['h3: an older version', [peer(), memberOf('h3')]],
 ])('warns: %s', (text, peers) => {
   expect(start(peers).set('web', 50)).toMatchObject({ warnings: [expect.stringContaining(text)] })
 })

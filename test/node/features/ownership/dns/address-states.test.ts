@@ -1,4 +1,4 @@
-/** Whose word verifies a node IP for DNS failover, among malicious and older peers. */
+/** Whose word verifies a node IP for DNS failover, among malicious peers. */
 import { expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../../../gossip/types.ts'
 import { AddressStates } from '../../../../../node/features/ownership/dns/address-states.ts'
@@ -7,26 +7,21 @@ import { memberOf } from '../../../members.ts'
 
 const addressOf = (name: string) => `203.0.113.${name[1]}`
 
-/** @param verifies the nodes that this one has verified; undefined for an older version, which is no witness */
-function node(name: string, verifies?: string[], status: Member['status'] = 'alive'): Member {
+/** @param verifies the nodes that this one has verified */
+function node(name: string, verifies: string[]): Member {
   const address = addressOf(name)
   const record: Partial<MemberRecord> = {
     gossipAddress: address,
     own: [{ address, inner: address }],
-    ...(verifies && { witnessed: verifies.map((one) => ({ id: `id-${one}`, address: addressOf(one), ok: true })) }),
+    witnessed: verifies.map((one) => ({ id: `id-${one}`, address: addressOf(one), ok: true })),
   }
-  return memberOf(name, record, { self: name === 'h1', status })
+  return memberOf(name, record, { self: name === 'h1' })
 }
-
-const FIRST_UPGRADED = [node('h1', []), node('h2'), node('h3')]
 
 it.each<[string, Member[][], string, string]>([
   ['a peer has verified it', [[node('h1', ['h2']), node('h2', [])]], 'h2', 'serving'],
   ['its node vouches for itself', [[node('h1', []), node('h2', ['h2'])]], 'h2', 'unverified'],
   ["it is this node's own", [[node('h1', []), node('h2', [])]], 'h1', 'unverified'],
-  ['its node is the first to be upgraded', [FIRST_UPGRADED], 'h1', 'serving'],
-  ['an older peer is then upgraded', [FIRST_UPGRADED, FIRST_UPGRADED.with(1, node('h2', []))], 'h1', 'serving'],
-  ['an older peer then dies', [FIRST_UPGRADED, FIRST_UPGRADED.with(2, node('h3', undefined, 'dead'))], 'h1', 'serving'],
 ])('the state of a node IP if %s', (_, views, name, state) => {
   const states = new AddressStates()
   for (const members of views) {

@@ -21,6 +21,7 @@ export interface RoleNode {
   term?: number
   member?: Partial<Omit<Member, 'record' | 'report'>>
   restartLeaseMs?: number
+  record?: Partial<Member['record']>
 }
 
 export const PRIMARY: RoleNode = { health: { pg: 'healthy', replicas: 'failing' }, term: 1 }
@@ -29,11 +30,17 @@ export const REPLICA: RoleNode = { health: { pg: 'failing', replicas: 'healthy' 
 /** @param nodes h1, h2 and so on; h1 is this node */
 export function stateWith(services: string, nodes: readonly RoleNode[], nowMs = 0): ClusterState {
   const stored = new ServiceStore(servicesFrom(services)).current
-  const members = nodes.map(({ health = {}, term = 0, member, restartLeaseMs = 0 }, at): Member => {
+  const members = nodes.map(({ health = {}, term = 0, member, restartLeaseMs = 0, record }, at): Member => {
     const terms = new Map(stored.table.all.map(({ name }) => [name, term]))
     const made = memberWith(`h${at + 1}`, stored.table.all, { health: new Map(Object.entries(health)), terms })
     const owner = at === 0 && { homes: [A], announces: [{ address: A, epoch: 1 }] }
-    return { ...made, ...member, record: { ...made.record, ...owner, restartLeaseMs } }
+    // No probe has been answered since the status changed.
+    return {
+      ...made,
+      statusSinceMs: member?.status ? 7_000 : 0,
+      ...member,
+      record: { ...made.record, ...owner, restartLeaseMs, ...record },
+    }
   })
   const engine = { ...factsOf({ members }).engine, paths: found('up', 'up') }
   return clusterStateOf({ members, stored, engine, nowMs })

@@ -13,7 +13,7 @@ import { TURN_MS } from '../../../../../node/features/ownership/vips/claim-attem
 import { Failover } from '../../../../../node/features/ownership/vips/failover.ts'
 import { vipView } from '../../../../../node/state/claims.ts'
 import { advertise } from '../../../../../node/state/services/advertised.ts'
-import { memberOf } from '../../../members.ts'
+import { memberOf, TOO_OLD } from '../../../members.ts'
 import { servicesFrom } from '../../../state/services/fixtures.ts'
 import { textsOf } from '../../../base/conditions.ts'
 
@@ -258,6 +258,14 @@ it('a node at its claim limit leaves further VIPs to other nodes, and reserves s
 describe('a failback', () => {
   const returning = (homes: string[]) =>
     new Driver('h1', memberOf('h1', { homes }), memberOf('h2', { announces: claims(homes) }))
+
+  it.each([false, true])('takes no VIP from a peer that is too old, unless it drains: %s', (draining) => {
+    const old = memberOf('h2', { ...TOO_OLD, announces: claims([VIP]), draining })
+    const node = new Driver('h1', memberOf('h1', { homes: [VIP] }), old)
+    node.input.isPulledFromAll = () => true
+    node.run(10_000)
+    expect(node.failover.announced.has(VIP)).toBe(draining)
+  })
 
   it('of many VIPs syncs 16 at a time', () => {
     const node = returning(vips(10, 40))
