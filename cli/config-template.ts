@@ -1,5 +1,5 @@
 /** Template of the configuration file that `dpr init` writes. It has the commonly used keys, each with a comment. */
-import { WEB_PORTS } from '../node/base/config/ports.ts'
+import { impliedType } from '../node/base/config/implied-check.ts'
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { isPlaceholder, withoutPlaceholder } from '../node/base/config/placeholder.ts'
 import type { OwnService } from '../node/state/services/service.ts'
@@ -12,12 +12,6 @@ import { encryptionOf } from '../node/base/config/encryption.ts'
  * no usable VIPs until the operator replaces the placeholder.
  */
 export const PLACEHOLDER_RANGES: readonly string[] = ['192.0.2.0/24', '198.51.100.0/24', '203.0.113.0/24']
-
-/**
- * Timeout of the `web` health check. It is twice the default, because the check requests the site's front page, which
- * may be slower than a dedicated health check page.
- */
-const WEB_TIMEOUT_MS = 2_000
 
 const PLACEHOLDER_NOTE = '\n# THIS IS A PLACEHOLDER (RFC 5737). Replace it with your VIP range.'
 
@@ -80,14 +74,11 @@ published: ${flow(config.published)}
 ${floatingIpsText(config)}
 
 # Ports to load balance. Must be the same on every node. While a health check fails, new connections go to other
-# nodes. Check type tcp only connects; with halfOpen, the server does not see or log that. Type web requests / and
-# fails on a timeout or a 5xx status; with learn, also if this node no longer gives its normal response. It needs
-# host: www.example.org to reach a virtual host, and path: /healthz requests another page. A service can also have a
-# name, port ranges, its own vips, nodes and policy, affinity: client, access lists (docs/services.md), and
-# containers (docs/docker.md). Check type dns accepts any DNS response; with host, that name must resolve.
-# With reuse, a web check makes fewer TLS handshakes while the service has no clients.
+# nodes. The port implies a check; check: { host: www.example.org, path: /healthz } selects a web server's page, and
+# check: none turns it off (docs/health-checks.md). A service can also have a name, port ranges, its own vips, nodes
+# and policy, affinity: client, access lists (docs/services.md), and containers (docs/docker.md).
 # After the first dpr config apply, the shared services replace this list; dpr config show prints them.
-services: ${flow(serviceTableOf(config).all.map((service) => checked(service, host)))}
+services: ${flow(serviceTableOf(config).all.map((service) => withHost(service, host)))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress and those in the subnets of the VIPs,
 # each with its subnet as the segment name. Nodes on the same L2 segment forward packets without a tunnel.
@@ -159,13 +150,8 @@ function floatingIpsText({ floatingIps }: ConfigFile): string {
   return ['floatingIps:', ...lines].join('\n')
 }
 
-/** Adds a health check. UDP services other than DNS get none, because their request depends on the application. */
-function checked({ protocol, port }: OwnService, host: string | undefined): object {
-  if (port === 53) return { protocol, port, check: { type: 'dns' } }
-  const reuse = WEB_PORTS.get(port) === 'https' && { reuse: true }
-  const web = { type: 'web', ...(host !== undefined && { host }), learn: true, ...reuse, timeoutMs: WEB_TIMEOUT_MS }
-  const check = WEB_PORTS.has(port) ? web : { type: 'tcp', halfOpen: true }
-  return { protocol, port, ...(protocol === 'tcp' && { check }) }
+function withHost({ protocol, port }: OwnService, host: string | undefined): object {
+  return { protocol, port, ...(host !== undefined && impliedType(protocol, port) === 'web' && { check: { host } }) }
 }
 
 /** Formats a value as single-line YAML (flow style). */

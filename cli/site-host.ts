@@ -1,13 +1,14 @@
 /** The site's host name, which the web checks of `dpr init` request: from `--host`, or from the operator if needed. */
 import { createInterface } from 'node:readline/promises'
+import { impliedType } from '../node/base/config/implied-check.ts'
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { WEB_PORTS } from '../node/base/config/ports.ts'
 import { hostName } from '../node/base/config/values.ts'
 import { NodeError } from '../node/base/errors.ts'
 
-/** Whether `dpr init` gives one of these services a web check. */
+/** Whether the port of one of these services implies a web check. */
 export function hasWebCheck({ services }: ConfigFile): boolean {
-  return services.some(({ protocol, port = 0 }) => protocol === 'tcp' && WEB_PORTS.has(port))
+  return services.some(({ protocol, port = 0 }) => impliedType(protocol, port) === 'web')
 }
 
 /** @throws NodeError E_USAGE unless `host` is a host name, and one of the services gets a web check */
@@ -20,7 +21,7 @@ export function validateSiteHost(host: string, config: ConfigFile): void {
   }
   if (hasWebCheck(config)) return
   throw new NodeError('E_USAGE', `--host needs a service on a web port (${[...WEB_PORTS.keys()].join(', ')})`, {
-    remedy: `omit it, and set check: { type: web, host: ${host}, learn: true } in the configuration`,
+    remedy: `omit it, and set check: { type: web, host: ${host} } in the configuration`,
   })
 }
 

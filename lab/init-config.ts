@@ -14,7 +14,7 @@ type Sections = Readonly<Record<string, unknown>>
  * `privateAddress`, which depend on the machine.
  */
 export const INIT_SECTIONS: Sections = {
-  services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', learn: true, timeoutMs: 2_000 } }],
+  services: [{ protocol: 'tcp', port: SERVICE_PORT }],
   policy: { name: 'above-average', tolerance: 0.05 },
   capacity: 1,
   load: { source: 'requests' },

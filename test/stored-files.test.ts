@@ -19,6 +19,7 @@ import { readReplaced } from '../node/features/configuration/replaced-services.t
 import { readSignedStep } from '../node/features/configuration/rotation/messages.ts'
 import { readLists } from '../node/features/flows/resets/list-file.ts'
 import { packConnections, unpackConnections } from '../node/features/flows/resets/list-messages.ts'
+import { PassedChecks } from '../node/features/health/checks/passed-checks.ts'
 import { BaselineFile } from '../node/features/health/responses/baseline-file.ts'
 import { hasChanged } from '../node/features/health/responses/baseline.ts'
 import { readState } from '../node/features/kubernetes/state-file.ts'
@@ -206,6 +207,10 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       expect(known.records(['k'])?.ageMs ?? 0).toBeGreaterThanOrEqual(0)
       return known.forgotten(['k']).length > 0 && known.sawLeave('a')
     },
+  },
+  'passed-checks.json': {
+    content: { version: 1, ports: [['tcp/80', [VIP]]] },
+    use: (files) => new PassedChecks({ ...PLACE, files }).has({ protocol: 'tcp', port: 80 }, VIP),
   },
   'responses.json': {
     content: { version: 1, services: [['web', 7, [[VIP, BASELINE]]]] },

@@ -238,14 +238,24 @@ function selectionRows({ services = [], serviceSettings = [] }: StatusJson, pain
 /** Maximum number of health check rows. With more checks, only those that fail are listed. */
 const CHECKS_MAX = 32
 
-function checkRows({ checks, services = [] }: StatusJson, paint: Paint): [string, string][] {
+function checkRows({ checks, ignoredChecks = [], services = [] }: StatusJson, paint: Paint): [string, string][] {
   const passive = new Set(services.filter(isPassive).map(({ service }) => service))
   const odd =
     checks.length <= CHECKS_MAX ? checks : checks.filter(({ health, why }) => health !== 'healthy' || why !== null)
   const rows = odd
     .slice(0, CHECKS_MAX)
     .map((check): [string, string] => [`check ${check.service}`, checkText(check, passive.has(check.service), paint)])
-  return [...rows, ...others('other checks', odd.length - rows.length, checks.length - odd.length, 'healthy')]
+  const ignored = ignoredChecks
+    .slice(0, CHECKS_MAX)
+    .map(({ service, address, answer }): [string, string] => [
+      `check ${service}`,
+      `${address}: listener test only (implied check: ${answer})`,
+    ])
+  return [
+    ...rows,
+    ...ignored,
+    ...others('other checks', odd.length - rows.length, checks.length - odd.length, 'healthy'),
+  ]
 }
 
 const WARNINGS_MAX = 32

@@ -8,9 +8,11 @@
  */
 import type { KeyObject } from 'node:crypto'
 import { diffLines, diffServices, type ServicesDiff } from '../../node/base/config/services-diff.ts'
+import { isMapping } from '../../node/base/config/spellings.ts'
 import { NodeError, errnoOf } from '../../node/base/errors.ts'
 import { someOf } from '../../node/base/format.ts'
 import type { ConfigJson, ValidateJson } from '../../node/base/schema/config-api.ts'
+import type { PeerJson } from '../../node/base/schema/control-api.ts'
 import { parseSignedDocument, signDocument, type SharedDocument } from '../../node/features/configuration/document.ts'
 import { publicKeyOf, signText, verifyText } from '../../node/features/configuration/operator-key.ts'
 import { permitText } from '../../node/interfaces/configuration/messages.ts'
@@ -18,6 +20,7 @@ import { outageError, outageText } from './outages.ts'
 import { originText, requireCurrent, type Origin } from './origin.ts'
 import {
   awayWarnings,
+  awayWithoutNone,
   differingFiles,
   refuse,
   requireNewest,
@@ -109,6 +112,8 @@ export async function changeServices(daemon: Daemon, change: Change, options: Ch
     return earlier === undefined || earlier.state === 'responded' ? node : earlier
   })
   const problems = validationProblems(nodes)
+  if (services?.some((service) => isMapping(service) && service['check'] === 'none'))
+    problems.push(...awayWithoutNone(nodes, await daemon.get<PeerJson[]>('/v1/peers')))
   const obstacles = services === null && before !== null ? resetObstacles(nodes) : []
   if (changed) refuse(change.kind === 'reset' && !force ? [...problems, ...obstacles] : problems)
   const isFirst = before === null && services !== null

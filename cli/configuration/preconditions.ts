@@ -3,6 +3,7 @@ import type { ErrorCode } from '../../node/base/error-codes.ts'
 import { NodeError, type Problem } from '../../node/base/errors.ts'
 import { someOf } from '../../node/base/format.ts'
 import type { ConfigNodesJson, ValidateJson } from '../../node/base/schema/config-api.ts'
+import type { PeerJson } from '../../node/base/schema/control-api.ts'
 
 const LINES_MAX = 20
 
@@ -36,6 +37,17 @@ export function refuse(found: readonly NodeProblem[], code: ErrorCode = 'E_APPLY
 export function requireSupport(nodes: ConfigNodesJson['nodes']): void {
   const remedy = 'upgrade the node, or run dpr peers forget if it is gone'
   refuse(nodes.flatMap((node) => (node.state === 'too-old' ? { name: node.name, message: node.why, remedy } : [])))
+}
+
+/**
+ * 0.4.0 stops serving a service whose check it cannot read. A running node refuses `check: none` itself, but one that is
+ * away would get the document later.
+ */
+export function awayWithoutNone(nodes: ValidateJson['nodes'], peers: readonly PeerJson[]): NodeProblem[] {
+  const older = new Set(peers.flatMap(({ id, version }) => (version?.startsWith('0.4.') ? id : [])))
+  const message = 'is away, and its version would stop serving a service with check: none'
+  const remedy = 'upgrade the node first, or run dpr peers forget if it is gone'
+  return nodes.flatMap(({ id, name, state }) => (state === 'away' && older.has(id) ? { name, message, remedy } : []))
 }
 
 export function requireTrust(nodes: ConfigNodesJson['nodes'], signer: string): void {

@@ -3,8 +3,8 @@ services:
   - protocol: tcp
     port: 80
     containers: [com.docker.compose.service=web]
-    check: { type: web, host: www.example.org, learn: true, timeoutMs: 2000 }
+    check: { host: www.example.org }
   - protocol: tcp
     port: 443
     containers: [com.docker.compose.service=web]
-    check: { type: web, host: www.example.org, learn: true, timeoutMs: 2000 }
+    check: { host: www.example.org }

@@ -146,7 +146,7 @@ function settingsOf(site: SiteSpec, name: ServiceName): object {
     },
   }
   return {
-    web: { check: { type: 'web', learn: true, timeoutMs: 2_000 } },
+    web: {},
     voice: { protocol: 'udp' },
     ftp: { affinity: 'client', check: { type: 'tcp', expect: '220' } },
     db: { mode: site.database, ...database[site.database] },

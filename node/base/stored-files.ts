@@ -23,6 +23,7 @@ export const STORED_FILES = {
     'key-rotation.json',
     'lost-services.yaml',
     'members.json',
+    'passed-checks.json',
     'replaced-services.json',
     'responses.json',
     'settings.json',

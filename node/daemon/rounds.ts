@@ -46,6 +46,7 @@ import type { ClusterState } from '../state/cluster-state.ts'
 import { isGossiped } from '../state/services/service.ts'
 import type { OwnSockets } from '../features/health/load/own-sockets.ts'
 import { PathLog, pathsJson } from '../interfaces/status/path-report.ts'
+import { checkOf } from '../base/config/implied-check.ts'
 import { Memo } from '../base/memo.ts'
 import type { InterfaceTable } from '../host/interfaces.ts'
 import { QUIET_TICK_MS, Ticker } from './ticker.ts'
@@ -261,7 +262,7 @@ function quietTest({ control, health, reloader, floatingIps }: RoundsParts): (no
     const { all, hasGates } = control.clusterState.services.table
     if (floatingIps !== undefined || hasGates || !reloader.isInForce || !control.isQuiet(nowMs)) return false
     const areSlow = hasSlowChecks.get([all], () => {
-      const intervalsMs = all.flatMap(({ check }) => check?.intervalMs ?? [])
+      const intervalsMs = all.flatMap((service) => checkOf(service)?.intervalMs ?? [])
       return intervalsMs.length <= QUIET_CHECKS.countMax && intervalsMs.every((ms) => ms >= QUIET_CHECKS.intervalMsMin)
     })
     return areSlow && health.unsettled.length === 0

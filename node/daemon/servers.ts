@@ -203,6 +203,7 @@ function statusOf(sources: Sources): StatusJson {
       encryption: encryptionStatus(parts),
       ...cluster.status(),
       checks: health.status(),
+      ignoredChecks: health.ignoredChecks(),
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
       loadSourceReason: control.requests.fallback,

@@ -142,12 +142,9 @@ describe('dpr init', () => {
     })
   })
 
-  test('web ports get a web check, other TCP ports a half-open check', async () => {
-    await init(...ADDRESS, '--services', 'tcp/443,udp/443,tcp/25')
-    expect(readFileSync(config, 'utf8')).toContain(
-      '\nservices: [{ protocol: "tcp", port: 443, check: { type: "web", learn: true, reuse: true, timeoutMs: 2000 } }, ' +
-        '{ protocol: "udp", port: 443 }, { protocol: "tcp", port: 25, check: { type: "tcp", halfOpen: true } }]\n',
-    )
+  test('no check is written without --host', async () => {
+    await init(...ADDRESS, '--services', 'tcp/443,udp/53')
+    expect(readFileSync(config, 'utf8')).toContain('[{ protocol: "tcp", port: 443 }, { protocol: "udp", port: 53 }]\n')
   })
 
   test('--host names the site in the web checks, and is compared in a second run', async () => {
@@ -170,18 +167,6 @@ describe('dpr init', () => {
     const { exitCode, stderr } = await init(...ADDRESS, '--services', services, '--host', host)
     expect(stderr.join(' ')).toContain(message)
     expect([exitCode, existsSync(dir)]).toEqual([2, false])
-  })
-
-  test('a second run changes nothing if an earlier version wrote no health checks', async () => {
-    const answers = [...ADDRESS, '--services', 'tcp/80,tcp/443']
-    await init(...answers)
-    const before = readFileSync(config, 'utf8').replaceAll(/, check: \{[^}]*\}/gu, '')
-    expect(before).toContain('\nservices: [{ protocol: "tcp", port: 80 }, { protocol: "tcp", port: 443 }]\n')
-    writeFileSync(config, before)
-    for (const flags of [answers, ADDRESS]) {
-      expect(await init(...flags)).toMatchObject({ exitCode: 0, stdout: expect.stringMatching(/^nothing to do/u) })
-    }
-    expect(readFileSync(config, 'utf8')).toBe(before)
   })
 
   test('enables encryption if a seed is on another subnet', async () => {
@@ -316,7 +301,7 @@ test('the rendered file parses to the same configuration', () => {
 nodeAddress: 10.1.0.1
 publishedRanges: [10.1.0.96/28, 10.2.0.96/28]
 published: [10.2.0.97]
-services: [{ protocol: tcp, port: 53, check: { type: dns } }, { protocol: udp, port: 53, check: { type: dns } }]
+services: [{ protocol: tcp, port: 53 }, { protocol: udp, port: 53 }]
 clusterKeyFile: "/etc/with space/#key: x"
 gossip: { seeds: ["10.1.0.9:1"] }
 capacity: 0.5

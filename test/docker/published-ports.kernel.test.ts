@@ -4,7 +4,7 @@ import { untilStatus } from '../integration/hosts.ts'
 import { composeUp, DockerSite, server } from './harness/site.ts'
 
 const SERVICES = [
-  { protocol: 'tcp', port: 80, check: { type: 'tcp', halfOpen: true } },
+  { protocol: 'tcp', port: 80, check: { type: 'tcp' } },
   { protocol: 'udp', port: 5000 },
 ]
 const WEB = { web: server({ ports: ['80:80', '5000:9000/udp'] }) }

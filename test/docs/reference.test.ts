@@ -61,7 +61,6 @@ describe('configuration reference', () => {
     const without = rows.filter(([, , , text]) => text === '').map(([, key]) => key!)
     const items = [
       'services[].protocol',
-      'services[].check.type',
       'attachments[].interface',
       'kubernetes.pools[].name',
       'kubernetes.pools[].addresses',
@@ -106,7 +105,7 @@ describe('configuration reference', () => {
     const [given] = checkedServices(linuxFiles, config, serviceTableOf(config))
     const prefix = 'services[].check.'
     const stated = rows.filter(([, key, , text]) => key!.startsWith(prefix) && isLiteral(text!))
-    expect(stated.length).toBeGreaterThan(5)
+    expect(stated.length).toBeGreaterThanOrEqual(5)
     for (const [, key, , text] of stated) {
       const value = (given!.check as unknown as Record<string, unknown>)[key!.slice(prefix.length)]
       expect(`${key} ${asText(value)}`).toBe(`${key} ${text!.slice(1, -1)}`)

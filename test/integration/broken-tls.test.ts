@@ -1,7 +1,4 @@
-/**
- * Breaks TLS in real nginx on one node, in node-IP mode. The check of port 443 has `learn`, and that of port 8443 does
- * not. Port 80 always asks for a password.
- */
+/** Breaks TLS in real nginx on one node, in node-IP mode. Port 80 always asks for a password. */
 import type { ChildProcess } from 'node:child_process'
 import { X509Certificate } from 'node:crypto'
 import { once } from 'node:events'
@@ -34,7 +31,7 @@ beforeAll(async () => {
   const services = [80, 443, 8443].map((port) => ({
     protocol: 'tcp',
     port,
-    check: { type: 'web', host: SITE, timeoutMs: 10_000, ...(port !== 8443 && { learn: true }) },
+    check: { host: SITE, timeoutMs: 10_000 },
   }))
   const options = { name, network: 'provider', segments: 1, hostsPerSegment: 2, servers: false } as const
   lab = await labUp({ ...options, overrides: onEveryHost(options, { ...INIT_SECTIONS, services }) })
@@ -72,9 +69,9 @@ it.each([
   ['an expired certificate', () => using(withDaysLeft(-1)), EXPIRED],
   ['failing handshakes', () => 'ssl_reject_handshake on;', CHANGED],
   ['no response', () => `${using(withDaysLeft(60))} return 444;`, CHANGED],
-])('a node with %s gets no clients with `learn`, and a warning without', async (_, directives, conditions) => {
+])('a node with %s gets no clients', async (_, directives, conditions) => {
   await serve('h2', directives())
-  await untilReports('h2', ['tcp/443 failing'], conditions)
+  await untilReports('h2', ['tcp/443 failing', 'tcp/8443 failing'], conditions)
   await untilConverged(lab, HOSTS)
   for (const entry of HOSTS) {
     const options = ['--cacert', `${root.directory}/cert`, '--resolve', `${SITE}:443:${lab.host(entry).published[0]}`]

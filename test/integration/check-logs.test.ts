@@ -1,6 +1,6 @@
 /**
  * Counts the log lines that health checks cause in Debian 13's Postfix, sshd, MariaDB and PostgreSQL: none with the
- * checks that `dpr init` writes, and several per second with the plain `tcp` checks of existing configurations.
+ * implied checks, and several per second with checks that complete the handshake.
  */
 import { execFileSync } from 'node:child_process'
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
@@ -28,7 +28,7 @@ pg_ctlcluster --foreground 17 main start -o '-c listen_addresses=* -c log_connec
 wait`
 const ROUNDS = 10
 
-it('the checks of dpr init leave no log lines, and plain tcp checks work as before', async () => {
+it('implied checks leave no log lines, unlike checks with a payload', async () => {
   const packages = 'postfix,openssh-server,postgresql,mariadb-server'
   execFileSync('sh', [join(import.meta.dirname, '../fetch-debian.sh'), ROOT, packages, 'trixie', 'minbase'])
   const lab = await bareLab({ segments: 1, hostsPerSegment: 1, servers: false })
@@ -56,7 +56,7 @@ it('the checks of dpr init leave no log lines, and plain tcp checks work as befo
   for (const count of lines()) expect(count).toBeLessThanOrEqual(3)
 
   const { config } = filesOf(lab, 'h1')
-  writeFileSync(config, readFileSync(config, 'utf8').replaceAll(', halfOpen: true', ''))
+  writeFileSync(config, readFileSync(config, 'utf8').replaceAll(/"tcp", port: \d+/gu, '$&, check: { expect: x }'))
   expect(await dprOn(lab, 'h1', ['node', 'reload'])).toMatchObject({ code: 0 })
   await untilPasses(() => expect(Math.min(...lines()), String(lines())).toBeGreaterThanOrEqual(ROUNDS))
 })

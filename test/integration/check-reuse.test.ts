@@ -1,4 +1,4 @@
-/** A web check with `reuse` against real nginx, in node-IP mode. nginx's log shows how the check connects. */
+/** The reuse of TLS handshakes against real nginx, in node-IP mode. nginx's log shows how the check connects. */
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync, truncateSync, writeFileSync } from 'node:fs'
@@ -23,7 +23,7 @@ let lab: Lab
 let server: ChildProcess
 
 beforeAll(async () => {
-  const check = { type: 'web', learn: true, reuse: true, timeoutMs: 10_000 }
+  const check = { type: 'web', timeoutMs: 10_000 }
   const services = [{ protocol: 'tcp', port: 443, check }]
   const options = { name, network: 'provider', segments: 1, hostsPerSegment: 1, servers: false } as const
   lab = await labUp({ ...options, overrides: onEveryHost(options, { ...INIT_SECTIONS, services }) })

@@ -3,11 +3,9 @@
  * remedy, and clear it after the repair. A real browser also checks every page in light and dark mode and at desktop
  * and phone widths. Timings are printed at the end, but not asserted.
  */
-import { readFileSync, writeFileSync } from 'node:fs'
 import axe from 'axe-core'
 import type { Page } from 'playwright-core'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
 import { ProbeClient, SteadyClient } from '../../lab/load/clients.ts'
 import { CLIENT_ADDRESS, serviceAddressesOf } from '../../lab/spec.ts'
@@ -74,13 +72,6 @@ async function drain(host: string): Promise<void> {
   await lab.exec(host, ['dpr', 'node', 'drain', '--timeout', '0s'])
 }
 
-/** Changes the configuration of a host, whose daemon reads it again. */
-async function configured(host: string, changes: object): Promise<void> {
-  const { config } = lab.paths(host)
-  writeFileSync(config, stringify({ ...(parse(readFileSync(config, 'utf8')) as object), ...changes }))
-  await run(host, ['dpr', 'node', 'reload'])
-}
-
 interface Fault {
   name: string
   /** Host, cause and remedy, as they stand on the page. */
@@ -124,14 +115,6 @@ const FAULTS: readonly Fault[] = [
       const client = new SteadyClient(lab, addresses, { counts: { idle: 6 * FULL_AT }, intervalMs: 1_000 }, 1)
       await client.untilOpen(60_000)
       return () => client.end()
-    },
-  },
-  {
-    name: 'a service has no health check',
-    said: /h2.*tcp\/80 has no health check.*check: \{ type: tcp, halfOpen: true \}/su,
-    async begin() {
-      await configured('h2', { services: [{ protocol: 'tcp', port: 80 }] })
-      return () => configured('h2', { services: CHECKED })
     },
   },
   {

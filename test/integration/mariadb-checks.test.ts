@@ -39,7 +39,7 @@ test('the checks of the manual are never blocked, and a blocked check shows the 
 
   const page = new Page('health-checks.md')
   const ping = page.inline('check: { type: program, command: /usr/bin/mariadb-admin, args: [ping] }')
-  for (const check of [page.inline('check: { type: tcp, halfOpen: true }'), ping.replace('[', `["${socket}", `)]) {
+  for (const check of [page.inline('check: { type: tcp }'), ping.replace('[', `["${socket}", `)]) {
     await use(check)
     const before = await passed()
     await untilPasses(async () => expect(await passed()).toBeGreaterThan(before + 3 * ERRORS_MAX))

@@ -11,7 +11,7 @@ const SIGTERM = 15
 const CLIENTS = [0, 1, 2, 3]
 
 function configOf(keys: object = {}) {
-  const check = { type: 'web', learn: true }
+  const check = { type: 'web' }
   return { services: [{ name: 'web', protocol: 'tcp', port: 80, containers: CONTAINER_LABEL, check, ...keys }] }
 }
 

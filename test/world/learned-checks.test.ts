@@ -1,23 +1,20 @@
 /** Web checks that learn the normal response, with whole daemons: verdicts, restarts, deploys and acceptances. */
 import { describe, expect, it } from 'vitest'
-import { errnoOf } from '../../node/base/errors.ts'
 import type { AcceptJson } from '../../node/base/schema/deploy-api.ts'
-import type { WebResponse } from '../../node/host/checks/check-basics.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { renderServices } from '../../cli/commands/services.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
 import { headline } from '../../node/interfaces/display/headline.ts'
 import { serviceStatuses } from '../../node/interfaces/display/services.ts'
-import { DeployClient } from '../../node/interfaces/api/deploy-client.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
+import { after, deploy, DONE, failing, respond, type Status } from './web-responses.ts'
 
-type Status = WebResponse['status']
 const LONG = { tags: 'long' }
 const FILE = '/var/lib/dpr/responses.json'
 
 function configOf(check: object = {}, keys: object = {}) {
-  const web = { type: 'web', learn: true, host: 'www.example.org', ...check }
+  const web = { type: 'web', host: 'www.example.org', ...check }
   return { services: [{ name: 'web', protocol: 'tcp', port: 80, check: web, ...keys }] }
 }
 
@@ -25,10 +22,6 @@ function configOf(check: object = {}, keys: object = {}) {
 function site(statuses: Status[], check?: object, keys?: object): Setup {
   const prepare = (c: Cluster) => statuses.forEach((status, i) => respond(c, status, c.names[i]!))
   return { nodes: statuses.length, config: configOf(check, keys), prepare }
-}
-
-function respond(c: Cluster, status: Status, ...names: readonly string[]): void {
-  for (const name of names) c.node(name).response = { status }
 }
 
 /** Runs a script on a site whose nodes have joined one after the other. */
@@ -48,46 +41,7 @@ function growing(statuses: Status[], script: (c: Cluster) => Promise<void>): Pro
   })
 }
 
-async function failing(c: Cluster, names = c.running): Promise<string> {
-  const statuses = await Promise.all(names.map((name) => c.status(name)))
-  return names.filter((_, i) => statuses[i]!.checks.some(({ health }) => health !== 'healthy')).join()
-}
-
-/** Changes the response of some nodes. @returns the nodes that fail five seconds later */
-async function after(c: Cluster, status: Status, ...names: readonly string[]): Promise<string> {
-  respond(c, status, ...names)
-  await c.pass(5_000)
-  return failing(c)
-}
-
-/** Deploys a release that returns a status. @returns the error, or the warnings, any advice and the last line */
-function deploy(c: Cluster, name: string, status: Status, then?: () => unknown, force = true): Promise<string> {
-  const said: string[] = []
-  const run = async () => {
-    respond(c, status, name)
-    void then?.()
-    return { exitCode: 0, text: '' }
-  }
-  const client = new DeployClient({
-    id: String(Math.random()),
-    post: (body) => c.post(name, 'deploy', body),
-    countLocal: async () => 0,
-    pause: () => c.pass(250),
-    nowMs: () => c.nowMs,
-    command: { run, interruptedBy: undefined },
-    force,
-    drainMs: 0,
-    healthMs: 3_000,
-    say: (text) => said.push(text),
-  })
-  return client.run().then(
-    () => said.filter((text) => /^warning|complete|accept/u.test(text)).join('\n'),
-    (error: Error) => `${errnoOf(error)} ${error.message}`,
-  )
-}
-
 const accept = (c: Cluster, name: string, body = {}) => c.post<AcceptJson>(name, 'health/accept', body)
-const DONE = 'deploy complete'
 const STOPPED = /^E_DEPLOY_UNHEALTHY .* instead of status \d+\); .* dpr health accept web/u
 
 it('a changed node fails only while a peer responds as before', () =>
@@ -128,14 +82,8 @@ describe('a check that has only seen a proxy without a route', () => {
       expect([await c.warnings(), await deploy(c, 'h2', 200, undefined, false)]).toEqual(['', DONE])
     }))
 
-  it.each<[Status, boolean]>([
-    [404, true],
-    [404, false],
-    [421, true],
-    ['closed', true],
-    ['tls-failed', true],
-  ])('passes only a release that replaces %s, with learn: %s', LONG, (status, learn) =>
-    inCluster(site([status, status], { learn }), async (c) => {
+  it.each<Status>([404, 421, 'closed', 'tls-failed'])('passes only a release that replaces %s', LONG, (status) =>
+    inCluster(site([status, status]), async (c) => {
       expect(await deploy(c, 'h1', status, undefined, false)).toMatch(
         /^E_DEPLOY_UNHEALTHY .*without a route.*host and path/u,
       )
@@ -160,7 +108,6 @@ describe('the verdict', LONG, () => {
   ])('%s', (_, setup, status, nodes) => inCluster(setup, async (c) => expect(await after(c, status, 'h2')).toBe(nodes)))
 
   it.each([
-    ['without the key', { learn: false }, {}, 'add learn: true'],
     ['with a gate', {}, { failClosed: true }, 'instead of'],
     ['with roles', {}, { mode: 'active-passive', nodes: ['h1', 'h2'] }, 'instead of'],
   ])('is only a warning %s', (_, check, keys, text) =>
@@ -301,13 +248,6 @@ describe('a deploy', LONG, () => {
       expect(await deploy(c, 'h1', 404)).toMatch(STOPPED)
     }),
   )
-
-  it('only warns without the key', () =>
-    inCluster(site([200], { learn: false }), async (c) => {
-      expect(await deploy(c, 'h1', 404)).toMatch(
-        /^warning: .*404 instead of status 200.*learn: true.*\ndeploy complete/u,
-      )
-    }))
 })
 
 describe('an acceptance', LONG, () => {

@@ -14,14 +14,12 @@ export function serverProbes(node: SimulatedNode, process: Process): ServerProbe
   const { tcp, udp } = node.stack
   const probe: ServerProbes['portProbe'] = async ({ protocol, port }) =>
     (protocol === 'tcp' ? tcp.listeners : udp).has(port) ? 'open' : 'closed'
-  const respond = ({ type, path }: CheckSpec): CheckResult =>
-    path === PRIMARY_PATH && !node.isPrimary
-      ? { outcome: 'failed', why: 'status 503' }
-      : {
-          outcome: 'passed',
-          answer: `status ${node.response.status}`,
-          ...(type === 'web' && { response: node.response }),
-        }
+  const respond = ({ type, path }: CheckSpec): CheckResult => {
+    const status = path === PRIMARY_PATH && !node.isPrimary ? 503 : node.response.status
+    if (type !== 'tcp' && typeof status === 'number' && status >= 500)
+      return { outcome: 'failed', why: `status ${status}` }
+    return { outcome: 'passed', answer: `status ${status}`, ...(type === 'web' && { response: node.response }) }
+  }
   return {
     check: (spec, address, port, signal) =>
       new Promise((resolve) => {

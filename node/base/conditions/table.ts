@@ -779,11 +779,6 @@ export const DERIVED_CONDITIONS = {
     'A healthy service failed its last health check',
     'check the backend server on that node; if the failures continue, its traffic goes to other nodes',
   ),
-  'check-missing': warning(
-    'node',
-    'A TCP service has no health check',
-    'add `check: { type: tcp, halfOpen: true }` to the service in the configuration, or `check: { type: web, learn: true }` for a web server',
-  ),
 }
 
 export const CONDITIONS = { ...RAISED_CONDITIONS, ...DERIVED_CONDITIONS }

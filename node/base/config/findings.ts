@@ -60,7 +60,8 @@ function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, pl
     // A name under `checks` may be the rest of an unquoted payload.
     const name = isSection && path[0] === 'checks' && path.length === 2 ? `checks.${HIDDEN}` : key
     const message = `${place.whereKey(path)}: ${name} has ${isSection ? 'no nested keys' : 'no value'}`
-    return [{ message, remedy: isSection ? 'indent its keys below it, or remove the line' : issue.message }]
+    const orNone = path[0] === 'services' && path[2] === 'check' ? ', write check: none' : ''
+    return [{ message, remedy: isSection ? `indent its keys below it${orNone}, or remove the line` : issue.message }]
   }
   const what =
     value === undefined

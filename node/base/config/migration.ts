@@ -16,6 +16,9 @@ interface RetiredKey {
 }
 
 export const RETIRED_KEYS: readonly RetiredKey[] = [
+  { key: 'check.halfOpen', inForce: true, now: 'a tcp check without a payload is always half-open' },
+  { key: 'check.learn', inForce: true, now: 'a web check always learns the normal response' },
+  { key: 'check.reuse', inForce: true, now: 'a web check always reuses TLS handshakes while it sees no clients' },
   { key: 'keepStickyClients', inForce: true, now: 'a sticky client always stays while it has open connections' },
   { key: 'probeAddresses', inForce: true, now: "nodes always probe each other's addresses" },
   { key: 'load.countConnections', inForce: true, now: 'load source requests always spreads open connections' },

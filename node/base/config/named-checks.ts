@@ -2,6 +2,7 @@
  * Named checks: `check: { use: NAME }` refers to a check in the node's own file, so that programs, CA files and secrets
  * never travel between nodes. This file resolves the references, and decides which checks need one. Pure.
  */
+import { NO_CHECK } from './implied-check.ts'
 import type { ConfigFile } from './keys.ts'
 import type { RuleProblem, Sections, ServiceEntry } from './rule.ts'
 import { selects } from './selectors.ts'
@@ -9,7 +10,7 @@ import { CHECK_NAME, checkSchema } from './service-keys.ts'
 import { isMapping } from './spellings.ts'
 
 export type Check = NonNullable<ServiceEntry['check']>
-type FrozenCheck = NonNullable<ConfigFile['services'][number]['check']>
+export type FrozenCheck = NonNullable<ConfigFile['services'][number]['check']>
 
 /** A node does not serve a service with this check, and redirects its connections. */
 export const MISSING_CHECK: Check = Object.freeze(checkSchema.parse({ type: 'missing' }))
@@ -47,11 +48,21 @@ export function namesOfCheck(check: FrozenCheck, { checks }: Pick<ConfigFile, 'c
   return names.get(JSON.stringify(check)) ?? []
 }
 
-/** Replaces the reference in a service as written with `MISSING_CHECK`, so that the schema can validate the rest. */
+/** `check: none`, and the other words that people use for it. */
+const NONE = /^\s*(?:none|false|off|no)\s*$/iu
+
+/**
+ * Replaces the reference in a service as written with `MISSING_CHECK`, and `none` with `NO_CHECK`, so that the schema
+ * can validate the rest.
+ */
 export function splitReference(
   written: unknown,
   index: number,
 ): { rest: unknown; use?: string; problems: RuleProblem[] } {
+  const check = isMapping(written) ? written['check'] : undefined
+  if (check === false || (typeof check === 'string' && NONE.test(check))) {
+    return { rest: { ...(written as object), check: NO_CHECK }, problems: [] }
+  }
   if (!isMapping(written) || !isMapping(written['check']) || !('use' in written['check'])) {
     return { rest: written, problems: [] }
   }

@@ -1,7 +1,7 @@
 /** Port ranges of services: parsing, formatting and set operations. */
 import { PORT_MAX } from './service-syntax.ts'
 
-/** Ports for which `dpr init` configures a web check. On other ports, a GET could disturb a non-HTTP server. */
+/** Ports that imply a web check. On other ports, a GET could disturb a non-HTTP server. */
 export const WEB_PORTS: ReadonlyMap<number, 'http' | 'https'> = new Map([
   [80, 'http'],
   [443, 'https'],

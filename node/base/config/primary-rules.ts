@@ -9,7 +9,8 @@ const problem = (key: string, because: string, remedy: string): RuleProblem[] =>
 const needsCheck = eachService((service) => {
   // Without a check, a node of an `active-passive` service can still lose its role.
   const resetsOnlyByCheck = shutsDownSessions(service) && service.mode !== 'active-passive'
-  if (service.check !== undefined || !(failsClosed(service) || resetsOnlyByCheck)) return []
+  const isWritten = service.check !== undefined && service.check.type !== 'none'
+  if (isWritten || !(failsClosed(service) || resetsOnlyByCheck)) return []
   const key = service.failClosed === true ? 'failClosed' : service.mode === 'single-primary' ? 'mode' : 'onMarkedDown'
   return problem(key, 'but the service has no check', 'add a check that passes only on the nodes that may serve')
 })

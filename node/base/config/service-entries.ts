@@ -4,6 +4,7 @@
  */
 import { z } from 'zod'
 import type { Finding } from './findings.ts'
+import { CHECK_DEFAULTS, timeoutMsOf } from './implied-check.ts'
 import { migrateService } from './migration.ts'
 import { hasCredentials, MISSING_CHECK, splitReference, type Check } from './named-checks.ts'
 import type { KeyPath, RuleProblem, ServiceEntry } from './rule.ts'
@@ -24,11 +25,13 @@ const SHARED: {
     deny: true, containers: true, check: true,
   },
   checkKeys: {
-    type: true, port: true, halfOpen: true, path: true, host: true, learn: true, statuses: true, intervalMs: true,
+    type: true, port: true, path: true, host: true, statuses: true, intervalMs: true,
     timeoutMs: true, rise: true, fall: true, insecure: true, send: true, sendHex: true, expect: true, expectHex: true,
-    reuse: true, ca: false, command: false, args: false,
+    ca: false, command: false, args: false,
   },
-  checkTypes: { tcp: true, web: true, http: true, https: true, udp: true, dns: true, program: false, missing: false },
+  checkTypes: {
+    tcp: true, web: true, http: true, https: true, udp: true, dns: true, none: true, program: false, missing: false,
+  },
 }
 export const ALL_CLIENTS = ['0.0.0.0/0', '::/0']
 const schema = servicesSchema.element
@@ -171,7 +174,11 @@ export function unsharedParts(check: Check): RuleProblem[] {
 /** Returns an entry as plain JSON, with its keys in the order of the schema and without default values. */
 export function canonicalEntry({ service, use }: Pick<Entry, 'service' | 'use'>): unknown {
   if (service.check === undefined) return service
+  if (use !== undefined) return { ...service, check: { use } }
   const { type, ...others } = service.check
-  const set = Object.entries(others).filter(([key, value]) => value !== MISSING_CHECK[key as keyof Check])
-  return { ...service, check: use === undefined ? { type, ...Object.fromEntries(set) } : { use } }
+  if (type === 'none') return { ...service, check: 'none' }
+  // The documents of 0.4.0 state the timeout of a web check, and would otherwise differ from the same file.
+  const defaults: Partial<Check> = { ...CHECK_DEFAULTS, ...(type !== 'web' && { timeoutMs: timeoutMsOf({ type }) }) }
+  const set = Object.entries(others).filter(([key, value]) => value !== defaults[key as keyof Check])
+  return { ...service, check: { type, ...Object.fromEntries(set) } }
 }

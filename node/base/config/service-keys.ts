@@ -2,7 +2,9 @@
 import { z } from 'zod'
 import { POLICY_NAMES } from '../../../policy/types.ts'
 import { containersSchema } from './container-keys.ts'
+import { CHECK_DEFAULTS, impliedType } from './implied-check.ts'
 import { key } from './key-notes.ts'
+import { parsePortRange } from './ports.ts'
 import * as a from './values.ts'
 
 /** Maximum number of services. The member record and the eBPF datapath have space for this many. */
@@ -17,37 +19,19 @@ export const PREFIXES_MAX = 1_024
 /** Maximum number of arguments of a check program. A longer command line belongs in a script. */
 const ARGUMENTS_MAX = 32
 
-/** Health check of a service. service-rules.ts validates which keys apply to which check type. */
-export const checkSchema = a.section({
-  type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'dns', 'program', 'missing']), {
-    is:
-      'health check type. `tcp`: the server accepts a connection. `web`: a GET request (with TLS on ports 443 and ' +
-      '8443) neither times out nor returns a 5xx status. `http`, `https`: the server returns one of `statuses` and ' +
-      'the complete response body, or its first 64 KiB. `udp`: the server responds to a datagram. ' +
-      "`dns`: the server responds to a DNS query over the service's protocol. `program`: " +
-      '`command` exits with 0. `missing`: never passes; `dpr join` writes it for a check that it cannot copy',
-  }),
+const checkType = a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'dns', 'program', 'none', 'missing'])
+
+/** The keys of a health check other than its type. service-rules.ts validates which keys apply to which type. */
+const checkKeys = {
   port: key(a.integer(1, 65_535).optional(), {
     otherwise: "`targetPort`, or the service's first port",
     is: 'port to check. Required for a TCP check of a UDP service, and for a UDP check of a TCP service',
-  }),
-  halfOpen: key(a.flag.optional(), {
-    otherwise: '`false`; `dpr init` writes `true`',
-    is: '`tcp`: reset the connection before the handshake is complete, so that the server does not see or log the check',
   }),
   path: key(a.httpPath.optional(), { secret: 'query', otherwise: '`/`', is: '`web`, `http`, `https`: request path' }),
   host: key(a.hostName.optional(), {
     otherwise:
       "the IP address; `web` first tries the names in `names.records` and in the server's certificate; `dns` resolves no name",
     is: '`web`, `http`, `https`: Host header and TLS server name (SNI). With `https`, the certificate must match it. `dns`: a name that must have an A record',
-  }),
-  learn: key(a.flag.optional(), {
-    otherwise: '`false`, which only warns; `dpr init` writes `true`',
-    is: '`web`: also fail if the server no longer gives its normal response while a peer still does, or after a deploy',
-  }),
-  reuse: key(a.flag.optional(), {
-    otherwise: '`false`; `dpr init` writes `true` for TLS ports',
-    is: '`web`: while the service has no clients on this node, reuse a TLS connection or session for up to 15 s',
   }),
   statuses: key(
     a
@@ -56,16 +40,17 @@ export const checkSchema = a.section({
       .optional(),
     { otherwise: '200 to 399', is: '`http`, `https`: HTTP status codes that count as healthy' },
   ),
-  intervalMs: key(a.integer(100, 3_600_000).default(1_000), {
+  intervalMs: key(a.integer(100, 3_600_000).default(CHECK_DEFAULTS.intervalMs), {
     is: 'interval between health checks in milliseconds, with up to 10% jitter',
   }),
-  timeoutMs: key(a.integer(10, 60_000).default(1_000), {
+  timeoutMs: key(a.integer(10, 60_000).optional(), {
+    otherwise: '`2000` for `web`, otherwise `1000`',
     is: 'response timeout in milliseconds. `web` extends the timeout for a slow server. A `program` is killed',
   }),
-  rise: key(a.integer(1, 100).default(2), {
+  rise: key(a.integer(1, 100).default(CHECK_DEFAULTS.rise), {
     is: 'consecutive successful checks after which an unhealthy server becomes healthy',
   }),
-  fall: key(a.integer(1, 100).default(2), {
+  fall: key(a.integer(1, 100).default(CHECK_DEFAULTS.fall), {
     is: 'consecutive failed checks after which a healthy server becomes unhealthy',
   }),
   insecure: key(a.flag.optional(), { otherwise: '`false`', is: '`https`: skip certificate verification' }),
@@ -105,7 +90,27 @@ export const checkSchema = a.section({
       .optional(),
     { secret: true, otherwise: 'none', is: '`program`: arguments of `command`, passed unchanged and without a shell' },
   ),
+}
+
+/** A named check belongs to no service, so no port implies its type. */
+export const checkSchema = a.section({ type: checkType, ...checkKeys })
+
+const serviceCheckType = key(checkType.optional(), {
+  otherwise: '`web` on TCP ports 80, 443, 8080 and 8443, `dns` on port 53, otherwise the protocol',
+  is:
+    'health check type. `tcp`: the server answers a SYN, or exchanges the payloads. `web`: a GET request (with TLS on ' +
+    'ports 443 and 8443) neither times out nor returns a 5xx status, and gets the normal response. `http`, `https`: ' +
+    'the server returns one of `statuses` and the complete response body, or its first 64 KiB. `udp`: the server ' +
+    "responds to a datagram. `dns`: the server responds to a DNS query over the service's protocol. `program`: " +
+    '`command` exits with 0. `none`, or `check: none`: no check, not even the [implied one](../health-checks.md). ' +
+    '`missing`: never passes; `dpr join` writes it for a check that it cannot copy',
 })
+
+const serviceCheck = z.strictObject(
+  // `withCheckType` fills in an omitted type.
+  { type: serviceCheckType as unknown as typeof checkType, ...checkKeys },
+  { error: 'use a mapping such as { type: http, path: /healthz }, or none; without the key, the port implies a check' },
+)
 
 /** Includes the default names of services, such as `tcp/443@10.1.0.101`. */
 export const CHECK_NAME = /^[A-Za-z\d][\w./@:-]{0,62}$/u
@@ -203,12 +208,21 @@ const service = a.service({
     is: 'clients that may not connect, even if `allow` lists them',
   }),
   containers: containersSchema,
-  check: checkSchema.optional(),
+  check: serviceCheck.optional(),
 })
+
+/** Gives a written check the type that its port implies. Documents then name the type, which 0.4.0 requires. */
+function withCheckType(entry: z.output<typeof service>): z.output<typeof service> {
+  const { protocol, port, ports, targetPort, check } = entry
+  if (check === undefined || check.type !== undefined) return entry
+  const { type: _type, ...others } = check
+  const checked = check.port ?? targetPort ?? port ?? parsePortRange(ports?.[0] ?? 0)?.first ?? 0
+  return { ...entry, check: { type: impliedType(protocol, checked), ...others } }
+}
 
 export const servicesSchema = key(
   a
-    .list(`list of 1 to ${SERVICES_MAX} services`, service, '[{ protocol: tcp, port: 80 }]')
+    .list(`list of 1 to ${SERVICES_MAX} services`, service.overwrite(withCheckType), '[{ protocol: tcp, port: 80 }]')
     .min(1, { error: 'use at least one service, such as [{ protocol: tcp, port: 80 }]' })
     .max(SERVICES_MAX, { error: `use at most ${SERVICES_MAX} services` }),
   {

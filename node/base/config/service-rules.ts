@@ -234,11 +234,8 @@ const ownPortsStay: Rule = (sections) => {
  * because the user would expect the key to have an effect.
  */
 const CHECK_KEYS = [
-  { key: 'halfOpen', types: ['tcp'] },
   { key: 'path', types: ['web', 'http', 'https'] },
   { key: 'host', types: ['web', 'http', 'https', 'dns'] },
-  { key: 'learn', types: ['web'] },
-  { key: 'reuse', types: ['web'] },
   { key: 'statuses', types: ['http', 'https'] },
   { key: 'insecure', types: ['https'] },
   { key: 'ca', types: ['https'] },
@@ -273,7 +270,7 @@ const DNS_NAME = /^(?![\d.]+$)(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?$/u
 const checksAreComplete: Rule = ({ services }) =>
   (services ?? []).flatMap((service, index): RuleProblem[] => {
     const { protocol, check } = service
-    if (check === undefined || check.type === 'missing') return []
+    if (check === undefined || check.type === 'missing' || check.type === 'none') return []
     const problems: RuleProblem[] = []
     const report = (key: string, because: string, remedy: string): void => {
       problems.push({ path: ['services', index, 'check', key], because, remedy })
@@ -294,9 +291,6 @@ const checksAreComplete: Rule = ({ services }) =>
     const [first] = portsOfEntry(service)
     if (check.port === undefined && first !== undefined && first.first < first.last) {
       report('port', '', "set the port to check, or list a single port before the service's port ranges")
-    }
-    if (check.halfOpen === true && (check.send ?? check.sendHex ?? check.expect ?? check.expectHex) !== undefined) {
-      report('halfOpen', 'but a half-open check exchanges no data', 'remove halfOpen')
     }
     if (check.type !== 'udp' && check.type !== 'tcp') return problems
     if (check.type === 'udp' && check.send === undefined && check.sendHex === undefined) {

@@ -54,8 +54,6 @@ export interface HostJson {
     /** See `CheckJson`. */
     unverified?: true | undefined
   }[]
-  /** Number of TCP services that the node runs without a health check. Present if `services` is incomplete. */
-  uncheckedServices?: number | undefined
   /** The dead peers to which the node still sends a service's new connections: at most 64 pairs. Absent if empty. */
   selectedDead?: { service: string; node: string }[] | undefined
   counters: StatusJson['counters']

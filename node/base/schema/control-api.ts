@@ -208,7 +208,7 @@ export interface ServiceJson {
 
 /** A service of this node. */
 export interface OwnServiceJson extends ServiceJson {
-  /** Whether the service has a health check. A service without a health check is reported as healthy. */
+  /** Whether the service has a health check whose results count. Otherwise it is healthy while its server listens. */
   checked: boolean
   /** See `CheckJson`. */
   unverified?: true
@@ -239,6 +239,14 @@ export interface CheckJson {
   normal?: string
   /** Set if the service's `web` check passes, but has only seen the response of a proxy without a route. */
   unverified?: true
+}
+
+/** An implied check whose latest result does not count, so that only the listener test applies at its address. */
+export interface IgnoredCheckJson {
+  service: string
+  address: string
+  /** The latest result, such as `status 503`. */
+  answer: string
 }
 
 /** Forwarding paths from this node to a peer, as determined by path probes. */
@@ -516,6 +524,8 @@ export interface StatusJson {
   ejections?: EjectionJson[]
   /** State of the configured health checks. */
   checks: CheckJson[]
+  /** Absent if there are none. */
+  ignoredChecks?: IgnoredCheckJson[]
   uptimeMs: number
   pid: number
   version: string

@@ -48,11 +48,11 @@ export interface DeployJson {
   staysDrained: boolean
   /** The services that the deploy drains and waits for. Absent if it drains the whole node. */
   services?: string[]
-  /** In `checking`: the extra time for which checks with `learn` must pass. Clients add it to their timeout. */
+  /** In `checking`: the extra time for which `web` checks must pass. Clients add it to their timeout. */
   watchMs?: number
   /** In `checking`: what the operator can do if the wait times out. */
   advice?: string
-  /** In `done`: the changed responses of checks without `learn`. Absent if there are none. */
+  /** In `done`: what the deploy could not verify. Absent if there are none. */
   warnings?: string[]
 }
 

@@ -2,6 +2,7 @@
 import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import { HealthWatch } from '../../features/health/checks/health-watch.ts'
+import { PassedChecks } from '../../features/health/checks/passed-checks.ts'
 import { ClientEvidence } from '../../features/health/evidence/client-evidence.ts'
 import { ResponseWatch } from '../../features/health/responses/response-watch.ts'
 import { GateStates } from '../../features/ownership/roles/gate-states.ts'
@@ -49,8 +50,11 @@ export function wireHealth(wiring: Wiring, core: Core) {
   const isStopped = (service: string): boolean => health.containerFault(service) !== undefined
   const responses = new ResponseWatch({ ...saved.stored, membership, clusterState, isStopped, nowMs: boottimeMs })
   undo.add('normal responses', () => responses.close())
+  const passed = new PassedChecks(saved.stored)
+  undo.add('passed checks', () => passed.close())
   const health = new HealthWatch({
     responses,
+    passed,
     host,
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
     usesAnchor:

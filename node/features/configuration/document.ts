@@ -4,6 +4,7 @@
  */
 import { createHash, type KeyObject } from 'node:crypto'
 import { z } from 'zod'
+import { migrateService } from '../../base/config/migration.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import { nodeName } from '../../base/config/values.ts'
 import { jsonOf } from '../../base/json.ts'
@@ -34,8 +35,8 @@ export const headerSchema = z.object({
   bodyBytes: z.int().min(0).max(BODY_BYTES_MAX),
   bodySha256: z.string().regex(/^[0-9a-f]{64}$/u),
 })
-/** Service entries as plain JSON, not yet validated. With `null`, each node's file is in force. */
-const services = z.array(z.unknown()).nullable()
+/** Service entries as plain JSON without retired keys, not yet validated. With `null`, each node's file is in force. */
+const services = z.array(z.unknown().overwrite((service) => migrateService(service))).nullable()
 const bodySchema = z.object({ services, previous: services })
 
 /** `hash` identifies the document. */

@@ -41,14 +41,12 @@ export interface CheckSpec {
   readonly type: 'tcp' | 'web' | 'http' | 'https' | 'udp' | 'dns' | 'program'
   /** Port to check. Defaults to the service port. */
   readonly port?: number | undefined
-  /** Whether a `tcp` check resets the connection before the handshake is complete. */
-  readonly halfOpen?: boolean | undefined
   readonly path: string
   /** Name for the Host header and, with HTTPS, for certificate verification. Defaults to the address. */
   readonly host?: string | undefined
-  /** Whether a `web` check fails if the response is no longer the normal one. */
-  readonly learn?: boolean | undefined
-  /** Whether a `web` check may reuse a TLS connection or session. The scheduler clears it for runs that must not. */
+  /** Set if the service has no written check. The scheduler sets `hasPassed` for each run. */
+  readonly implied?: { readonly hasRoles: boolean; readonly hasPassed?: boolean } | undefined
+  /** Whether this run of a `web` check may reuse a TLS connection or session. The scheduler sets it. */
   readonly reuse?: boolean | undefined
   /** Whether the check is not in force yet, so that it must neither use nor replace a cached result. */
   readonly isTrial?: true
@@ -74,7 +72,7 @@ export interface CheckSpec {
   readonly generation?: number
 }
 
-/** A check with `reuse` relies on a full TLS handshake for this long. */
+/** A `web` check of a service without clients relies on a full TLS handshake for this long. */
 export const HANDSHAKE_EVERY_MS = 15_000
 
 export const ADDRESS_MISSING: CheckResult = { outcome: 'failed', why: 'the address is not configured on this host' }

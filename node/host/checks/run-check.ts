@@ -11,7 +11,6 @@ import { isAddressMissing } from '../../../system/linux/local-address.ts'
 import { httpGet, hostHeader, nameIn } from './http-get.ts'
 import {
   ADDRESS_MISSING,
-  connectCheck,
   timedOut,
   verdictOn,
   type CheckSpec,
@@ -45,10 +44,9 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
     try {
       if (spec.type === 'web') return await web.run(spec, hairpin, port, signal)
       if (spec.type === 'dns') return await dns.run(spec, hairpin, port, signal)
-      if (spec.halfOpen === true) return await halfOpenCheck(spec, hairpin, port, signal)
       if (spec.type === 'tcp' && (spec.sendHex ?? spec.expectHex) !== undefined)
         return await tcpExchangeCheck(spec, hairpin, port, signal)
-      if (spec.type === 'tcp') return await connectCheck(spec, hairpin, port, signal)
+      if (spec.type === 'tcp') return await halfOpenCheck(spec, hairpin, port, signal)
       if (spec.type === 'udp') return await udpCheck(spec, hairpin, port, signal)
       return await checkHttp(spec, schemeOf(spec, port), hairpin, port, signal)
     } catch (error) {

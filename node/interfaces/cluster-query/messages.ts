@@ -295,7 +295,6 @@ const host = z.object({
     }),
     REPORTED_SERVICES_MAX,
   ),
-  uncheckedServices: count.optional(),
   selectedDead: list(z.object({ service: serviceName, node: name }), REPORTED_SERVICES_MAX).optional(),
   counters: flowCounts,
   packets: count,

@@ -227,15 +227,15 @@ const ANSWER_CHARACTERS_MAX = 120
  * Lists only the services that the node runs, because older versions would show the others as refusing connections.
  * Omits Kubernetes Services, whose state every node derives for itself.
  */
-function reportedServices(status: StatusJson): Pick<HostJson, 'services' | 'uncheckedServices'> {
+function reportedServices(status: StatusJson): Pick<HostJson, 'services'> {
   const checks = Map.groupBy(status.checks, ({ service }) => service)
-  const udp = new Set(status.serviceSettings?.flatMap(({ service, protocol }) => (protocol === 'udp' ? service : [])))
+  const ignored = new Map(status.ignoredChecks?.map(({ service, answer }) => [service, `implied check: ${answer}`]))
   const derived = kubernetesNames(status.serviceSettings)
   const all = (status.services ?? [])
     .filter(({ service, excluded }) => excluded !== true && !derived.has(service))
     .map(({ service, health, sinceMs, checked, unverified }) => {
       const results = checks.get(service) ?? []
-      const { why, answer = why } = worstOf(results)
+      const { why, answer = why ?? ignored.get(service) } = worstOf(results)
       const isUnverified = health === 'healthy' && results.some((one) => one.health === 'healthy' && one.why !== null)
       return {
         service,
@@ -247,11 +247,10 @@ function reportedServices(status: StatusJson): Pick<HostJson, 'services' | 'unch
         ...(isUnverified && { isDoubted: isUnverified }),
       }
     })
-  const unchecked = new Set(all.filter(({ service, checked }) => !checked && !udp.has(service)))
   const services = mostImportant(all, REPORTED_SERVICES_MAX, (one) =>
-    one.health !== 'healthy' ? 3 : one.isDoubted === true || one.unverified ? 2 : Number(unchecked.has(one)),
+    one.health !== 'healthy' ? 3 : one.isDoubted === true || one.unverified ? 2 : Number(!one.checked),
   )
-  return { services, ...(services.length < all.length && { uncheckedServices: unchecked.size }) }
+  return { services }
 }
 
 /**

@@ -35,7 +35,6 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
   const cached = known.get(cluster)
   if (cached !== undefined) return cached
   const services = serviceStatuses(cluster)
-  const udp = new Set(services.flatMap(({ service, protocol }) => (protocol === 'udp' ? service : [])))
   const all = withStates(withoutReplacedNodes(cluster.hosts))
   const hosts = all.filter(({ status }) => status !== 'left')
   const unseen = all.filter(({ status, restarting }) => status !== 'alive' || restarting)
@@ -51,7 +50,6 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
     ...mixedVersions(hosts),
     ...hosts.flatMap(failedChecks),
     ...hosts.flatMap(reported),
-    ...hosts.flatMap((host) => missingChecks(host, udp)),
   ].filter(isDue)
   // An unconfirmed report explains nothing, or a malicious node could hide an outage behind a warning.
   const unconfirmed = warning.length === 0 ? [] : withExplanations([...found, ...warning]).slice(found.length)
@@ -307,19 +305,4 @@ function failedChecks({ name, own }: HostWithStates): ConditionJson[] {
     const text = `${someOf(service)} failed ${some.length === 1 ? 'its' : 'their'} last health check: ${answer}`
     return conditionJson({ code: 'check-failed', subject: name, related: { service }, text }, null)
   })
-}
-
-/**
- * Warns about TCP services without a health check, because only a check detects a hung server. UDP services are exempt,
- * because some UDP servers never respond.
- */
-function missingChecks({ name, own }: HostWithStates, udp: ReadonlySet<string>): ConditionJson[] {
-  const names = (own?.services ?? [])
-    .filter(({ service, checked }) => !checked && !udp.has(service) && !service.startsWith('udp/'))
-    .map(({ service }) => service)
-  if (names.length === 0) return []
-  const total = own?.uncheckedServices ?? names.length
-  const subject = `${someOf(names, undefined, total)} ${total === 1 ? 'has' : 'have'}`
-  const text = `${subject} no health check, so a hung server would keep receiving connections`
-  return [conditionJson({ code: 'check-missing', subject: name, text }, null)]
 }

@@ -4,7 +4,6 @@
  * warnings.
  */
 import type { ConfigFile } from '../../base/config/keys.ts'
-import { WEB_PORTS } from '../../base/config/ports.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { ok, warning, type CheckResult } from './check.ts'
@@ -41,35 +40,18 @@ function obstacleToRequests(
   }
 }
 
-const DNS_PORT = 53
 const MYSQL_PORT = 3306
 
-/** Suggests a better health check where the present one misses a failed application, or harms the server. */
+/** Suggests a better health check where the present one harms the server. */
 export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name' | 'labels'>): CheckResult[] {
   return localServices(config, serviceTableOf(config)).flatMap((service) => {
-    const { name, protocol, port, check } = service
-    if (protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp')
-      return suggestion(
-        `${name} has ${check ? 'a tcp check' : 'no check'}: a web server that hangs or responds with status 5xx ` +
-          'counts as healthy',
-        'consider check: { type: web, learn: true } for this service',
-      )
-    if (port === DNS_PORT && (check === undefined || check.halfOpen === true))
-      return suggestion(
-        `${name} has ${check ? 'a half-open check' : 'no check'}: a DNS server that hangs counts as healthy`,
-        'consider check: { type: dns } for this service',
-      )
-    if (check?.type === 'web' && check.learn === undefined)
-      return suggestion(
-        `${name} has a web check without learn: a site that starts to answer 404 or fails TLS counts as healthy`,
-        'consider learn: true in this check',
-      )
-    if (check?.type === 'tcp' && check.halfOpen !== true && (check.port ?? port) === MYSQL_PORT)
-      return suggestion(
-        `${name} has a check that connects without a login: MariaDB and MySQL block it after max_connect_errors`,
-        'consider check: { type: tcp, halfOpen: true }, unless the server has skip_name_resolve',
-      )
-    return []
+    const { name, port, check } = service
+    const hasPayload = (check?.send ?? check?.sendHex ?? check?.expect ?? check?.expectHex) !== undefined
+    if (check?.type !== 'tcp' || !hasPayload || (check.port ?? port) !== MYSQL_PORT) return []
+    return suggestion(
+      `${name} has a check that connects without a login: MariaDB and MySQL block it after max_connect_errors`,
+      'consider check: { type: tcp } without a payload, unless the server has skip_name_resolve',
+    )
   })
 }
 

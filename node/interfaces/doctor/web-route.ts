@@ -1,4 +1,5 @@
-/** Runs the web checks of `dpr init` once, to find out whether they would reach the application behind a proxy. */
+/** Runs the web checks of a new configuration once, to find out whether they would reach the application behind a proxy. */
+import { impliedType } from '../../base/config/implied-check.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { hostAddress } from '../../base/config/placeholder.ts'
 import { WEB_PORTS } from '../../base/config/ports.ts'
@@ -27,9 +28,7 @@ const NO_BACKEND = 'status 503'
 export async function missingRoute(config: ConfigFile, host: string | undefined): Promise<string | undefined> {
   const address = hostAddress(config)
   if (isAddressMissing(address)) return undefined
-  const ports = config.services.flatMap(({ protocol, port = 0 }) =>
-    protocol === 'tcp' && WEB_PORTS.has(port) ? port : [],
-  )
+  const ports = config.services.flatMap(({ protocol, port = 0 }) => (impliedType(protocol, port) === 'web' ? port : []))
   const stopped = new AbortController()
   const { signal } = stopped
   const web = new WebCheck({ signal })

@@ -68,6 +68,7 @@ export type HostStatus = Pick<
   | 'hashKey'
   | 'allowed'
   | 'checks'
+  | 'ignoredChecks'
 > & {
   conditions: ConditionJson[]
   /** Whether this node's external address (`reachedAt`) was learned from peers. */
@@ -168,6 +169,7 @@ export function statusJson(
   const paths = pathsJson(clusterState)
   const warnings = host.conditions.filter(isWarning)
   const dns = dnsJson(clusterState)
+  const checked = new Set(host.checks.map(({ service }) => service))
   const unverified = new Set(host.checks.flatMap((check) => (check.unverified ? check.service : [])))
   return {
     picture: number,
@@ -218,7 +220,7 @@ export function statusJson(
       const isUnverified = service.health === 'healthy' && unverified.has(service.service)
       return {
         ...service,
-        checked: state.service.check !== undefined,
+        checked: state.service.check === undefined ? checked.has(service.service) : state.service.check.type !== 'none',
         ...(isUnverified && { unverified: true as const }),
         ...(activeNodes && { activeNodes }),
       }
@@ -226,6 +228,7 @@ export function statusJson(
     serviceSettings: serviceSettingsJson(clusterState.services.table),
     ejections: ejectionsJson(clusterState),
     checks: host.checks,
+    ...(host.ignoredChecks?.[0] && { ignoredChecks: host.ignoredChecks }),
     uptimeMs: Math.round(nowMs - startedMs),
     pid: host.pid,
     version: VERSION,

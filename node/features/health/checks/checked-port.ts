@@ -2,8 +2,8 @@
 import type { CheckSpec } from '../../../host/checks/check-basics.ts'
 import type { OwnService } from '../../../state/services/service.ts'
 
-/** A check as it is configured. One of type `missing` never runs (faults.ts). */
-type ConfiguredCheck = Pick<CheckSpec, 'port'> & { readonly type: CheckSpec['type'] | 'missing' }
+/** A check as it is configured. The types `none` and `missing` never run. */
+type ConfiguredCheck = Pick<CheckSpec, 'port'> & { readonly type: CheckSpec['type'] | 'none' | 'missing' }
 
 /** Returns the protocol and port that a check tests. Types `program` and `dns` have the service's protocol. */
 export function checkedPort({ type, port }: ConfiguredCheck, service: OwnService): OwnService {

@@ -1,10 +1,17 @@
 /** Turns the `check` keys of the configuration into the checks that the host runs. */
 import { hasGate } from '../../../base/config/gates.ts'
+import { checkOf, timeoutMsOf } from '../../../base/config/implied-check.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import type { Files } from '../../../host/files.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 import type { CheckedService } from './health-checks.ts'
 import { localServices } from './service-addresses.ts'
+
+/**
+ * Further services of a node have only the listener test, unless their check is written. A hundred checks take a tenth
+ * of a core, which nobody has asked for.
+ */
+export const IMPLIED_CHECKS_MAX = 64
 
 /**
  * Returns the services that this node runs, with their check defaults applied and CA certificates loaded.
@@ -16,11 +23,16 @@ export function checkedServices(
   services: ServiceTable,
 ): CheckedService[] {
   const { names } = config
+  let impliedCount = 0
   return localServices(config, services).map((service) => {
-    const { name, protocol, port, check } = service
-    if (check === undefined || check.type === 'missing') return { name, protocol, port }
+    const { name, protocol, port, mode, backups } = service
+    const check = checkOf(service)
+    if (check === undefined || check.type === 'none' || check.type === 'missing') return { name, protocol, port }
+    const implied = service.check === undefined && { implied: { hasRoles: (mode ?? backups) !== undefined } }
+    if (implied && ++impliedCount > IMPLIED_CHECKS_MAX) return { name, protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
+    const timeoutMs = timeoutMsOf(check)
     const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
     const dns = type === 'dns' && { dns: { protocol, name: host } }
     const authority = ca === undefined ? undefined : files.readCa(ca)
@@ -29,7 +41,7 @@ export function checkedServices(
       protocol,
       port,
       ...(hasGate(service) && { isAtNodeIp: true }),
-      check: { type, path, host, statuses, insecure, authority, ...others, ...payloads, ...dns },
+      check: { type, path, host, statuses, insecure, authority, ...others, timeoutMs, ...payloads, ...dns, ...implied },
     }
   })
 }

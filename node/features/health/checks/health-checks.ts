@@ -5,11 +5,15 @@
  *   tick ─▶ due? ─▶ run ─▶ result ─▶ state (`afterResult`) ─▶ service health: the worst of its addresses
  *
  * Runs of the same check never overlap, however long one takes.
+ *
+ * An implied check may not suit the server, so its results are ignored until it has passed (`#counts`). The listener
+ * test (listener-states.ts) runs beside it in any case.
  */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { parseIp } from '../../../base/config/ip.ts'
 import type { CheckSpec, CheckResult } from '../../../host/checks/check-basics.ts'
 import { reachesServicePort } from './checked-port.ts'
+import type { PassedChecks } from './passed-checks.ts'
 import type { AddressesOf } from './service-addresses.ts'
 import { serviceName, worstOf, type Health, type OwnService } from '../../../state/services/service.ts'
 
@@ -44,6 +48,8 @@ export interface CheckStatus {
   why: string | undefined
   /** Summary of the latest check result. */
   answer: string | undefined
+  /** Whether the check is implied, and has no result that counts. `health` is then `healthy`. */
+  isIgnored: boolean
 }
 
 /** Runs one health check of a service on an address. Never rejects. */
@@ -60,8 +66,12 @@ export interface HealthChecksOptions {
   /** Per-node seed for the jitter, such as the node id, so that nodes do not check in lockstep. */
   seed: string
   onChange: (change: HealthChange) => void
-  /** Whether a service has no clients, so that `reuse` applies to its check. */
+  /** Whether a service has no clients, so that its check may reuse a TLS handshake. */
   isIdle?: (service: string, nowMs: number) => boolean
+  /** Where implied checks have passed before. Without it, each new check has to pass again. */
+  passed?: Pick<PassedChecks, 'has' | 'add'> | undefined
+  /** Whether a server answers no client (hung-servers.ts). */
+  isHung?: (service: string) => boolean
   /**
    * Returns the state of a new check before its first result, if it is not the usual one.
    * @param isContinued whether the same check was already running at another address of the family
@@ -75,7 +85,7 @@ export interface HealthChecksOptions {
 
 interface Check {
   readonly service: string
-  readonly target: OwnService
+  readonly target: CheckedService
   readonly address: string
   readonly spec: CheckSpec
   readonly generation: number
@@ -83,6 +93,11 @@ interface Check {
   /** Summary of the latest check result. */
   answer: string | undefined
   latest: CheckResult | undefined
+  /** False while an implied check has never passed. */
+  hasPassed: boolean
+  isIgnored: boolean
+  /** Consecutive runs before the first pass that the server did not answer in the check's protocol. */
+  misses: number
   dueMs: number
   running: AbortController | undefined
 }
@@ -100,6 +115,8 @@ export class HealthChecks {
   readonly #onChange: (change: HealthChange) => void
   readonly #initial: HealthChecksOptions['initial']
   readonly #isIdle: HealthChecksOptions['isIdle']
+  readonly #passed: HealthChecksOptions['passed']
+  readonly #isHung: HealthChecksOptions['isHung']
   #services: readonly CheckedService[]
   /** Checks by service and address. */
   #checks = new Map<string, Check>()
@@ -112,7 +129,9 @@ export class HealthChecks {
   #health: [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] | undefined
   #results = { passed: 0, failed: 0, refused: 0, unknown: 0 }
 
-  constructor({ services, run, seed, onChange, initial, isIdle }: HealthChecksOptions) {
+  constructor({ services, run, seed, onChange, initial, isIdle, passed, isHung }: HealthChecksOptions) {
+    this.#passed = passed
+    this.#isHung = isHung
     this.#isIdle = isIdle
     this.#initial = initial
     this.#services = services
@@ -187,40 +206,48 @@ export class HealthChecks {
   }
 
   states(): CheckStatus[] {
-    return [...this.#checks.values()].map(({ service, address, answer, state: { health, tested, sinceMs, why } }) => ({
-      service,
-      address,
-      health,
-      tested,
-      sinceMs,
-      why,
-      answer,
-    }))
+    return [...this.#checks.values()].map(
+      ({ service, address, answer, isIgnored, state: { health, tested, sinceMs, why } }) => ({
+        service,
+        address,
+        health,
+        tested,
+        sinceMs,
+        why,
+        answer,
+        isIgnored,
+      }),
+    )
   }
 
-  /** Returns the states of the checks that connect to the service port. Other services still need a listener scan. */
+  /** Returns the states of the written checks that connect to the service port. Other services still need a listener scan. */
   servicePortStates(): Pick<CheckStatus, 'service' | 'address' | 'health'>[] {
     return [...this.#checks.values()]
-      .filter(({ spec, target }) => reachesServicePort(spec, target))
+      .filter(({ spec, target }) => spec.implied === undefined && reachesServicePort(spec, target))
       .map(({ service, address, state: { health } }) => ({ service, address, health }))
   }
 
   /** Returns the addresses at which a TCP port's check has just passed, and would fail within three of these intervals. */
   passingAt({ name, port }: OwnService, intervalMs: number): string[] {
     const addresses = []
-    for (const { target, spec, latest, address } of this.#checks.size <= BATCHED_MAX ? this.#checks.values() : []) {
+    for (const { target, spec, latest, address, isIgnored } of this.#checks.size <= BATCHED_MAX
+      ? this.#checks.values()
+      : []) {
       if (target.name !== name || target.port !== port || target.protocol !== 'tcp') continue
-      const isFast = spec.intervalMs * spec.fall <= 3 * intervalMs
+      const isFast = spec.intervalMs * spec.fall <= 3 * intervalMs && !isIgnored && spec.implied?.hasRoles !== true
       if (isFast && latest?.outcome === 'passed' && reachesServicePort(spec, target)) addresses.push(address)
     }
     return addresses
   }
 
-  /** Maps each service with failing checks to whether all of those timed out in their latest run. */
+  /**
+   * Maps each service with failing checks to whether all of those timed out in their latest run. Includes the implied
+   * checks whose failure counts only if the server is hung.
+   */
   failing(): Map<string, boolean> {
     const failing = new Map<string, boolean>()
-    for (const { service, state, latest } of this.#checks.values())
-      if (state.health === 'failing')
+    for (const { service, state, latest, spec, hasPassed } of this.#checks.values())
+      if (state.health === 'failing' || (spec.implied?.hasRoles && hasPassed && latest?.outcome === 'failed'))
         failing.set(
           service,
           latest?.outcome === 'failed' && latest.isTimeout === true && failing.get(service) !== false,
@@ -230,7 +257,9 @@ export class HealthChecks {
 
   /** Returns the latest result of a service's first check in an address family. */
   latestOf(name: string, isIpv6: boolean): CheckResult | undefined {
-    return this.#checks.values().find(({ service, address }) => service === name && isIpv6Text(address) === isIpv6)
+    return this.#checks
+      .values()
+      .find(({ service, address, isIgnored }) => service === name && !isIgnored && isIpv6Text(address) === isIpv6)
       ?.latest
   }
 
@@ -287,17 +316,21 @@ export class HealthChecks {
     this.#planNext()
   }
 
-  #newCheck(service: OwnService, spec: CheckSpec, address: string, state: CheckState): Check {
+  #newCheck(service: CheckedService, spec: CheckSpec, address: string, state: CheckState): Check {
     const name = serviceName(service)
+    const hasPassed = spec.implied === undefined || this.#passed?.has(service, address) === true
     return {
       service: name,
-      target: { name, protocol: service.protocol, port: service.port },
+      target: { name, protocol: service.protocol, port: service.port, ...(service.isAtNodeIp && { isAtNodeIp: true }) },
       address,
       spec,
       generation: this.#generation,
-      state,
+      state: hasPassed ? state : untested(state.sinceMs),
       answer: undefined,
       latest: undefined,
+      hasPassed,
+      isIgnored: !hasPassed,
+      misses: 0,
       dueMs: state.sinceMs,
       running: undefined,
     }
@@ -312,10 +345,11 @@ export class HealthChecks {
   }
 
   async #finish(check: Check, signal: AbortSignal): Promise<void> {
-    const { spec, generation, service, state, latest } = check
+    const { spec, generation, service, state, latest, hasPassed } = check
     const isPassing = state.health === 'healthy' && latest?.outcome === 'passed'
-    const reuse = spec.reuse && this.#isIdle?.(service, this.#nowMs) === true && isPassing
-    const result = await this.#run({ ...spec, generation, reuse }, check.address, check.target, signal)
+    const reuse = spec.type === 'web' && this.#isIdle?.(service, this.#nowMs) === true && isPassing
+    const implied = spec.implied && { ...spec.implied, hasPassed }
+    const result = await this.#run({ ...spec, generation, reuse, implied }, check.address, check.target, signal)
     check.running = undefined
     if (signal.aborted) return
     this.#applyResult(check, result)
@@ -323,16 +357,41 @@ export class HealthChecks {
   }
 
   #applyResult(check: Check, result: CheckResult): void {
-    this.#results[result.outcome]++
     check.answer = result.outcome === 'passed' ? result.answer : result.why
     check.latest = result
+    if (!check.hasPassed) this.#awaitFirstPass(check, result)
     const before = check.state
+    check.isIgnored = !this.#counts(check, result)
+    if (check.isIgnored) {
+      check.state = { ...untested(before.sinceMs), tested: true }
+      return
+    }
+    this.#results[result.outcome]++
     check.state = afterResult(before, result, check.spec, this.#nowMs)
     const { health, why } = check.state
     if (health === before.health) return
     const { service, address } = check
     this.#health = undefined
     this.#onChange({ service, address, from: before.health, to: health, why, afterMs: this.#nowMs - before.sinceMs })
+  }
+
+  #awaitFirstPass(check: Check, result: CheckResult): void {
+    const isMiss = isUnanswered(check.spec, result)
+    check.misses = isMiss ? check.misses + 1 : 0
+    if (isMiss) check.dueMs = this.#nowMs + Math.min(PAUSE.msMax, PAUSE.msFirst * PAUSE.factor ** (check.misses - 1))
+    check.hasPassed = result.outcome === 'passed' && !isMiss
+    if (check.hasPassed) this.#passed?.add(check.target, check.address)
+  }
+
+  /**
+   * Whether a result changes the health. An unhealthy server loses its role and its sessions. An error page or an
+   * overload does not justify that, so the implied check of a service with roles fails only a hung server.
+   */
+  #counts({ spec, hasPassed, state, service }: Check, { outcome }: CheckResult): boolean {
+    if (!hasPassed || spec.implied?.hasRoles !== true) return hasPassed
+    return (
+      outcome === 'passed' || state.health !== 'healthy' || (outcome === 'failed' && this.#isHung?.(service) === true)
+    )
   }
 
   /**
@@ -350,6 +409,18 @@ export class HealthChecks {
       if (running === undefined) this.#dueMs = Math.min(this.#dueMs, dueMs)
     }
   }
+}
+
+/**
+ * The pause of an implied check that has never passed, after each run that the server did not answer. The port may have
+ * another protocol, whose server logs or penalizes such requests. fail2ban allows five in ten minutes by default.
+ */
+const PAUSE = { msFirst: 5_000, factor: 8, msMax: 86_400_000 }
+
+/** Whether a request may have reached a server that does not speak the check's protocol. */
+function isUnanswered({ type }: CheckSpec, result: CheckResult): boolean {
+  if (result.outcome === 'passed') return typeof result.response?.status === 'string'
+  return result.outcome === 'failed' && (type === 'dns' || (type === 'web' && result.isTimeout === true))
 }
 
 function worstByService(checks: readonly Check[]): Map<string, Health> {

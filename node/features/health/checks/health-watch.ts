@@ -9,20 +9,21 @@ import type { Host } from '../../../host/host.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { RecordPublisher } from '../../members/record-publisher.ts'
 import { Memo } from '../../../base/memo.ts'
-import type { CheckJson } from '../../../base/schema/control-api.ts'
+import type { CheckJson, IgnoredCheckJson } from '../../../base/schema/control-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { ContainerWatch } from '../containers/container-watch.ts'
 import { CertificateExpiry } from './certificate-expiry.ts'
 import { checkedServices } from './checked-services.ts'
 import { ephemeralPortConflicts } from './ephemeral-ports.ts'
 import { faultChanges, faultConditions, isServed, missingCheckFaults, servingOf, type Fault } from './faults.ts'
-import { HealthChecks, type RunServiceCheck } from './health-checks.ts'
+import { HealthChecks, type CheckedService, type RunServiceCheck } from './health-checks.ts'
 import { HealthLog, type HealthLogOptions } from './health-log.ts'
 import { HungServers } from './hung-servers.ts'
 import { HungUdpServers, type UdpTraffic } from './hung-udp-servers.ts'
 import { IdleServices } from './idle-services.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { LocalServers, type LocalServersOptions } from './local-servers.ts'
+import type { PassedChecks } from './passed-checks.ts'
 import { ProgramCheck } from './program-check.ts'
 import { followingRedirects } from './redirected-check.ts'
 import { serviceCheckRunner } from './service-check.ts'
@@ -55,8 +56,9 @@ export interface HealthWatchOptions extends LocalServersOptions, HealthLogOption
   responses?: {
     judging(run: RunServiceCheck, checks: HealthChecks['states']): RunServiceCheck
     normalOf(service: string, address: string): string | undefined
-    unverified(): readonly { service: string }[]
+    unverified(): readonly { service: string; isImplied: boolean }[]
   }
+  passed?: Pick<PassedChecks, 'has' | 'add' | 'keepOnly'>
   /** Id of this node. */
   id: string
   /** Returns the number of handshakes that real clients have completed with the local server. Only increases matter. */
@@ -105,7 +107,9 @@ export class HealthWatch {
   readonly #hung: HungServers
   readonly #hungUdp: HungUdpServers | undefined
   readonly #containers: ContainerWatch
-  readonly #certificates = new CertificateExpiry(() => this.#checks.states())
+  readonly #certificates = new CertificateExpiry(() => this.#counted())
+  /** The services of the latest update, until the next tick. A deploy removes its checks only for a moment. */
+  #updated: readonly CheckedService[] | undefined
   #advertisedAccepts: readonly string[] | undefined
   /** Faults by reporting source. */
   readonly #faults = new Map<string, readonly Fault[]>()
@@ -192,8 +196,11 @@ export class HealthWatch {
     // With `localClients`, containers depend on the verdict, but the request meter does not see their connections.
     const seesClients = (): boolean => !placesLocalClients(servers.config) || this.#listeners.published.hasNoContainers
     this.#idle = new IdleServices((service) => (seesClients() ? options.activityOf?.(service) : undefined))
+    this.#updated = checkedServices(this.#host.files, config, services)
     this.#checks = new HealthChecks({
-      services: checkedServices(this.#host.files, config, services),
+      services: this.#updated,
+      passed: options.passed,
+      isHung: (service) => this.#hung.names.includes(service) || this.#hungUdp?.names.includes(service) === true,
       run: options.responses?.judging(run, () => this.#checks.states()) ?? run,
       seed: id,
       isIdle: (service, nowMs) => this.#idle.isIdle(service, nowMs),
@@ -220,7 +227,13 @@ export class HealthWatch {
 
   /** Creates a watch of other services that shares the probes of this one, and has no effect (server-trial.ts). */
   forTrial(config: Config, services: ServiceTable): HealthWatch {
-    const { responses: _responses, lastVerdict: _verdict, udpTraffic: _traffic, ...options } = this.#options
+    const {
+      responses: _responses,
+      lastVerdict: _verdict,
+      udpTraffic: _traffic,
+      passed: _passed,
+      ...options
+    } = this.#options
     const probes: ServerProbes = {
       ...this.#probes,
       check: (spec, ...target) => this.#probes.check({ ...spec, isTrial: true }, ...target),
@@ -276,6 +289,8 @@ export class HealthWatch {
     if (own.accepts !== this.#advertisedAccepts && own.accepts.join() !== this.#servers.accepted.join())
       this.#servers.accept(own.accepts)
     this.#advertisedAccepts = own.accepts
+    if (this.#updated !== undefined) this.#options.passed?.keepOnly(this.#updated)
+    this.#updated = undefined
     this.#containers.tick()
     this.#checks.tick(this.#nowMs(), this.#servers.arrivingAt(announced), this.#servers.addressesOf.accepted)
     this.#listen()
@@ -357,6 +372,7 @@ export class HealthWatch {
   update(config: Config, services: ServiceTable): void {
     const checked = checkedServices(this.#host.files, config, services)
     this.#servers.update(config, services)
+    this.#updated = checked
     this.#idle.reset()
     this.#checks.update(checked, this.#servers.addressesOf.accepted)
     this.#containers.update(this.#servers.services, config.docker?.socket)
@@ -400,7 +416,7 @@ export class HealthWatch {
    */
   #recovered(ended: readonly Fault[]): Fault[] {
     const settled = new Set(this.#servers.services.map(serviceName))
-    for (const { service, tested } of this.#checks.states()) if (!tested) settled.delete(service)
+    for (const { service, tested } of this.#counted()) if (!tested) settled.delete(service)
     return ended.filter(({ service, address }) => settled.has(service) && isServed(this.#serving, service, address))
   }
 
@@ -453,10 +469,23 @@ export class HealthWatch {
     await this.#probes.close()
   }
 
+  #counted() {
+    return this.#checks.states().flatMap(({ isIgnored, ...state }) => (isIgnored ? [] : state))
+  }
+
+  /** Returns the implied checks whose latest result does not count. */
+  ignoredChecks(): IgnoredCheckJson[] {
+    return this.#log
+      .shown(this.#checks.states())
+      .flatMap(({ service, address, answer, isIgnored }) =>
+        isIgnored && answer !== undefined ? { service, address, answer } : [],
+      )
+  }
+
   status(): CheckJson[] {
     const nowMs = this.#nowMs()
-    const unverified = new Set(this.#responses?.unverified().map(({ service }) => service))
-    const states = this.#checks.states().map((state) => {
+    const unverified = new Set(this.#responses?.unverified().flatMap((one) => (one.isImplied ? [] : one.service)))
+    const states = this.#counted().map((state) => {
       const normal = this.#responses?.normalOf(state.service, state.address)
       return {
         ...state,

@@ -3,6 +3,7 @@
  * nothing, runs their checks, port probes and container lookups once, so the verdict is the one that the change would get.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { NO_CHECK } from '../../../base/config/implied-check.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { Service } from '../../../state/services/service.ts'
@@ -27,8 +28,11 @@ export async function tryServers(
 ): Promise<Map<string, ServerVerdict>> {
   const tried = new Set(services.slice(0, TRIED_MAX))
   if (tried.size === 0) return new Map()
-  const once = (service: Service): Service =>
-    service.check ? { ...service, check: { ...service.check, intervalMs: 2 * TRIAL_MS } } : service
+  // An implied check has not passed yet, so it could not fail the trial.
+  const once = (service: Service): Service => ({
+    ...service,
+    check: service.check ? { ...service.check, intervalMs: 2 * TRIAL_MS } : NO_CHECK,
+  })
   const watch = health.forTrial(
     config,
     new ServiceTable(

@@ -1,5 +1,6 @@
 /** Implements `dpr health accept`: collects the changed responses of all nodes, and has all nodes accept them. */
 import type { Member, Membership } from '../../../../gossip/types.ts'
+import { checkOf } from '../../../base/config/implied-check.ts'
 import { NodeError } from '../../../base/errors.ts'
 import { someOf } from '../../../base/format.ts'
 import type { AcceptJson } from '../../../base/schema/deploy-api.ts'
@@ -82,7 +83,7 @@ function namesOf(some: readonly { node: string }[]): string[] {
 }
 
 function webServices(services: readonly Service[], selected: string | undefined): string[] {
-  const names = services.filter(({ check }) => check?.type === 'web').map(({ name }) => name)
+  const names = services.filter((service) => checkOf(service)?.type === 'web').map(({ name }) => name)
   if (selected === undefined ? names.length > 0 : names.includes(selected)) return selected ? [selected] : names
   const named = selected === undefined ? '' : ` named ${JSON.stringify(selected)}`
   const remedy = names.length > 0 ? `use one of ${someOf(names)}` : 'only checks of type web learn responses'

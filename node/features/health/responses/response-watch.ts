@@ -1,6 +1,6 @@
 /**
- * Compares the responses of `web` checks with their baselines (baseline.ts). A changed response raises a condition.
- * With `learn`, it also holds up a deploy, and fails the check while a peer still gives the normal response. A check
+ * Compares the responses of `web` checks with their baselines (baseline.ts). A changed response raises a condition,
+ * holds up a deploy, and fails the check while a peer still gives the normal response. A check
  * that has only seen the response of a proxy without a route passes, but leaves its service unverified.
  */
 import { crc32 } from 'node:zlib'
@@ -8,6 +8,7 @@ import type { Membership } from '../../../../gossip/types.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { hasGate } from '../../../base/config/gates.ts'
+import { checkOf } from '../../../base/config/implied-check.ts'
 import type { DeployJson } from '../../../base/schema/deploy-api.ts'
 import type { CheckResult, CheckSpec } from '../../../host/checks/check-basics.ts'
 import { schemeOf } from '../../../host/checks/web-check.ts'
@@ -32,8 +33,6 @@ import { changeText, isChange, isSame, isUnrouted, responseText, type Response }
 const INCONCLUSIVE: readonly unknown[] = [408, 429]
 /** For this long after its first check, a daemon without reports assumes that its peers respond normally. */
 const STARTUP_MS = 5_000
-/** Stands for the interval of a check that only warns, and so asks peers less often. */
-const WARNING_INTERVAL_MS = 10_000
 /** Rollbacks within this time share one message. */
 const REVOKE_BATCH_MS = 500
 const CONDITIONS_MAX = 64
@@ -47,8 +46,6 @@ export interface ResponseWatchParts extends BaselineFileParts, PeerReportsParts 
 export interface ResponseChange {
   service: string
   isIpv6: boolean
-  /** Whether the check has `learn`. */
-  isEnforced: boolean
   /** Names both responses. */
   text: string
   /** Also names the service, and what the operator can do. */
@@ -58,6 +55,8 @@ export interface ResponseChange {
 /** A service whose check cannot tell whether the application runs. */
 export interface UnverifiedService {
   service: string
+  /** An implied check then only tests the listener, which raises no condition and holds up no deploy. */
+  isImplied: boolean
   /** Whether the check has `host`. */
   isNamed: boolean
   /** Names the response. */
@@ -98,7 +97,7 @@ export class ResponseWatch {
     this.#checks = checks
     return (spec, address, service, signal) => {
       const running = run(spec, address, service, signal)
-      if (spec.type !== 'web') return running
+      if (spec.type !== 'web' || spec.implied?.hasPassed === false) return running
       return running.then(async (result) => {
         const latest = signal.aborted ? undefined : this.#observe(spec, address, service, result)
         return (latest && (await this.#judge(spec, latest, signal))) ?? result
@@ -126,11 +125,9 @@ export class ResponseWatch {
     return this.#current().flatMap(({ latest }) => {
       if (!this.#isChanged(latest)) return []
       const { service, isIpv6 } = latest
-      const isEnforced = this.#service(service)?.check?.learn === true
-      const advice = isEnforced ? '' : '; to let such a change fail checks and deploys, add learn: true to the check'
       const text = this.#changeText(latest)
-      const warning = `the check of ${service} gets ${text}; ${acceptAdvice([service])}${advice}`
-      return { service, isIpv6, isEnforced, text, warning }
+      const warning = `the check of ${service} gets ${text}; ${acceptAdvice([service])}`
+      return { service, isIpv6, text, warning }
     })
   }
 
@@ -140,12 +137,13 @@ export class ResponseWatch {
     return [...Map.groupBy(passing, ({ service }) => service)].flatMap(([service, all]) => {
       const isBlind = all.every((latest) => latest.isUnrouted && !knowsApplication(this.#baselines.get(latest)))
       if (!isBlind || this.#parts.isStopped(service)) return []
-      const isNamed = this.#service(service)?.check?.host !== undefined
+      const { check } = this.#service(service)!
+      const isNamed = check?.host !== undefined
       const text = `only gets ${responseText({ ...all[0]!.response, defects: [] })}, as from a proxy without a route`
       const remedy = isNamed
         ? "start the application, or set the check's host and path to one of its pages"
         : "set the check's host to the site's name, and its path to a page that exists"
-      return { service, isNamed, text, remedy }
+      return { service, isImplied: check === undefined, isNamed, text, remedy }
     })
   }
 
@@ -158,6 +156,7 @@ export class ResponseWatch {
     return [
       ...shown.map(([service, text]): Condition => ({ code: 'response-changed', ...about(service), text })),
       ...this.unverified()
+        .filter(({ isImplied }) => !isImplied)
         .slice(0, CONDITIONS_MAX)
         .map(({ service, text, remedy }): Condition => ({
           code: 'check-unverified',
@@ -212,16 +211,16 @@ export class ResponseWatch {
     const service = this.#service(latest.service)
     // The nodes of other services have roles, and a failed check would move a role or reset sessions.
     const isBalanced = service !== undefined && !hasGate({ ...service, targetPort: undefined })
-    const isNamed = isBalanced && spec.host !== undefined
+    // An implied check is compared only with its own past.
+    const isNamed = isBalanced && spec.host !== undefined && spec.implied === undefined
     const isUnusual = this.#baselines.get(latest) ? this.#isChanged(latest) : isNamed && mayBorrow(latest.response)
-    const intervalMs = spec.learn ? spec.intervalMs : Math.max(spec.intervalMs, WARNING_INTERVAL_MS)
-    const all = isUnusual ? await this.#peers.of(latest.service, intervalMs) : []
+    const all = isUnusual ? await this.#peers.of(latest.service, spec.intervalMs) : []
     if (signal.aborted) return undefined
     const reports = all.filter(({ isIpv6 }) => isIpv6 === latest.isIpv6)
     const isStarting = isUnusual && reports.length === 0 && nowMs() - this.#startedMs! < STARTUP_MS
     const awaitsPeers = isStarting && membership.members().some(({ self, status }) => !self && status !== 'left')
     if (!awaitsPeers) this.#learn(latest, reports, { isNamed })
-    if (!spec.learn || !isBalanced || !this.#isChanged(latest)) return undefined
+    if (!isBalanced || !this.#isChanged(latest)) return undefined
     const { normal } = this.#baselines.get(latest)!
     const fails = awaitsPeers || reports.some((report) => isWitness(report, normal))
     return fails ? { outcome: 'failed', why: this.#changeText(latest) } : undefined
@@ -318,6 +317,6 @@ export class ResponseWatch {
   #service(name: string): Service | undefined {
     const { table } = this.#parts.clusterState().services
     const service = table.all[table.placeOf(name)]
-    return service?.check?.type === 'web' ? service : undefined
+    return service && checkOf(service)?.type === 'web' ? service : undefined
   }
 }

@@ -5,12 +5,16 @@
  *     with a health check    a new result; the checks are restarted, and their first result applies immediately
  *     otherwise              a listening socket now. A server in a container may have no visible one, so without it
  *                            the service must stay healthy until the port probes would have found it closed
- *     with `learn`           also its normal response, whatever its health was before. A proxy keeps the port open if
+ *     with a `web` check     also its normal response, whatever its health was before. A proxy keeps the port open if
  *                            the release crashes, so the check must pass for `WATCH_MS`, and after another restart
- *     with a `web` check     a response that is not that of a proxy without a route, if it has never given another
+ *     with a written one     a response that is not that of a proxy without a route, if it has never given another
+ *
+ * An implied check whose results do not count is like no check, and the deploy reports that.
  */
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
+import { checkOf, NO_CHECK } from '../../../base/config/implied-check.ts'
 import { NodeError } from '../../../base/errors.ts'
+import { someOf } from '../../../base/format.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
 import type { DeployJson } from '../../../base/schema/deploy-api.ts'
 import { acceptAdvice } from '../../health/responses/accept.ts'
@@ -64,8 +68,9 @@ export class FreshHealth {
 
   /** A changed response is no gap, or the node would pass any release. */
   gaps(): Gaps {
-    const changes = this.#parts.changes().filter(({ isEnforced }) => isEnforced)
-    const changed = new Set(changes.map(({ service, isIpv6 }) => `${service} ${isIpv6 ? 'IPv6' : 'IPv4'}`))
+    const changed = new Set(
+      this.#parts.changes().map(({ service, isIpv6 }) => `${service} ${isIpv6 ? 'IPv6' : 'IPv4'}`),
+    )
     return gapsOf(this.#local()).map(([name, places]) => [name, places.filter((one) => !changed.has(`${name} ${one}`))])
   }
 
@@ -82,7 +87,7 @@ export class FreshHealth {
   }
 
   #unverified(among: readonly string[] | undefined): UnverifiedService[] {
-    return this.#parts.unverified().filter(({ service }) => among?.includes(service) ?? true)
+    return this.#parts.unverified().filter(({ service, isImplied }) => !isImplied && (among?.includes(service) ?? true))
   }
 
   /** Returns what a deploy's client must know about learned responses. */
@@ -94,12 +99,27 @@ export class FreshHealth {
     const advice = mayAccept ? acceptAdvice(changed) : phase === 'checking' && this.#unverified(services)[0]?.remedy
     if (phase !== 'done')
       return { ...(learning.length > 0 && { watchMs: WATCH_MS + STABLE_MS }), ...(advice && { advice }) }
-    const warnings = changes.map(({ warning }) => warning)
+    const warnings = [...changes.map(({ warning }) => warning), ...this.#listenerOnly(services)]
     for (const name of services ?? this.#local().map(({ service }) => service.name)) {
       const why = this.#parts.watch.containerFault(name)
       if (why !== undefined) warnings.push(`${name} is still unhealthy, because ${why}`)
     }
     return warnings.length > 0 ? { warnings: [...new Set(warnings)] } : {}
+  }
+
+  /** Describes the services whose implied check could not verify the release. */
+  #listenerOnly(among: readonly string[] | undefined): string[] {
+    const { watch, unverified } = this.#parts
+    const checked = new Set(watch.status().map(({ service }) => service))
+    const blind = new Set(unverified().map(({ service }) => service))
+    const names = this.#local()
+      .filter(({ service }) => service.check === undefined && checkOf(service) !== undefined)
+      .map(({ service }) => service.name)
+      .filter((name) => (among?.includes(name) ?? true) && (blind.has(name) || !checked.has(name)))
+    if (names.length === 0) return []
+    return [
+      `${someOf(names)}: only the listener was tested, because the implied check cannot verify a release; see dpr status`,
+    ]
   }
 
   /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case the checks continue */
@@ -117,7 +137,7 @@ export class FreshHealth {
     const { config, services } = clusterState()
     const unchecked = new ServiceTable(
       services.table.all.map((service) =>
-        among?.includes(service.name) === false ? service : { ...service, check: undefined },
+        among?.includes(service.name) === false ? service : { ...service, check: NO_CHECK },
       ),
     )
     // The first update fails before the second can remove the checks.
@@ -149,9 +169,10 @@ export class FreshHealth {
   }
 
   #learning(among: readonly string[] | undefined): string[] {
-    return this.#local().flatMap(({ service: { name, check } }) =>
-      check?.learn === true && among?.includes(name) !== false ? name : [],
-    )
+    const checked = new Set(this.#parts.watch.status().map(({ service }) => service))
+    return this.#local()
+      .filter(({ service }) => checkOf(service)?.type === 'web' && checked.has(service.name))
+      .flatMap(({ service: { name } }) => (among?.includes(name) === false ? [] : name))
   }
 
   /** Maps the services that are not yet as healthy as before to the reason, or to undefined if they only need time. */
@@ -167,14 +188,14 @@ export class FreshHealth {
     // The socket of a published port proves nothing about the server in the container.
     const unconfirmed = this.#parts.watch.unconfirmed(this.#sockets.listeners, this.#restartedMs + STABLE_MS)
     const probed = services.filter(
-      (local) => unconfirmed.has(local.service.name) || !this.#isObserved(local, gaps.get(local.service.name)),
+      (local) => unconfirmed.has(local.service.name) || !this.#isObserved(local, gaps.get(local.service.name), checks),
     )
     const probes = probed.reduce((sum, { addresses }) => sum + addresses.length, 0)
     const probedMs = FIRST_PROBE_MS + PROBE_BATCH_MS * Math.ceil(probes / PROBES_MAX)
     const unhealthy = services.flatMap((local): [string, string | undefined][] => {
-      const { name, check } = local.service
+      const { name } = local.service
       const results = checks.get(name) ?? []
-      const isHealthy = (check === undefined || havePassed(results)) && isRestored(local, gaps.get(name))
+      const isHealthy = (!hasCheck(local.service, checks) || havePassed(results)) && isRestored(local, gaps.get(name))
       const healthyMs = isHealthy ? (this.#healthyMs.get(name) ?? 0) + stepMs : 0
       this.#healthyMs.set(name, healthyMs)
       if (healthyMs >= (probed.includes(local) ? probedMs : STABLE_MS)) return []
@@ -186,7 +207,7 @@ export class FreshHealth {
   }
 
   /** Whether a health check or a socket shows that the service's ports are open. */
-  #isObserved(local: LocalService, gaps: readonly string[] | undefined): boolean {
+  #isObserved(local: LocalService, gaps: readonly string[] | undefined, checks: ReadonlyMap<string, unknown>): boolean {
     const { listeners } = this.#sockets
     const { service } = local
     const { nodeAddress, floatingIps } = this.#parts.clusterState().config
@@ -195,7 +216,7 @@ export class FreshHealth {
     const nodeIps = this.#parts
       .clusterState()
       .addresses.filter(({ preferredOwners }) => preferredOwners.some(({ self }) => self))
-    return uncheckedPorts(service).every((port) => {
+    return uncheckedPorts(service, checks).every((port) => {
       const has = (address: string | undefined) =>
         address !== undefined && listeners?.has(service.protocol, port, address)
       // Connections to an alias address may be delivered to the node IP.
@@ -234,8 +255,12 @@ function havePassed(results: readonly CheckJson[]): boolean {
   return results.every(({ tested }) => tested) && healthy.length > 0 && healthy.every(({ why }) => why === null)
 }
 
-function uncheckedPorts(service: Service): number[] {
-  const { check } = service
-  const isChecked = check !== undefined && reachesServicePort(check, service)
+/** @param checks the checks whose results count, by service */
+function hasCheck({ name, check }: Service, checks: ReadonlyMap<string, unknown>): boolean {
+  return check === undefined ? checks.has(name) : check.type !== 'none'
+}
+
+function uncheckedPorts(service: Service, checks: ReadonlyMap<string, unknown>): number[] {
+  const isChecked = hasCheck(service, checks) && reachesServicePort(checkOf(service)!, service)
   return singlePorts(service).filter((port) => !isChecked || port !== service.port)
 }

@@ -2,6 +2,7 @@
  * Reports changes of a service's primary, active node or backups as events, and warns about conditions that outlast a
  * switchover: several primaries, no primary, or a local server that is neither primary nor replica. Does no I/O.
  */
+import { timeoutMsOf } from '../../../base/config/implied-check.ts'
 import type { EventLog, RecordedEvent } from '../../../base/event-log.ts'
 import { duration, someOf } from '../../../base/format.ts'
 import { splitBrainText } from '../../../base/role-texts.ts'
@@ -95,7 +96,7 @@ export class RoleWatch {
 /** Returns the longest time by which the checks of two nodes, or of two services, lag behind a change of role. */
 function overlapMs({ check }: Service): number {
   if (check === undefined) return GOSSIP_MS
-  return Math.max(check.fall, check.rise) * (check.intervalMs + check.timeoutMs) + GOSSIP_MS
+  return Math.max(check.fall, check.rise) * (check.intervalMs + timeoutMsOf(check)) + GOSSIP_MS
 }
 
 function conditionsOf(cluster: ClusterState, state: ServiceState): RoleCondition[] {

@@ -2,6 +2,7 @@
  * Tells a standby, which answers the check of a single-primary service and fails it, from a dead server. Only a standby
  * can be promoted. No I/O.
  */
+import { timeoutMsOf } from '../../../base/config/implied-check.ts'
 import type { CheckResult } from '../../../host/checks/check-basics.ts'
 import type { Health, Service } from '../../../state/services/service.ts'
 
@@ -42,7 +43,7 @@ export class StandbyWatch {
     this.#deadMs = nowMs
     this.#answeredMs ??= nowMs
     // A promotion may keep a server too busy for one check.
-    if (results.length === 0 || nowMs - this.#answeredMs > check.intervalMs + check.timeoutMs) this.isStandby = false
+    if (results.length === 0 || nowMs - this.#answeredMs > check.intervalMs + timeoutMsOf(check)) this.isStandby = false
   }
 }
 

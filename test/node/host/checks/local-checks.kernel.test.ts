@@ -49,7 +49,6 @@ function sent(): string {
 
 it.each<Partial<CheckSpec>>([
   { type: 'tcp' },
-  { halfOpen: true },
   { sendHex: '00' },
   { type: 'udp' },
   { type: 'http' },

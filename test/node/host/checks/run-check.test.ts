@@ -77,9 +77,9 @@ function check(port: number, spec: Partial<CheckSpec> = {}, address = HERE) {
   return runCheck({ ...whole, ...spec } as CheckSpec, address, port, new AbortController().signal)
 }
 
-const HALF_OPEN = { type: 'tcp', halfOpen: true } as const
+const HALF_OPEN = { type: 'tcp' } as const
 
-const passed = { outcome: 'passed', answer: expect.stringMatching(/^(?:connection accepted|status 200)$/u) as string }
+const passed = { outcome: 'passed', answer: expect.stringMatching(/^(?:SYN-ACK received|status 200)$/u) as string }
 
 describe('a check', () => {
   it('is refused if nothing is listening on the port', async () => {
@@ -89,11 +89,7 @@ describe('a check', () => {
     }
   })
 
-  it('of type tcp passes if the connection is accepted', async () => {
-    expect(await check(await raw(() => undefined), { type: 'tcp' })).toEqual(passed)
-  })
-
-  it.each([HERE, '::1'])('with halfOpen passes at %s, and leaves the server nothing to accept', async (address) => {
+  it.each([HERE, '::1'])('of type tcp passes at %s, and leaves the server nothing to accept', async (address) => {
     const accepted: (number | undefined)[] = []
     const server = createServer((socket) => accepted.push(socket.remotePort))
     const port = await listening(server, address)
@@ -109,12 +105,12 @@ describe('a check', () => {
     expect(accepted.length).toBeLessThan(CHECKS / 2)
   })
 
-  it('with halfOpen is refused by a closed port, and fails for an address that is not local', async () => {
+  it('of type tcp is refused by a closed port, and fails for an address that is not local', async () => {
     expect(await check(await freePort(), HALF_OPEN)).toEqual({ outcome: 'refused', why: 'connection refused' })
     expect(await check(80, HALF_OPEN, '192.0.2.1')).toMatchObject({ why: 'the address is not configured on this host' })
   })
 
-  it('with halfOpen fails once clients have filled the accept queue of a hung server', async () => {
+  it('of type tcp fails once clients have filled the accept queue of a hung server', async () => {
     const script = `require('node:net').createServer().listen({ host: '${HERE}', port: 0, backlog: 1 }, function () {
       require('node:fs').writeSync(1, String(this.address().port))
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)

@@ -8,8 +8,7 @@ import {
   TOPIC_CLUSTER_QUERY,
 } from '../../../../node/interfaces/cluster-query/messages.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
-import { problems } from '../../../../node/interfaces/display/problems.ts'
-import { peer, requests, status } from '../api/control-fixtures.ts'
+import { requests, status } from '../api/control-fixtures.ts'
 import { reported } from '../../base/conditions.ts'
 import { withCode } from '../../../../node/base/conditions/condition.ts'
 
@@ -47,12 +46,6 @@ test('a report of 1,024 services is accepted, and keeps the unhealthy and the sl
 test('a report omits the services that the node does not run', () => {
   const { services } = reportOf((i) => (i === 5 ? {} : { health: 'refused', excluded: true }))
   expect(services.map(({ service }) => service)).toEqual([nameOf(5)])
-})
-
-test('services without a health check are one problem, which counts those that the report omits', () => {
-  const own = reportOf((i) => ({ checked: i < 24 }))
-  const found = problems({ addresses: [], hosts: [{ ...peer('h1', { self: true }), own, silent: null }] })
-  expect(found.map(({ what }) => what)).toEqual([expect.stringContaining(' and 995 more have no health check')])
 })
 
 test('warnings about many services do not displace another warning', () => {

@@ -142,15 +142,12 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
   ],
   [
-    'a fallback to the TUN datapath, and services without a health check, which come last',
+    'a fallback to the TUN datapath is a problem, and a service without a health check is none',
     [
       { own: { services: [{ ...SERVICE, checked: false }] } },
       { own: { datapathReason: 'this kernel is too old', uptimeMs: 1_000 } },
     ],
-    [
-      'warning h2, for 1.0 s: using the slower TUN datapath: this kernel is too old',
-      'warning h1: tcp/80 has no health check, so a hung server would keep receiving connections; add check: { type: tcp, halfOpen: true } to the service in the configuration, or check: { type: web, learn: true } for a web server',
-    ],
+    ['warning h2, for 1.0 s: using the slower TUN datapath: this kernel is too old'],
   ],
   [
     'a node that reaches no peer is reported as isolated',

@@ -31,29 +31,10 @@ test('load source: requests with addressing nat', () => {
   expect(finding).toMatchObject({ status: 'ok', found: expect.stringContaining('with addressing nat') })
 })
 
-test('check type web is suggested only for TCP web ports without an HTTP check', () => {
-  const services = [
-    '{ protocol: tcp, port: 80 }',
-    '{ protocol: tcp, port: 443, check: { type: tcp } }',
-    '{ protocol: tcp, port: 8080, check: { type: http } }',
-    '{ protocol: tcp, port: 8443, check: { type: web, learn: true } }',
-    '{ protocol: udp, port: 443 }',
-    '{ protocol: tcp, port: 25 }',
-  ]
-  const findings = evaluateHealthChecks(configOf('', services.join(', ')))
-  expect(findings.map(({ status, found }) => `${status} ${found.split(':')[0]}`)).toEqual([
-    'ok tcp/80 has no check',
-    'ok tcp/443 has a tcp check',
-  ])
-})
-
 test.each([
-  ['port: 80, check: { type: web }', ['consider learn: true']],
-  ['port: 80, check: { type: web, learn: false }', []],
-  ['port: 3307, targetPort: 3306, check: { type: tcp, expect: MariaDB }', ['halfOpen: true']],
-  ['port: 53', ['type: dns']],
-  ['port: 53, check: { type: dns }', []],
-  ['port: 3306, check: { type: tcp, halfOpen: true }', []],
+  ['port: 3307, targetPort: 3306, check: { type: tcp, expect: MariaDB }', ['without a payload']],
+  ['port: 3306, check: { type: tcp }', []],
+  ['port: 3306', []],
 ])('suggestions for %s', (keys, remedies) => {
   const findings = evaluateHealthChecks(configOf('', `{ protocol: tcp, ${keys} }`))
   expect(findings.map(({ remedy }) => remedy)).toEqual(remedies.map((text) => expect.stringContaining(text)))

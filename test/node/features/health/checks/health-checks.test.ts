@@ -95,6 +95,24 @@ class Host {
   }
 }
 
+describe('an implied check that has never passed', () => {
+  it.each<[string, CheckSpec['type'], CheckResult, runs: number]>([
+    ['another protocol', 'web', { outcome: 'passed', response: { status: 'not-http' } }, 3],
+    ['a web server that does not respond', 'web', { outcome: 'failed', why: 'timeout', isTimeout: true }, 3],
+    ['a DNS server that does not respond', 'dns', { outcome: 'failed', why: 'timeout', isTimeout: true }, 3],
+    ['an error page', 'web', { outcome: 'failed', why: 'status 503' }, 120],
+    ['a firewall that rejects', 'tcp', { outcome: 'refused', why: 'connection refused' }, 120],
+    ['a firewall that drops', 'tcp', { outcome: 'unknown', why: 'EPERM' }, 120],
+  ])('is ignored, and spares the server, with %s', async (_, type, result, runs) => {
+    const host = new Host([{ ...WEB, check: { ...SPEC, type, implied: { hasRoles: false } } }])
+    host.answers.set(80, result)
+    await host.pass(120_000)
+    expect(host.runs.length / runs).toBeCloseTo(1, 1)
+    expect(host.checks.states()).toMatchObject([{ health: 'healthy', tested: true, isIgnored: true }])
+    expect(host.changes).toEqual([])
+  })
+})
+
 describe('checks', () => {
   it(
     'of a thousand services use two addresses each, start over several ticks, and all get a turn',
@@ -172,7 +190,7 @@ describe('checks', () => {
     const idle = new IdleServices(() => activity)
     const reused: number[] = []
     const checks = new HealthChecks({
-      services: [{ ...WEB, check: { ...SPEC, reuse: true } }],
+      services: [{ ...WEB, check: { ...SPEC, type: 'web' } }],
       seed: 'h1',
       run: ({ reuse }) => (reused.push(Number(reuse)), Promise.resolve(result)),
       onChange: () => undefined,

@@ -10,9 +10,17 @@ import { type Cluster, inCluster } from '../../../../world/cluster.ts'
 import { clusterStateOf } from '../../../cluster-states.ts'
 import { A, configWith, memberWith, servicesFrom } from '../../../state/services/fixtures.ts'
 
-const SERVICE = '{ name: web, protocol: tcp, port: 80, check: { type: web, host: www.example.org, learn: true } }'
+const SERVICE = '{ name: web, protocol: tcp, port: 80, check: { type: web, host: www.example.org } }'
 const ADDRESSES = [A, '2001:db8::1']
-const CHECK = { service: 'web', health: 'healthy', tested: true, sinceMs: 0, why: undefined, answer: '' } as const
+const CHECK = {
+  service: 'web',
+  health: 'healthy',
+  tested: true,
+  sinceMs: 0,
+  why: undefined,
+  answer: '',
+  isIgnored: false,
+} as const
 
 type Responders = ((question: Uint8Array) => Uint8Array | Promise<Uint8Array>)[]
 

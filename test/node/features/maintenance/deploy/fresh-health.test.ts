@@ -13,7 +13,7 @@ import { A, B, configWith, memberWith, servicesFrom, type NodeState } from '../.
 
 const ADDRESSES = [A, B, '2001:db8::1']
 const CHECKED = '{ name: web, protocol: tcp, port: 80, check: { type: http, intervalMs: 60000, fall: 100 } }'
-const UNCHECKED = '{ name: web, protocol: tcp, port: 80 }'
+const UNCHECKED = '{ name: web, protocol: tcp, port: 80, check: none }'
 const ELSEWHERE = '{ name: web, protocol: tcp, port: 80, nodes: [h2] }'
 const web = (health: Health) => new Map([['web', health]])
 const IPV4_ONLY: NodeState = { ipv6Health: web('refused') }
@@ -44,7 +44,11 @@ async function afterCommand(service: string, state: NodeState = {}) {
       unconfirmed: () => server.unconfirmed,
       containerFault: () => undefined,
       update: (changed, table) => checks.update(checkedServices(linuxFiles, changed, table), addressesOf),
-      status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
+      status: () =>
+        checks
+          .states()
+          .filter(({ isIgnored }) => !isIgnored)
+          .map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
     },
     changes: () => [],
     unverified: () => [],
