@@ -7,7 +7,7 @@ import type { FileVerdict } from '../node/interfaces/doctor/config-file.ts'
 import NodeStart from './commands/node/start.ts'
 import { overrideValues } from './override-flags.ts'
 
-/** @throws NodeError E_USAGE if the process is no daemon */
+/** @throws NodeError E_USAGE if the process is no daemon; HostError E_OLD_RELEASE */
 export async function checkRestart(pid: number): Promise<FileVerdict> {
   const { words, env } = enterProcess(pid)
   const { flags } = await Parser.parse(words, { flags: NodeStart.flags })
@@ -19,6 +19,8 @@ export async function checkRestart(pid: number): Promise<FileVerdict> {
   } catch (error) {
     // A failure of the check itself must not block an upgrade.
     if (exitCodeOf(error) === 1) throw error
+    // No change to the file would help.
+    if (errnoOf(error) === 'E_OLD_RELEASE') throw error
     return { file, valid: false, problems: problemsOf(error), notes: [] }
   }
 }

@@ -305,11 +305,8 @@ export interface Snapshot {
 /** Unreachable peers that may have taken over VIPs of this node, beyond a partition. */
 export interface SnapshotRivals {
   addresses: readonly number[]
-  /**
-   * The `addresses` that get only one initial announcement, because more would alternate with those of a rival. Absent
-   * in a snapshot that an older daemon has saved.
-   */
-  late?: readonly number[]
+  /** The `addresses` that get only one initial announcement, because more would alternate with those of a rival. */
+  late: readonly number[]
   /** As `formatMac` writes them. */
   macs: readonly string[]
 }

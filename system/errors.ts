@@ -33,6 +33,8 @@ export type HostErrorCode =
   | 'E_FILTER_TAKEN'
   /** Another DPR daemon already manages this host's steering filters. */
   | 'E_HOST_BUSY'
+  /** The host has the daemon, eBPF programs or journal of a release that this version cannot take over from. */
+  | 'E_OLD_RELEASE'
   /** The kernel rejected an eBPF program or lacks a required eBPF feature. */
   | 'E_NO_BPF'
   /** The system's libbpf cannot be loaded. */

@@ -75,6 +75,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'host/interfaces': ['doctor', 'host', 'links', 'linux', 'start'],
   'host/loopback-hook': ['linux'],
   'host/nft-matches': ['linux'],
+  'host/old-release': ['linux', 'start'],
   'host/routed-rules': ['control', 'routing'],
   'host/tun-device': ['daemon'],
   'host/wireguard': ['doctor', 'state', 'wireguard'],

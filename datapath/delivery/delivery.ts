@@ -32,7 +32,6 @@ import {
   OVERRIDES_MAX,
   UDP_SECONDS,
 } from './layout.generated.ts'
-import { catchUp, DELIVERY_1, layoutOf, migrate } from './migration.ts'
 import { CELLS, ServiceSlots } from './service-slots.ts'
 import { TranslationTable } from './translation-table.ts'
 import { wasAnswered } from './udp-answers.ts'
@@ -111,8 +110,6 @@ export class Delivery {
   readonly #object: KernelObject<(typeof PROGRAMS)[number], MapName>
   readonly #meterMemory: Mapping
   readonly #cells: Mapping
-  /** The `delivery` map of an older layout, while its programs may still be attached. */
-  #older: Mapping | undefined
   /** File descriptor of the BPF link for `dpr_observe`; negative if the kernel rejected it. */
   readonly #observer: number
   #links: DeliveryLinks = { own: [undefined, undefined], uplink: undefined, device: undefined, all: [] }
@@ -130,13 +127,10 @@ export class Delivery {
    * @throws HostError E_NO_BPF, E_NO_LIBBPF
    */
   constructor(interfaces: readonly number[], flows: number) {
-    const found = attachedMaps(interfaces)
-    const layout = found && layoutOf(found.delivery)
-    const kept = layout === undefined ? undefined : found
-    const isOlder = kept !== undefined && layout !== DELIVERY_LAYOUT
-    const reused = Object.values(kept ?? {}).filter(({ name }) => !isOlder || (name !== 'delivery' && name !== 'cells'))
+    const kept = attachedMaps(interfaces)
+    const reused = Object.values(kept ?? {})
     const buckets = kept?.translations.entriesMax ?? bucketsFor(flows)
-    this.overridesMax = reused.find(({ name }) => name === 'overrides')?.entriesMax ?? OVERRIDE_ENTRIES
+    this.overridesMax = kept?.overrides.entriesMax ?? OVERRIDE_ENTRIES
     try {
       this.#object = loadObject({
         path: 'delivery.bpf.o',
@@ -151,9 +145,8 @@ export class Delivery {
         },
         reused: Object.fromEntries(reused.map(({ name, fd }) => [name, fd])),
       })
-      if (isOlder) this.#older = new Mapping(kept.delivery.fd, DELIVERY_1.bytes)
     } finally {
-      for (const { fd } of Object.values(found ?? {})) libc.close(fd)
+      for (const { fd } of reused) libc.close(fd)
     }
     const { maps, programs } = this.#object
     this.table = new TranslationTable(maps.delivery, maps.translations, buckets, maps.anchors)
@@ -166,7 +159,7 @@ export class Delivery {
     this.#observer = observeLookups(programs.dpr_observe)
     const { state } = this.table
     this.#cells = new Mapping(maps.cells, CELLS * CELL.bytes)
-    this.slots = new ServiceSlots(state, this.#cells, this.#older && migrate(this.#older, state))
+    this.slots = new ServiceSlots(state, this.#cells)
     this.#mayTranslate = this.translates(false) || this.translates(true)
     state.view.setUint32(DELIVERY.layout, DELIVERY_LAYOUT, true)
     this.table.setClock(libc.boottimeMs())
@@ -263,11 +256,9 @@ export class Delivery {
     const { dpr_vpn_in: vpnIn, dpr_vpn_out: vpnOut, dpr_vpn_end: vpnEnd } = this.#object.programs
     const programs = { first, last, egress, vpnIn, vpnOut, vpnEnd }
     let hasEgress = true
-    this.#catchUp()
     for (const link of plan.interfaces) {
       if (!attachFilters(link, programs, isAlone) && link.isWgIngress !== true) hasEgress = false
     }
-    this.#catchUp()
     this.#plan = plan
     this.#hasEgress = hasEgress
     this.#writeHost()
@@ -292,13 +283,8 @@ export class Delivery {
     this.#writeHost()
   }
 
-  /**
-   * Starts translating new redirected flows to this node's IP. Call `table.keepUdpFlow` for existing UDP flows first.
-   */
+  /** Starts translating new redirected flows to this node's IP. */
   beginTranslating(): void {
-    this.#catchUp()
-    this.#older?.close()
-    this.#older = undefined
     this.#mayTranslate = this.isRecoverable
     this.#writeHost()
   }
@@ -335,12 +321,7 @@ export class Delivery {
     this.meter.close()
     this.#meterMemory.close()
     this.#cells.close()
-    this.#older?.close()
     this.#object.close()
-  }
-
-  #catchUp(): void {
-    if (this.#older !== undefined) catchUp(this.#older, this.table.state)
   }
 
   #writeHost(): void {

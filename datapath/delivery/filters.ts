@@ -2,7 +2,7 @@
  * The tc filters for transparent delivery (../kernel/programs/delivery.bpf.c): their priorities, and how a restarted
  * daemon reopens their eBPF maps.
  */
-import { type AttachedMap, mapsOf, programId } from '../kernel/loader/program-info.ts'
+import { type AttachedMap, layoutOf, mapsOf, programId } from '../kernel/loader/program-info.ts'
 import {
   type FilterPosition,
   filterName,
@@ -14,6 +14,7 @@ import { programPosition } from '../kernel/loader/classifier.ts'
 import { close } from '../../system/linux/libc.ts'
 import { hasEgressHook, type InterfaceIdentity } from '../../system/linux/links.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
+import { DELIVERY, DELIVERY_LAYOUT } from './layout.generated.ts'
 
 const NAME = 'dpr-delivery'
 /**
@@ -33,10 +34,8 @@ export type Hook = keyof typeof PLACES
 const HOOKS = Object.keys(PLACES) as Hook[]
 const VPN_HOOKS: readonly Hook[] = ['vpnIn', 'vpnOut', 'vpnEnd']
 
-export const DELIVERY_MAPS = ['delivery', 'translations', 'aliases', 'datagrams'] as const
-/** The programs of older versions lack these maps. */
-const LATER_MAPS = ['cells', 'anchors', 'overrides'] as const
-export type DeliveryMap = (typeof DELIVERY_MAPS)[number]
+const MAPS = ['delivery', 'translations', 'aliases', 'datagrams', 'cells', 'anchors', 'overrides'] as const
+type DeliveryMaps = Record<(typeof MAPS)[number], AttachedMap>
 
 function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPosition, ipv6: FilterPosition] {
   const { ipv4, ipv6, ...direction } = PLACES[hook]
@@ -116,22 +115,29 @@ export function removeDeliveryFilters(
   }
 }
 
+/** Returns the ID of the delivery program that every steered interface has, whichever daemon attached it. */
+export function deliveryProgram(ifindex: number): number | undefined {
+  const [place] = placesOf(ifindex, 'last')
+  return filterName(place) === NAME ? filterProgram(place) : undefined
+}
+
 /**
  * Opens the maps of the delivery programs that are attached to one of the interfaces. The caller closes the
  * descriptors.
- * @returns undefined if no programs are attached, or if CAP_SYS_ADMIN is missing
+ * @returns undefined if no programs of this layout are attached, or if CAP_SYS_ADMIN is missing
  */
-export function attachedMaps(
-  interfaces: readonly number[],
-): (Record<DeliveryMap, AttachedMap> & Partial<Record<(typeof LATER_MAPS)[number], AttachedMap>>) | undefined {
+export function attachedMaps(interfaces: readonly number[]): DeliveryMaps | undefined {
   for (const ifindex of interfaces) {
-    const [place] = placesOf(ifindex, 'last')
-    const program = filterName(place) === NAME ? filterProgram(place) : undefined
+    const program = deliveryProgram(ifindex)
     const found = program === undefined ? [] : mapsOf(program)
-    const named = found.filter(({ name }) => [...DELIVERY_MAPS, ...LATER_MAPS].some((one) => one === name))
-    const isWhole = DELIVERY_MAPS.every((name) => named.some((map) => map.name === name))
-    for (const map of found) if (!isWhole || !named.includes(map)) close(map.fd)
-    if (isWhole) return Object.fromEntries(named.map((map) => [map.name, map])) as Record<DeliveryMap, AttachedMap>
+    const named = MAPS.flatMap((name) => found.find((map) => map.name === name) ?? [])
+    const maps = Object.fromEntries(named.map((map) => [map.name, map])) as DeliveryMaps
+    const fits =
+      named.length === MAPS.length &&
+      maps.delivery.valueBytes === DELIVERY.bytes &&
+      layoutOf(maps.delivery) === DELIVERY_LAYOUT
+    for (const map of found) if (!fits || !named.includes(map)) close(map.fd)
+    if (fits) return maps
   }
   return undefined
 }

@@ -58,13 +58,11 @@ export class ServiceSlots {
   /**
    * @param state the `delivery` map
    * @param cells the `cells` map, which may hold the list of the previous daemon
-   * @param inherited replaces that list
    */
-  constructor(state: MapMemory, cells: MapMemory, inherited?: readonly SnapshotService[]) {
+  constructor(state: MapMemory, cells: MapMemory) {
     this.#state = state
     this.#cells = cells
-    this.#adopt(inherited ?? readLists(cells.view, state.view.getUint32(DELIVERY.services, true)))
-    if (inherited !== undefined) this.#write()
+    this.#adopt(readLists(cells.view, state.view.getUint32(DELIVERY.services, true)))
     const highest = Math.max(0, ...this.#used.keys().filter((slot) => !isSharedSlot(slot)))
     for (let i = 0; i < SHARED_SLOTS.tcp - 1; i++) {
       const slot = 1 + ((highest + i) % (SHARED_SLOTS.tcp - 1))
@@ -191,13 +189,7 @@ export class ServiceSlots {
   }
 }
 
-export function entryOf(
-  protocol: Protocol,
-  port: number,
-  lastPort: number,
-  address: number,
-  slot: number,
-): SnapshotService {
+function entryOf(protocol: Protocol, port: number, lastPort: number, address: number, slot: number): SnapshotService {
   return { protocol: PROTOCOLS[protocol], port, lastPort, address, slot, table: 0 }
 }
 

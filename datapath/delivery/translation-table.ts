@@ -26,7 +26,6 @@ import {
   NAT_BUCKET,
   NAT_CLOSED,
   NAT_FROM_VIP,
-  NAT_KEPT,
   NAT_LOCAL_CLIENT,
   NAT_OPEN,
   NAT_POINTER,
@@ -35,7 +34,6 @@ import {
   NAT_WAYS,
   TRANSLATION,
 } from './layout.generated.ts'
-import { layoutOf } from './migration.ts'
 
 const KEY_BYTES = 8
 /** As in translations.h. */
@@ -56,26 +54,18 @@ export class TranslationTable implements SocketTranslations {
   /** The `delivery` eBPF map. */
   readonly state: Mapping
   readonly #buckets: Mapping
-  /** Undefined for the programs of an older version. */
-  readonly #anchors: Mapping | undefined
+  readonly #anchors: Mapping
   readonly #found = { destination: 0, clientPort: 0, servicePort: 0 }
   #isClosed = false
 
   /**
-   * Maps the tables into memory. The caller may close the descriptors afterwards. This class uses only the fields of
-   * the `delivery` map that all layouts have.
+   * Maps the tables into memory. The caller may close the descriptors afterwards.
    * @throws HostError E_NO_BPF
    */
-  constructor(
-    stateFd: number,
-    translationsFd: number,
-    buckets: number,
-    anchorsFd?: number,
-    stateBytes: number = DELIVERY.bytes,
-  ) {
-    this.state = new Mapping(stateFd, stateBytes)
+  constructor(stateFd: number, translationsFd: number, buckets: number, anchorsFd: number) {
+    this.state = new Mapping(stateFd, DELIVERY.bytes)
     this.#buckets = new Mapping(translationsFd, buckets * NAT_BUCKET.bytes)
-    this.#anchors = anchorsFd === undefined ? undefined : new Mapping(anchorsFd, ANCHOR_LIST.bytes)
+    this.#anchors = new Mapping(anchorsFd, ANCHOR_LIST.bytes)
   }
 
   /** Opens the table of the programs attached in this network namespace. Works whether or not a daemon is running. */
@@ -84,14 +74,7 @@ export class TranslationTable implements SocketTranslations {
     if (maps === undefined) return undefined
     try {
       const { delivery, translations, anchors } = maps
-      if (layoutOf(delivery) === undefined) return undefined
-      return new TranslationTable(
-        delivery.fd,
-        translations.fd,
-        translations.entriesMax,
-        anchors?.fd,
-        delivery.valueBytes,
-      )
+      return new TranslationTable(delivery.fd, translations.fd, translations.entriesMax, anchors.fd)
     } finally {
       for (const { fd } of Object.values(maps)) close(fd)
     }
@@ -100,7 +83,7 @@ export class TranslationTable implements SocketTranslations {
   get addresses(): number[] {
     if (this.#isClosed) return []
     this.setClock(boottimeMs())
-    const anchors = ANCHOR_OFFSETS.map((at) => this.#anchors?.view.getUint32(ANCHOR_LIST.anchors + at) ?? 0)
+    const anchors = ANCHOR_OFFSETS.map((at) => this.#anchors.view.getUint32(ANCHOR_LIST.anchors + at))
     return [this.#ownNumber(false), this.#ownNumber(true), ...anchors].filter((number) => number !== 0)
   }
 
@@ -110,14 +93,14 @@ export class TranslationTable implements SocketTranslations {
     if (pairs.length > 0) this.state.view.setUint16(DELIVERY.hasGates, 1, true)
     for (const [i, at] of ANCHOR_OFFSETS.entries()) {
       const [floatingIp = 0, anchor = 0] = pairs[i]?.map(ipNumber) ?? []
-      this.#anchors?.view.setUint32(ANCHOR_LIST.anchors + at, anchor)
-      this.#anchors?.view.setUint32(ANCHOR_LIST.floatingIps + at, floatingIp)
+      this.#anchors.view.setUint32(ANCHOR_LIST.anchors + at, anchor)
+      this.#anchors.view.setUint32(ANCHOR_LIST.floatingIps + at, floatingIp)
     }
   }
 
   /** Returns the anchor of a floating IP, or 0. */
   anchorOf(floatingIp: number): number {
-    const view = this.#isClosed ? undefined : this.#anchors?.view
+    const view = this.#isClosed ? undefined : this.#anchors.view
     const at = ANCHOR_OFFSETS.find((one) => view?.getUint32(ANCHOR_LIST.floatingIps + one) === floatingIp)
     return at === undefined ? 0 : view!.getUint32(ANCHOR_LIST.anchors + at)
   }
@@ -230,32 +213,13 @@ export class TranslationTable implements SocketTranslations {
     return { number: this.#ownNumber(isIpv6), bytes: this.state.bytes.slice(at, at + 16) }
   }
 
-  /**
-   * Exempts an existing UDP flow from translation, because the server already knows the flow by its alias address. Does
-   * nothing if the hash bucket is full.
-   */
-  keepUdpFlow(client: number, alias: number, ports: number): void {
-    const { view } = this.#buckets
-    const bucket = this.#bucketOf(client, ports)
-    for (let way = 0; way < NAT_WAYS; way++) {
-      const key = bucket + NAT_BUCKET.keys + way * KEY_BYTES
-      if (view.getBigUint64(key) !== 0n) continue
-      const entry = bucket + NAT_BUCKET.entries + way * TRANSLATION.bytes
-      view.setUint32(entry + TRANSLATION.destination, alias)
-      view.setUint16(entry + TRANSLATION.flags, NAT_UDP | NAT_ALIAS | NAT_POINTER | NAT_KEPT, true)
-      view.setUint32(entry + TRANSLATION.seen, this.#now, true)
-      view.setBigUint64(key, (BigInt(client) << 32n) | BigInt(ports))
-      return
-    }
-  }
-
   /** Unmaps the memory; later lookups find nothing. Idempotent. */
   close(): void {
     if (this.#isClosed) return
     this.#isClosed = true
     this.state.close()
     this.#buckets.close()
-    this.#anchors?.close()
+    this.#anchors.close()
   }
 
   get #now(): number {

@@ -3,8 +3,7 @@
  * node with such an interface accepts no new redirected connections. The rules are needed because the sockets of
  * earlier connections keep retransmitting, and no tc filter can catch those packets.
  *
- * The tables are not recorded in the journal, which must stay readable by older releases. Instead, each process checks
- * once whether they exist.
+ * The tables are not recorded in the journal. Each process checks once whether they exist.
  */
 import { hasEgressHook, type InterfaceIdentity } from '../../system/linux/links.ts'
 import { ALIAS_RANGE, ALIAS_RANGE_IPV6, isAliasAddress } from '../../system/ip/alias-address.ts'

@@ -30,7 +30,6 @@ import {
   createKernelArpFallback,
   kernelArpLines,
   keepDevices,
-  narrowLoopbackScopes,
   prepareInterfaces,
   releaseAddresses,
   releaseInterfaces,
@@ -48,7 +47,7 @@ import { TableWriter } from './table-writer.ts'
 import { checkPlan, isMacText, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
 import { RelayZone } from './relay-zone.ts'
-import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines, withdrawalLines } from './routes.ts'
+import { addRoutes, leaseRoutes, releaseRoutes, routeLines, withdrawalLines } from './routes.ts'
 import { RoutedClients } from './routed-clients.ts'
 import type { RoutedPlan } from './routed-rules.ts'
 import { RouteWatchdog } from './route-watchdog.ts'
@@ -424,10 +423,6 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     repair: ({ starting } = { starting: false }) =>
       inTurn(async () => {
         const journal = await context.journal()
-        await renewLease(context)
-        await narrowLoopbackScopes(context).catch((error: unknown) =>
-          log.warn({ error }, 'cannot give the VIPs on lo host scope; the host may use one as its source address'),
-        )
         const { guard: leftoverGuard, filters, fallbacks, tables } = journal.entries
         if (leftoverGuard === undefined && filters.length === 0) {
           for (const { interface: name } of fallbacks) handledInterfaces.add(name)
@@ -504,9 +499,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     undo: () =>
       inTurn(async () => {
         const failures: unknown[] = []
-        await renewLease(context)
-          .then(() => releaseRoutes(context, NOTHING))
-          .catch((error: unknown) => failures.push(error))
+        await releaseRoutes(context, NOTHING).catch((error: unknown) => failures.push(error))
         routes = undefined
         await openSteering({ holdResets: true })
         for (const step of [

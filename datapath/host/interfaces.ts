@@ -16,8 +16,8 @@
 import { removeDeliveryFilters } from '../delivery/filters.ts'
 import { HostError } from '../../system/errors.ts'
 import {
-  deleteDevices,
   listAddresses,
+  deleteDevices,
   readDevice,
   readInterfaces,
   type AddressedInterface,
@@ -45,8 +45,6 @@ import { isIpv6Text } from '../../system/ip/ip-text.ts'
 export const ANYCAST_DEVICE = 'dpranycast0'
 /** ip(8) options for an IPv6 VIP. `noprefixroute` avoids a /128 route that would only duplicate the local route. */
 const DEPRECATED = 'preferred_lft 0 noprefixroute'
-/** Peer address that lets a second entry for a VIP exist on `lo` while the first is replaced. No route leads to it. */
-const BRIDGING_PEER = '127.68.80.82'
 
 /**
  * VIPs that belong on `lo`. Anycast VIPs that are not announced are excluded, so that routing daemons do not advertise
@@ -135,9 +133,9 @@ export async function releaseInterfaces(
   const kept = (entry: { interface: string; ifindex: number }) => interfaces.some(matchesInterface(entry))
   const keptSysctl = (owner: { name: string; ifindex: number } | undefined) =>
     owner === undefined ? interfaces.length + vips.length > 0 : kept({ interface: owner.name, ifindex: owner.ifindex })
-  const { sysctls, qdiscs, fallbacks, reflection } = journal.entries
+  const { sysctls, qdiscs, fallbacks } = journal.entries
   const stale = sysctls.filter((change) => !isIpv6Sysctl(change) && !keptSysctl(change.owner))
-  if (reflection === undefined && stale.length === 0 && [...qdiscs, ...fallbacks].every(kept)) return
+  if (stale.length === 0 && [...qdiscs, ...fallbacks].every(kept)) return
 
   const present = await readInterfaces(context.commands)
   for (const change of stale) {
@@ -149,9 +147,7 @@ export async function releaseInterfaces(
     removeDeliveryFilters(entry)
   }
   for (const entry of qdiscs) if (!kept(entry)) await removeQdisc(context.commands, entry)
-  if (reflection !== undefined) await restore(reflection)
   await journal.record((draft) => {
-    delete draft.reflection
     draft.sysctls = sysctls.filter((change) => !stale.includes(change))
     draft.qdiscs = draft.qdiscs.filter(kept)
     draft.fallbacks = draft.fallbacks.filter(kept)
@@ -226,40 +222,6 @@ export async function keepDevices(context: HostContext, names: readonly string[]
 /** Adds addresses to `lo` as /32 or /128. Existing addresses are left unchanged. */
 export async function addLoopbackAddresses(commands: Commands, addresses: readonly string[]): Promise<void> {
   await loopbackBatch(commands, 'replace', addresses)
-}
-
-/**
- * Gives host scope to the VIPs that an older release has added to `lo`. The kernel cannot change a scope, so each
- * address is deleted and added again. A second entry keeps it local meanwhile, so that no connection notices.
- */
-export async function narrowLoopbackScopes(context: HostContext): Promise<void> {
-  const { commands } = context
-  const ours = new Set((await context.journal()).entries.addresses.filter((address) => !isIpv6Text(address)))
-  if (ours.size === 0) return
-  const listOutdated = async () => {
-    const [{ addr_info: entries = [] } = {}] = await listAddresses(commands, 'dev', 'lo')
-    return entries.filter(
-      ({ local = '', prefixlen, scope, address: peer }) =>
-        ours.has(local) && prefixlen === 32 && (scope === 'global' || peer === BRIDGING_PEER),
-    )
-  }
-  const outdated = await listOutdated()
-  // A second entry that an interrupted run has left comes first, because `ip` lists narrower scopes first.
-  const lines = outdated.flatMap(({ local = '', scope, dynamic, valid_life_time: leftSeconds = 1 }) => {
-    const seconds = dynamic === true ? Math.max(1, leftSeconds) : undefined
-    const second = `${local} peer ${BRIDGING_PEER}/32 dev lo`
-    const life = seconds === undefined ? '' : ` valid_lft ${seconds} preferred_lft ${seconds}`
-    return [
-      `address replace ${second} scope host noprefixroute${life}`,
-      ...(scope === 'global' ? [addressLine('delete', local, 'lo')] : []),
-      addressLine('replace', local, 'lo', seconds),
-      `address delete ${second}`,
-    ]
-  })
-  // An address may expire at any time, and deleting it then fails.
-  await runBatch(commands, 'ip', lines, ['-force']).catch(async (error: unknown) => {
-    if ((await listOutdated()).length > 0) throw error
-  })
 }
 
 /** Appends the host prefix length, /32 or /128. */

@@ -11,7 +11,7 @@ import { z } from 'zod'
 import { HostError } from '../../system/errors.ts'
 import { removeHalfWritten, replaceAtomically } from '../../system/files/atomic-file.ts'
 import { readStored, UntrustedFile } from '../../system/files/stored-file.ts'
-import { isIpv6Sysctl, isSysctlKey, REDIRECTS, REFLECTION } from '../../system/linux/sysctl.ts'
+import { isIpv6Sysctl, isSysctlKey, REDIRECTS } from '../../system/linux/sysctl.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { isAddress, isInterfaceName, isPublishable } from './plan.ts'
 
@@ -47,11 +47,6 @@ const fileSchema = z.object({
   /** Device to which the steering filters redirect. */
   device: interfaceName,
   sysctls,
-  /**
-   * Change to the `REFLECTION` sysctl. It is a separate field because older releases accept only interface sysctls in
-   * `sysctls`.
-   */
-  reflection: z.object({ key: z.literal(REFLECTION), before: z.int(), ours: z.int() }).optional(),
   /** Change to the `REDIRECTS` sysctl, made for DPR's WireGuard devices. */
   redirects: z.object({ key: z.literal(REDIRECTS), before: z.int(), ours: z.int() }).optional(),
   /** Addresses that DPR has added to `lo`. */
@@ -70,10 +65,7 @@ const fileSchema = z.object({
   steered: z.array(address),
   /** DPR's nft tables that may exist. */
   tables: z.array(z.enum(NFT_TABLES)),
-  /**
-   * nft tables for ARP and NDP suppression. It is a separate field because older releases reject unknown names in
-   * `tables`.
-   */
+  /** nft tables for ARP and NDP suppression. */
   yields: z.array(z.enum(YIELD_TABLES)).default([]),
   /** Whether the nft table of the port filter may exist. */
   hasPortFilter: z.literal(true).optional(),
@@ -98,10 +90,7 @@ const fileSchema = z.object({
     .optional(),
   /** The guard process. Its start time protects against PID reuse. */
   guard: z.object({ pid: z.int().min(2), startTicks: z.int().nonnegative() }).optional(),
-  /**
-   * IPv6 entries. They have their own field because older releases reject IPv6 values in the other fields, but ignore
-   * an unknown field.
-   */
+  /** IPv6 entries, which the file keeps apart from the IPv4 entries above. */
   ipv6: z
     .object({
       addresses: z.array(ipv6Address),
@@ -177,7 +166,7 @@ export async function openJournal(
     devices: [],
   }
 
-  const found = await readEntries(runtimeDirectory, file)
+  const found = await readEntries(runtimeDirectory, file, bootId)
   const isVoid = found !== undefined && (found.bootId !== bootId || found.namespace !== namespace)
   if (isVoid) onVoid(found.bootId === bootId ? 'it is from another network namespace' : 'it is from an earlier boot')
   let entries = found === undefined || isVoid ? empty : found
@@ -199,7 +188,7 @@ export async function openJournal(
   }
 }
 
-async function readEntries(directory: string, file: string): Promise<JournalEntries | undefined> {
+async function readEntries(directory: string, file: string, bootId: string): Promise<JournalEntries | undefined> {
   let text: string
   try {
     await removeHalfWritten(directory, FILE)
@@ -215,6 +204,11 @@ async function readEntries(directory: string, file: string): Promise<JournalEntr
     }
     if (error instanceof Error && 'code' in error && error.code === 'ENOENT') return undefined
     throw journalError(`cannot read ${file}`, error)
+  }
+  // This version cannot restore that sysctl, so it must not report the host as restored.
+  if (text.includes('fwmark_reflect') && text.includes(bootId)) {
+    const message = `${file} lists host changes of a release before 0.4.0, which this version cannot revert`
+    throw new HostError('E_OLD_RELEASE', message, 'Reboot the host.')
   }
   try {
     return readFileEntries(fileSchema.parse(JSON.parse(text)))

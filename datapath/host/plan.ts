@@ -47,7 +47,7 @@ export interface OpenPort {
 export interface VipLink {
   address: string
   ifindex: number
-  /** Whether a delivery fallback may use another NIC, on which an earlier release delivered redirected packets. */
+  /** Whether a delivery fallback may use another NIC. Only NICs that the operator has listed may be used. */
   hasFallbacks: boolean
 }
 

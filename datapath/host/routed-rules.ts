@@ -92,7 +92,7 @@ export const FAMILIES: readonly Family[] = [
 
 /** Placeholders per interface: one for each possible service address. */
 export const BLOCK_SIZE = 1_024
-/** Older releases delete this table, so a downgrade leaves no rule behind. Kubernetes nodes use it for the port filter. */
+/** Kubernetes nodes use this table for the port filter. */
 export const ROUTED_TABLE = 'inet dpr_ports'
 
 /** Hook priorities before and after all rules of the host. The extreme values belong to the kernel. */

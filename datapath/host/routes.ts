@@ -27,11 +27,6 @@ const ROUTE_METRIC = 4_000
  * routes disappear when it expires. It must not be on any other interface, or the kernel would keep the routes.
  */
 const LEASE_ADDRESS = '169.254.77.79'
-/**
- * Preferred source address that older releases used for the anycast routes. It was replaced because the WireGuard
- * ingress device has the same address, which keeps the routes from expiring.
- */
-const FORMER_LEASE_ADDRESS = '169.254.77.78'
 
 type Routes = NonNullable<HostPlan['routes']>
 
@@ -109,29 +104,6 @@ export function withdrawalLines(journal: Pick<JournalEntries, 'addresses'>, addr
       .map((address) => addressLine('delete', address, 'lo')),
     ...addresses.map((address) => `route delete ${routeOf(address)}`),
   ]
-}
-
-/**
- * Migrates routes left by an older release. Expired routes are deleted. The others get a new source address that
- * expires after their remaining lifetime.
- */
-export async function renewLease(context: HostContext): Promise<void> {
-  const { commands } = context
-  const { routes } = (await context.journal()).entries
-  if (!routes.some(isIpv4)) return
-  const former = (await listRoutes(commands, 4, ...OUR_ROUTES))
-    .filter(({ dst, prefsrc }) => prefsrc === FORMER_LEASE_ADDRESS && routes.includes(dst))
-    .map(({ dst }) => dst)
-  const [lo] = await listAddresses(commands, 'dev', 'lo')
-  const lease = lo?.addr_info?.find(({ local }) => local === FORMER_LEASE_ADDRESS)
-  // The address has no lifetime if the previous daemon's guard process was killed before it could set one.
-  const seconds = lease?.dynamic === true ? Math.max(1, lease.valid_life_time ?? 1) : undefined
-  const lines =
-    lease === undefined
-      ? former.map((address) => `route delete ${routeOf(address)}`)
-      : [...leaseLines(former, seconds), `address delete ${FORMER_LEASE_ADDRESS}/32 dev lo`]
-  // Ignore errors: a route may expire just before it is updated.
-  await runBatch(commands, 'ip', lines, ['-force']).catch(() => undefined)
 }
 
 /** Makes the kernel remove the routes and `lo` addresses of these VIPs after `seconds`. */

@@ -171,7 +171,7 @@ export async function releaseFilters(
   if (stale.length === 0) return
   if (interfaces.length === 0) await removeAliasGuard(context)
   for (const entry of stale) {
-    // The journal lists only the IPv4 priorities, because older releases treat every listed priority as IPv4.
+    // The journal lists only the IPv4 priorities.
     const preferences = [...entry.preferences, ...IPV6_PREFERENCES]
     await removeFilters(context.commands, entry, preferences, [device, journal.entries.device])
     classifier?.forget(entry.ifindex)

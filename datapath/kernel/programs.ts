@@ -7,26 +7,15 @@ import { readFileSync, readdirSync, readlinkSync } from 'node:fs'
 import { totalmem } from 'node:os'
 import { basename } from 'node:path'
 import { getSystemErrorMessage } from 'node:util'
-import { type AttachedMap, mapsOf, programId, programName } from './loader/program-info.ts'
+import { type AttachedMap, layoutOf, mapsOf, programId, programName } from './loader/program-info.ts'
 import { HostError } from '../../system/errors.ts'
 import { UNPROVEN_SHARE } from '../rules/flow-table.ts'
 import { Classifier, type ClassifierLog, programPosition } from './loader/classifier.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../../system/linux/libc.ts'
 import type { KernelMaps } from './state/kernel-memory.ts'
-import {
-  BUCKET,
-  BUCKET_HALF_OPEN_FLOWS,
-  CELL,
-  KNOWN,
-  PER_CPU,
-  LAYOUT,
-  PLACES,
-  SHARED,
-  LAYOUTS,
-} from './state/layout.ts'
+import { BUCKET, BUCKET_HALF_OPEN_FLOWS, CELL, KNOWN, PER_CPU, LAYOUT, PLACES, SHARED } from './state/layout.ts'
 import { type KernelObject, loadObject, attachXdp, xdpProgram } from './loader/libbpf.ts'
-import { Mapping } from './loader/bpf-maps.ts'
 import { descriptorsOf, type PredecessorMaps } from './state/predecessor.ts'
 import { sinceAtomics } from './loader/bpf-errors.ts'
 import { type FilterPosition, filterName, filterProgram, putFilter } from './loader/tc-filter.ts'
@@ -101,7 +90,7 @@ export class Programs extends Classifier {
   readonly #hooks = new Map<number, 'tc' | 'xdp'>()
   /** True if the flows of the previous daemon were inherited. */
   isContinued = false
-  /** True if the inherited flows were migrated to new maps because the old maps have a different layout or size. */
+  /** True if the inherited flows were migrated to new maps because the old maps have a different size. */
   isRecreated = false
 
   constructor(options: ProgramsOptions) {
@@ -263,7 +252,7 @@ export function loadWithXdp<Loaded>(load: (programs: readonly ProgramName[]) => 
 interface MapsBefore {
   /** Maps with the current layout and size, which are reused. */
   kept?: Record<MapName, number>
-  /** Maps that have a different size or another supported layout. Their flows are migrated to new maps. */
+  /** Maps that have the current layout and another size. Their flows are migrated to new maps. */
   predecessor?: PredecessorMaps
 }
 
@@ -286,36 +275,23 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
       for (const map of found) if (!needed.includes(map)) libc.close(map.fd)
     }
     const [flows, known, halfOpenFlows, , shared] = named
-    const layout = shared === undefined ? 0 : layoutOf(shared.fd)
+    const layout = shared === undefined ? 0 : layoutOf(shared)
     const fits = MAPS.every((name, i) => named[i]?.entriesMax === entries[name] && named[i]?.valueBytes === sizes[name])
     if (fits && layout === LAYOUT) {
       close(named)
       return { kept: Object.fromEntries(MAPS.map((name, i) => [name, named[i]!.fd])) as Record<MapName, number> }
     }
-    const before = LAYOUTS[layout]
-    if (program === undefined || before === undefined || flows === undefined || halfOpenFlows === undefined) {
+    if (program === undefined || layout !== LAYOUT || !flows || !known || !halfOpenFlows) {
       close([])
       continue
     }
     close([flows, known, halfOpenFlows, shared])
     const places = interfaces.map((index) => ({ ...place, ifindex: index }))
-    const fds = { flows: flows.fd, openings: halfOpenFlows.fd, shared: shared!.fd, ...(known && { known: known.fd }) }
-    const counts = {
-      flows: flows.entriesMax,
-      openings: halfOpenFlows.entriesMax,
-      ...(known && { known: known.entriesMax }),
-    }
-    return { predecessor: { ...fds, layout: before, sizes: counts, places, program } }
+    const fds = { flows: flows.fd, known: known.fd, openings: halfOpenFlows.fd, shared: shared!.fd }
+    const counts = { flows: flows.entriesMax, known: known.entriesMax, openings: halfOpenFlows.entriesMax }
+    return { predecessor: { ...fds, sizes: counts, places, program } }
   }
   return {}
-}
-
-/** Reads the layout number, which is the first word in every layout. */
-function layoutOf(sharedFd: number): number {
-  const shared = new Mapping(sharedFd, 4)
-  const layout = shared.view.getUint32(SHARED.layout, true)
-  shared.close()
-  return layout
 }
 
 /**

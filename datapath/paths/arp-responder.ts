@@ -141,7 +141,7 @@ export class AnnouncedAddresses {
     const due: DueAddress[] = []
     for (const [address, state] of this.#addresses) {
       if (state.nextMs > nowMs) continue
-      const isEarly = state.sent < (rivals?.late?.includes(address) === true ? 1 : this.#scheduleMs.length)
+      const isEarly = state.sent < (rivals?.late.includes(address) === true ? 1 : this.#scheduleMs.length)
       if (!isPaused(state, rivalsOf(address, rivals), nowMs) || isEarly || state.hasConflict)
         due.push({ address, isEarly })
       state.hasConflict = false

@@ -6,12 +6,15 @@ import { putAddress } from '../../datapath/kernel/loader/bpf-maps.ts'
 const MAP_CREATE = 0
 const MAP_LOOKUP_ELEM = 1
 const MAP_UPDATE_ELEM = 2
+const PROG_LOAD = 5
 const PROG_TEST_RUN = 10
+const PROG_TYPE_SCHED_CLS = 3
 const MAP_TYPE_HASH = 1
 const MAP_TYPE_ARRAY = 2
 /** Flag BPF_F_MMAPABLE. */
 const MMAPABLE = 1 << 10
 const ATTRIBUTES_BYTES = 64
+const MAP_NAME = 28
 /** Size of struct __sk_buff, and the place in it of the size of a super-packet's segments. */
 const CONTEXT_BYTES = 192
 const CONTEXT_GSO_SIZE = 176
@@ -83,16 +86,35 @@ export function runRepeatedly(
 
 /** Makes a map that does not forget, and refuses what is too much. */
 export function makeHashMap(keyBytes: number, valueBytes: number, entriesMax: number): number {
-  return makeMap(MAP_TYPE_HASH, keyBytes, valueBytes, entriesMax, 0)
+  return makeMap('', MAP_TYPE_HASH, keyBytes, valueBytes, entriesMax, 0)
 }
 
-/** Makes an array that can be mapped into memory (`Mapping`). */
-export function makeArray(valueBytes: number, entriesMax: number): number {
-  return makeMap(MAP_TYPE_ARRAY, 4, valueBytes, entriesMax, MMAPABLE)
+/** Loads a tc program that passes every packet, and has one map with this name and first word. */
+export function makeProgram(mapName: string, firstWord: number): number {
+  const map = makeMap(mapName, MAP_TYPE_ARRAY, 4, 4, 1, MMAPABLE)
+  putInMap(map, Buffer.alloc(4), Buffer.from(Uint32Array.of(firstWord).buffer))
+  // r1 = map (two instructions); r0 = TC_ACT_UNSPEC; exit
+  valueMemory.bytes.set(new Uint8Array(Int32Array.of(0x1118, map, 0, 0, 0xb7, -1, 0x95, 0).buffer))
+  // An empty license.
+  keyMemory.bytes.fill(0)
+  const { bytes, view } = attributes
+  bytes.fill(0)
+  view.setUint32(0, PROG_TYPE_SCHED_CLS, true)
+  view.setUint32(4, 4, true)
+  putAddress(view, 8, valueMemory.address)
+  putAddress(view, 16, keyMemory.address)
+  const fd = call(PROG_LOAD)
+  if (fd < 0) throw new Error(`program load: errno ${libc.errno()}`)
+  libc.close(map)
+  return fd
 }
 
-function makeMap(...values: [type: number, keyBytes: number, valueBytes: number, entriesMax: number, flags: number]) {
+function makeMap(
+  name: string,
+  ...values: [type: number, keyBytes: number, valueBytes: number, entriesMax: number, flags: number]
+) {
   attributes.bytes.fill(0)
+  attributes.bytes.set(Buffer.from(name), MAP_NAME)
   for (const [i, value] of values.entries()) {
     attributes.view.setUint32(i * 4, value, true)
   }

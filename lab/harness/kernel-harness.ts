@@ -70,7 +70,7 @@ export class KernelHarness extends Harness {
 
   /**
    * @param before harness whose programs and maps this one goes on with, as a daemon does that was restarted; or maps of
-   *   another version, from which it takes the flows
+   *   another size, from which it takes the flows
    */
   constructor(
     table: Partial<SnapshotTable> = {},

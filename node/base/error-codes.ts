@@ -241,6 +241,11 @@ export const ERROR_GROUPS = {
       meaning: "Another DPR daemon is already handling this host's traffic.",
       remedy: 'stop that daemon first',
     },
+    E_OLD_RELEASE: {
+      exitCode: 113,
+      meaning: 'The host has the daemon, eBPF programs or journal of a release before 0.4.0. They were left in place.',
+      remedy: 'run dpr node stop on every node, or reboot it; then install this version and start the daemons',
+    },
     E_GUARD: {
       exitCode: 31,
       meaning: 'The guard process, which makes the host fail open if the daemon dies, cannot be started.',

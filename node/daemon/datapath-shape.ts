@@ -71,7 +71,7 @@ const snapshot = fields(
     wireguard: fields({ ifindex: number, mtu: number }, { wgIngress: fields({ ifindex: number, mac }) }),
     guessesUntilMs: number,
     untrackedUdp: fields({ first: number, last: number }),
-    rivals: fields({ addresses: numbers, macs: texts }, { late: numbers }),
+    rivals: fields({ addresses: numbers, late: numbers, macs: texts }),
   },
 )
 const page = fields(

@@ -11,7 +11,7 @@ export interface HostProcess {
   readonly env: Environment
   readonly supervisor: Supervisor
   readonly createLogger: (settings: Config['log']) => Logger
-  /** Checks for the privileges and tools that the daemon needs. @throws HostError */
+  /** Checks for the privileges and tools that the daemon needs, and for programs of an old release. @throws HostError */
   readonly preflight: () => Promise<void>
   /** Acquires the single-instance lock. @throws NodeError E_ALREADY_RUNNING */
   readonly lock: () => Promise<SingleInstance>

@@ -24,9 +24,6 @@ const MINIMA = [
   { name: 'arp_announce', minimum: 2 },
 ] as const
 
-/** Host-wide sysctls that only older releases set. The daemon restores their original values. */
-export const REFLECTION = 'net/ipv4/fwmark_reflect'
-const IPV6_REFLECTION = 'net/ipv6/fwmark_reflect'
 /**
  * The kernel sets this sysctl to 0 when a WireGuard device comes up and never restores it (wg_open in
  * drivers/net/wireguard/device.c), so DPR restores it after deleting its WireGuard devices.
@@ -46,7 +43,7 @@ export interface SysctlChange {
 /** Whether a key is allowed in the journal. A corrupt journal must not cause writes to arbitrary sysctls. */
 export function isSysctlKey(key: string): boolean {
   const ofInterface = /^net\/(ipv[46])\/conf\/[A-Za-z0-9_][A-Za-z0-9_.+-]{0,14}\/(\w+)$/.exec(key)
-  if (ofInterface === null) return key === IPV6_REFLECTION
+  if (ofInterface === null) return false
   const [, family, name = ''] = ofInterface
   return family === 'ipv4' ? MINIMA.some((minimum) => minimum.name === name) : name === 'use_oif_addrs_only'
 }

@@ -1,16 +1,11 @@
-/** Commands and paths from the manuals of earlier releases must keep working, because users' scripts and units use them. */
+/** Commands from the manuals of earlier releases must keep working, because users' scripts use them. */
 import { execFileSync } from 'node:child_process'
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 
 const ROOT = join(import.meta.dirname, '../..')
-
-test('the obsolete upgrade step datapath/bpf/compile.sh succeeds without a compiler', () => {
-  const said = execFileSync('/bin/sh', ['datapath/bpf/compile.sh'], { cwd: ROOT, env: {}, encoding: 'utf8' })
-  expect(said).toMatch(/^.*no longer needed.*\n$/u)
-})
 
 test('datapath/kernel/compile.sh needs no compiler if the eBPF sources are unmodified', () => {
   const tools = mkdtempSync(join(tmpdir(), 'dpr-no-compiler-'))
@@ -20,9 +15,8 @@ test('datapath/kernel/compile.sh needs no compiler if the eBPF sources are unmod
   expect(execFileSync('/bin/sh', ['datapath/kernel/compile.sh'], { cwd: ROOT, env, encoding: 'utf8' })).toBe('')
 })
 
-test('npm scripts and pages from earlier manuals still exist', () => {
+test('npm scripts from earlier manuals still exist', () => {
   const { scripts } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as { scripts: object }
   const named = 'setup demo test bench bench:bpf faults chaos build types lint format unused unit kernel'.split(' ')
   expect(named.filter((name) => !(name in scripts))).toEqual([])
-  expect(['docs/dpr.service', 'docs/operating.md'].filter((path) => !existsSync(join(ROOT, path)))).toEqual([])
 })

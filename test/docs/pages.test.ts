@@ -80,8 +80,7 @@ test('anchors linked from the alert rules of earlier releases exist', () => {
 test('the index links to every user page', () => {
   const index = textOf(join(ROOT, 'docs/guide.md'))
   const names = filesIn('docs', /\.md$/u, false).map((page) => basename(page))
-  // operating.md only forwards the readers of old systemd units.
-  expect(names.filter((name) => !index.includes(`](${name})`))).toEqual(['guide.md', 'operating.md'])
+  expect(names.filter((name) => !index.includes(`](${name})`))).toEqual(['guide.md'])
 })
 
 test('benchmarks and npm scripts mentioned in the manual exist', () => {

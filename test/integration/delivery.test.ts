@@ -1,6 +1,6 @@
 /**
- * Transparent delivery in a node-IP cluster with WireGuard: clients of h1 that h2 serves, across upgrades, restarts, port
- * collisions, and firewalls that were adapted to earlier releases. Servers and clients run in this process.
+ * Transparent delivery in a node-IP cluster with WireGuard: clients of h1 that h2 serves, across restarts, port collisions,
+ * and firewalls that need a fallback. Servers and clients run in this process.
  */
 import { createSocket, type Socket as UdpSocket } from 'node:dgram'
 import { EventEmitter, once } from 'node:events'
@@ -10,18 +10,14 @@ import type { Lab } from '../../lab/lab.ts'
 import { namespaceFile } from '../../lab/processes.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { olderDaemon } from '../older-version.ts'
 import { eventually, FailedConnection, untilPasses } from '../patience.ts'
 import { enter } from '../stock-kernels/guest/traffic.ts'
-import { temporaryDirectory } from '../temporary.ts'
 import { backendOf, followHealthEvents, untilBackends } from './backends.ts'
 import { untilConverged, dprJson, SUPERVISED, untilStatus } from './hosts.ts'
 
 const NAME = `delivery${process.pid}`
 const HOSTS = ['h1', 'h2']
 const [H1, H2, ALIAS_OF_H1] = ['10.1.0.1', '10.1.0.2', '250.1.0.1']
-/** The last release without transparent delivery. */
-const BEFORE = '396f6c9a'
 const SERVICES = [
   { protocol: 'tcp', port: 80 },
   { protocol: 'udp', port: 5300 },
@@ -30,7 +26,6 @@ const SERVICES = [
 const WIREGUARD = `dprd${process.pid}`
 const UDP = { address: H1, protocol: 'udp', port: 5300 } as const
 const REPLY_TIMEOUT_MS = 30_000
-const directory = temporaryDirectory('delivery')
 
 let lab: Lab
 const servers: { close(): unknown }[] = []
@@ -62,7 +57,7 @@ beforeAll(async () => {
   await serve('h2', [H2, ALIAS_OF_H1])
   enter(namespaceFile(lab.namespace('client')))
   await lab.startDaemon('h1')
-  await lab.startDaemon('h2', [...SUPERVISED, ...olderDaemon(directory, BEFORE)])
+  await lab.startDaemon('h2', SUPERVISED)
   await converged()
 })
 afterEach(() => {
@@ -169,16 +164,6 @@ async function firewall(policy: 'accept' | 'drop', rule: string): Promise<void> 
 async function removeFirewall(): Promise<void> {
   await lab.exec('h2', ['nft', 'delete table inet site'])
 }
-
-it('flows that are open during an upgrade stay at the alias address, and new ones use the node IP', async () => {
-  const tcp = await answeredBy(H1, `h2 ${ALIAS_OF_H1}`)
-  const udp = await udpFlowAnsweredBy(`h2 ${ALIAS_OF_H1}`)
-  await askUdp(udp)
-  await restart('SIGTERM')
-  await answeredBy(H1, `h2 ${H2}`)
-  await udpFlowAnsweredBy(`h2 ${H2}`)
-  expect([await ask(tcp), await askUdp(udp)]).toEqual([`h2 ${ALIAS_OF_H1}`, `h2 ${ALIAS_OF_H1}`])
-})
 
 it('one client port towards both nodes: both connections work, also without a daemon and with the next one', async () => {
   const sharing = async (first: string, second: string): Promise<Socket[]> => {

@@ -11,16 +11,12 @@ import type { Lab } from '../../lab/lab.ts'
 import { close } from '../../system/linux/libc.ts'
 import { aliasAddressOf } from '../../system/ip/alias-address.ts'
 import { bareLab } from '../lab/labs.ts'
-import { olderDaemon } from '../older-version.ts'
 import { untilPasses } from '../patience.ts'
-import { temporaryDirectory } from '../temporary.ts'
 import { untilBackends } from './backends.ts'
 import { sh, SUPERVISED, untilConverged } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2']
 /** A version that clamps with nftables. */
-const OLDER = '158457e6'
-const directory = temporaryDirectory('clamp')
 /** The outer IPv4 and UDP headers. */
 const TUNNEL_BYTES = 28
 /** Answers with its address and its MSS. */
@@ -57,7 +53,7 @@ async function expectLaterFiltersRun(lab: Lab): Promise<void> {
   }
 }
 
-it('clamps untranslated connections both ways, also after tc changes, a crash, a rollback and an upgrade', async () => {
+it('clamps untranslated connections both ways, also after tc changes and a crash', async () => {
   const settings = { services: [{ protocol: 'tcp', port: 80 }], exits: { restartLeaseMs: 300_000 } }
   const shape = { network: 'provider', family: 'both', segments: 1, hostsPerSegment: 2, encryption: 'none' } as const
   const overrides = { h1: settings, h2: settings }
@@ -72,9 +68,9 @@ it('clamps untranslated connections both ways, also after tc changes, a crash, a
     await lab.startDaemon(host, SUPERVISED)
   }
 
-  async function expectClamped(isInNftables = false): Promise<void> {
+  async function expectClamped(): Promise<void> {
     await untilConverged(lab, HOSTS)
-    expect((await sh(lab, 'h2', 'nft list ruleset')).includes('maxseg')).toBe(isInNftables)
+    expect(await sh(lab, 'h2', 'nft list ruleset')).not.toContain('maxseg')
     for (const [i, address] of ipsOf('h1').entries()) {
       await untilBackends(lab, { address }, HOSTS)
       const { stdout, stderr } = await lab.exec('client', ['python3', '-c', CLIENT, address])
@@ -94,9 +90,5 @@ it('clamps untranslated connections both ways, also after tc changes, a crash, a
   await expectClamped()
   await lab.killDaemon('h2')
   await lab.startDaemon('h2', SUPERVISED)
-  await expectClamped()
-  await lab.restartDaemon('h2', [...SUPERVISED, ...olderDaemon(directory, OLDER)])
-  await expectClamped(true)
-  await lab.restartDaemon('h2', SUPERVISED)
   await expectClamped()
 })

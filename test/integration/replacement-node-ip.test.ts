@@ -2,7 +2,7 @@
 import { it } from 'vitest'
 import { NODE_IP, startLab, upgrade } from './replacement.ts'
 
-it('translated flows survive a rolling upgrade from 158457e6 in node-IP mode', async () => {
+it('translated flows survive a rolling upgrade in node-IP mode', async () => {
   await startLab(NODE_IP)
-  await upgrade('158457e6')
+  await upgrade()
 })

@@ -1,6 +1,7 @@
-/** Open flows across upgrades from every released map layout, a rollback, and changes of the datapath. */
+/** Open flows across an upgrade from the previous release, a rollback, and changes of the datapath. */
 import { expect, it } from 'vitest'
 import type { LabUpOptions } from '../../lab/up.ts'
+import { PREVIOUS_RELEASE } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { hostState, logLines, sh, writeConfig } from './hosts.ts'
 import {
@@ -17,21 +18,11 @@ import {
   withoutSessionsOf,
 } from './replacement.ts'
 
-it.each<[string, string, LabUpOptions]>([
-  ['501e46e', 'layout 2', { family: '4' }],
-  ['396f6c9a', 'layout 3', {}],
-  ['158457e6', 'layout 5', {}],
-  ['e8f4c2e5', 'node-IP mode with the TUN datapath', { ...NODE_IP, datapath: 'tun' }],
-])('flows survive a rolling upgrade from %s, %s', async (commit, _, options) => {
-  await startLab(options)
-  await upgrade(commit)
-})
-
-it('an upgrade from e8f4c2e5 keeps the delivery method that the firewall needs', async () => {
+it('an upgrade keeps the delivery method that the firewall needs', async () => {
   const lab = await startLab({ family: '4' })
   const chain = 'type filter hook input priority filter; iifname dpr0 accept; tcp dport 80 tcp flags syn drop'
   await sh(lab, 'h2', `nft 'table inet site { chain in { ${chain}; }; }'`)
-  await run(HOSTS, 'e8f4c2e5')
+  await run(HOSTS, PREVIOUS_RELEASE)
   const flows = await openEveryKind()
   const changes = () => logLines(lab, 'h2').filter(({ event }) => event === 'delivery')
   expect(changes()).toMatchObject([{ service: 'tcp/80', entrance: 'device' }])
@@ -40,21 +31,15 @@ it('an upgrade from e8f4c2e5 keeps the delivery method that the firewall needs',
 })
 
 it.each<[string, LabUpOptions]>([
-  ['layout 4', {}],
+  ['floating VIPs', {}],
   ['node-IP mode with WireGuard', { ...NODE_IP, encryption: 'all' }],
-])('flows survive a rolling upgrade from e8f4c2e5, %s, and untranslated connections a rollback', async (_, options) => {
+  ['node-IP mode with the TUN datapath', { ...NODE_IP, datapath: 'tun' }],
+])('flows survive a rolling upgrade and a rollback: %s', async (_, options) => {
   await startLab(options)
-  await upgrade('e8f4c2e5')
+  await upgrade()
   const flows = await openEveryKind()
-  await run(['h2'], 'e8f4c2e5')
-  // That release cannot read the maps. It finds TCP connections by their sockets, but not NAT entries or UDP sessions.
-  const connections = flows.filter(({ protocol }) => protocol === 'tcp')
-  await expectOpen(
-    connections.filter(
-      ({ reply, address, localPort }) => reply.startsWith('h1') || reply === `h2 ${address} ${localPort}`,
-    ),
-  )
-  await replace('h2', await openEveryKind())
+  await run(['h2'], PREVIOUS_RELEASE)
+  await expectOpen(flows)
 })
 
 it('busy and waiting translated flows survive changes of the datapath, and a stop restores the host', async () => {

@@ -2,7 +2,6 @@
  * A two-node cluster whose daemons are replaced while TCP and UDP flows of every kind are open. Servers and clients run in
  * this process, and each test has its own lab.
  */
-import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { type EventEmitter, once } from 'node:events'
 import { connect, createServer, isIPv6, type Socket } from 'node:net'
@@ -13,7 +12,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { namespaceFile } from '../../lab/processes.ts'
 import type { LabUpOptions } from '../../lab/up.ts'
 import { bareLab } from '../lab/labs.ts'
-import { olderDaemon } from '../older-version.ts'
+import { olderDaemon, PREVIOUS_RELEASE } from '../older-version.ts'
 import { eventually, FailedConnection } from '../patience.ts'
 import { enter } from '../stock-kernels/guest/traffic.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -96,8 +95,6 @@ async function serve(host: string, address: string): Promise<void> {
 /** Starts or replaces the daemons of these hosts, and waits until both nodes redirect to each other. */
 export async function run(hosts: readonly string[], commit?: string): Promise<void> {
   const older = commit === undefined ? [] : olderDaemon(join(directory, commit), commit)
-  // This release has no compiled programs in its repository.
-  if (commit === '501e46e') execFileSync('sh', [join(directory, commit, 'datapath/bpf/compile.sh')])
   for (const host of hosts) await lab.restartDaemon(host, [...SUPERVISED, ...older])
   await untilConverged(lab, HOSTS)
   for (const address of HOSTS.flatMap(addressesOf)) {
@@ -223,15 +220,14 @@ export async function expectPrograms(host: string, datapath: keyof typeof PROGRA
   expect(filters).toEqual(PROGRAMS[datapath])
 }
 
-/** Starts both nodes with a release. Then upgrades h2 and h1 in turn, so the cluster is mixed in between. */
-export async function upgrade(commit: string): Promise<void> {
+/** Starts both nodes with the previous release. Then upgrades h2 and h1 in turn. */
+export async function upgrade(): Promise<void> {
   const datapath = lab.spec.datapath === 'tun' ? 'tun' : 'bpf'
-  await run(HOSTS, commit)
+  await run(HOSTS, PREVIOUS_RELEASE)
   let flows = await openEveryKind()
   for (const host of HOSTS.toReversed()) {
     const before = (await filtersOf(host)).map(({ id }) => id)
-    // The programs of 501e46e handle only TCP, so its maps have no UDP sessions.
-    flows = await replace(host, commit === '501e46e' ? withoutSessionsOf(host, flows) : flows)
+    flows = await replace(host, flows)
     expect((await filtersOf(host)).filter(({ id }) => before.includes(id))).toEqual([])
     if (lab.spec.family === 'both') await expectPrograms(host, datapath)
     // Without the migration, the flows would still be found by asking the other node.

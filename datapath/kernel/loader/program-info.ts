@@ -3,7 +3,7 @@
  * without pinning them in bpffs, which may not be mounted.
  */
 import * as libc from '../../../system/linux/libc.ts'
-import { putAddress } from './bpf-maps.ts'
+import { Mapping, putAddress } from './bpf-maps.ts'
 
 /** bpf(2) commands, from `enum bpf_cmd`. */
 const PROG_GET_FD_BY_ID = 13
@@ -52,6 +52,14 @@ export function mapsOf(id: number): AttachedMap[] {
   } finally {
     libc.close(program)
   }
+}
+
+/** Reads the layout number of the map `dpr.bss` or `delivery`, which is the first word in every layout. */
+export function layoutOf({ fd }: AttachedMap): number {
+  const memory = new Mapping(fd, 4)
+  const layout = memory.view.getUint32(0, true)
+  memory.close()
+  return layout
 }
 
 /** Returns the kernel ID of a loaded program. */

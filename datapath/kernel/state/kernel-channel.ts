@@ -20,7 +20,7 @@ import { KernelCounters } from './kernel-counters.ts'
 import { KernelEvents } from './kernel-events.ts'
 import type { KernelMemory } from './kernel-memory.ts'
 import type { KernelFlows } from './kernel-flows.ts'
-import { ADDRESS_VIP, LAYOUT, SHARED, SPAN, SPANS, TABLES, SPAN_SHIFT, QUIC_SHIFT, LAYOUTS, ticksOf } from './layout.ts'
+import { ADDRESS_VIP, SHARED, SPAN, SPANS, TABLES, SPAN_SHIFT, QUIC_SHIFT, ticksOf } from './layout.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import { type InheritedConfig, readActiveConfig } from './predecessor.ts'
 import { NextHops, type NextHop } from '../../../system/linux/routes.ts'
@@ -131,7 +131,7 @@ export class KernelChannel {
     this.#snapshot = snapshot
     const { predecessor } = memory
     if (isFirst && (memory.isContinued || predecessor !== undefined)) {
-      this.#kept = readActiveConfig(predecessor?.shared ?? memory.shared, predecessor?.layout ?? LAYOUTS[LAYOUT]!)
+      this.#kept = readActiveConfig(predecessor?.shared ?? memory.shared)
       this.#keepMembersUntilMs = nowMs + memory.maps.awaitsMembersMs
       this.drain(nowMs)
       if (memory.isContinued) flows.recover(core, nowMs)

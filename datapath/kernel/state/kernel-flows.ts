@@ -38,7 +38,7 @@ import {
   wholeGeneration,
   writeKnown,
 } from './known.ts'
-import { GENERATION_MASK, KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
+import { GENERATION_MASK, KEY, KNOWN, KNOWN_WATCHED, SHARED, timeOf } from './layout.ts'
 import type { KernelMemory } from './kernel-memory.ts'
 import type { HandshakeMemory } from '../../rules/handshakes.ts'
 import { FlowHash, HalfOpenFlows } from './half-open.ts'
@@ -135,7 +135,7 @@ export class KernelFlows implements KernelFlowTable {
         return hash.high
       },
     }
-    this.#known = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
+    this.#known = new KnownFlows(known, shared)
     this.#overflow = new FlowMirror(maps.flows, shape, capacity)
     this.#short = new ShortFlows(known.view)
     this.#flows = new HashMap(maps.flows)
@@ -163,7 +163,7 @@ export class KernelFlows implements KernelFlowTable {
     const { shared } = this.#memory
     if (flows.protocol[entry] !== PROTOCOL_TCP || !this.#isThere(entry) || countUnread(shared) === 0) return false
     if (!this.#find(...tupleOf(flows, entry))) return false
-    const there = readKnown(KNOWN, this.#view, this.#at, flows.seenAtMs(entry))
+    const there = readKnown(this.#view, this.#at, flows.seenAtMs(entry))
     const isSame =
       there.initialSequence === flows.initialSequence[entry] &&
       there.destination === flows.destination[entry] &&
@@ -416,7 +416,7 @@ export class KernelFlows implements KernelFlowTable {
     for (let isFirst = true, more = true; more; isFirst = false) {
       more = this.#flows.walk(found, isFirst)
       for (let i = 0; i < found.count; i++)
-        this.#recoverOne(rules, readKnown(KNOWN, found.values.view, i * KNOWN.bytes, nowMs), true, nowMs)
+        this.#recoverOne(rules, readKnown(found.values.view, i * KNOWN.bytes, nowMs), true, nowMs)
     }
   }
 
@@ -448,7 +448,7 @@ export class KernelFlows implements KernelFlowTable {
     if (!this.#isThere(entry) || !this.#find(...tupleOf(flows, entry))) return seenMs
     // Packets of a traced flow are punted, so the flow table may have the newer time.
     const nowMs = this.#nowMs()
-    return Math.max(seenMs, timeOf(seenAt(KNOWN, this.#view, this.#at, nowMs), nowMs))
+    return Math.max(seenMs, timeOf(seenAt(this.#view, this.#at, nowMs), nowMs))
   }
 
   noteSeen(flows: FlowTable, isFirst: boolean): boolean {

@@ -30,8 +30,8 @@ import {
   KNOWN_STRAYED,
   KNOWN_UDP,
   KNOWN_WATCHED,
-  type KnownLayout,
-  type Layout,
+  PLACES,
+  SHARED,
   SPAN_SHIFT,
   STATE_ENDED,
   STATE_LASTED,
@@ -50,6 +50,7 @@ const KEPT_BACK_MS = 1_000
 /** Slots freed in one step between packets. */
 const FREED_AT_ONCE = 1_024
 const NOWHERE = -1
+const BUCKET_BYTES = PLACES * KNOWN.bytes
 
 /** A flow read from an eBPF map. */
 export interface FoundFlow extends KernelHalfOpenFlow {
@@ -68,25 +69,20 @@ export interface FoundFlow extends KernelHalfOpenFlow {
 
 export class KnownFlows {
   readonly #memory: Mapping
-  readonly #at: KnownLayout
   readonly #hash: FlowHash
   readonly #shift: number
-  /** Size of one bucket and of the whole map. */
-  readonly #bucketBytes: number
+  /** Size of the map. */
   readonly #bytes: number
   /** Slots awaiting reuse. `#left` holds those released before `#turnedMs`, and `#leaving` those released since. */
   #left: number[] = []
   #leaving: number[] = []
   #turnedMs = -Infinity
 
-  /** @param layout the map layout. Maps with an older layout are only read, never written. */
-  constructor(memory: Mapping, shared: Pick<Mapping, 'view'>, layout: Layout) {
+  constructor(memory: Mapping, shared: Pick<Mapping, 'view'>) {
     this.#memory = memory
-    this.#at = layout.flow as KnownLayout
-    this.#hash = new FlowHash(shared.view, layout.shared.factors)
-    this.#shift = shared.view.getUint32(layout.shared.placesShift!, true) - 32
-    this.#bucketBytes = layout.places! * this.#at.bytes
-    this.#bytes = 2 ** (32 - this.#shift) * this.#bucketBytes
+    this.#hash = new FlowHash(shared.view, SHARED.factors)
+    this.#shift = shared.view.getUint32(SHARED.placesShift, true) - 32
+    this.#bytes = 2 ** (32 - this.#shift) * BUCKET_BYTES
   }
 
   get view(): DataView {
@@ -100,7 +96,7 @@ export class KnownFlows {
 
   /** Like `find`, given the upper half of the flow hash. */
   findHashed(high: number, { client, vip, ports, protocol }: KernelFlowEvent): number {
-    return this.#find((high >>> this.#shift) * this.#bucketBytes, client, vip, ports, protocol)
+    return this.#find((high >>> this.#shift) * BUCKET_BYTES, client, vip, ports, protocol)
   }
 
   /**
@@ -114,7 +110,7 @@ export class KnownFlows {
     const bucket = this.#bucket(client, vip, ports, protocol)
     let at = this.#find(bucket, client, vip, ports, protocol)
     for (let place = bucket; at < 0; place += KNOWN.bytes) {
-      if (place === bucket + this.#bucketBytes) return false
+      if (place === bucket + BUCKET_BYTES) return false
       if (Atomics.compareExchange(words, place / 4, 0, TAKEN | 0) === 0) at = place
     }
     writeKnown(view, at, flows, entry, nowMs)
@@ -131,7 +127,7 @@ export class KnownFlows {
   removeAt(at: number): void {
     const { view } = this
     const [client, ports] = [view.getUint32(at + KNOWN.client), view.getUint32(at + KNOWN.clientPort)]
-    this.#remove(at - (at % this.#bucketBytes), client, view.getUint32(at + KNOWN.vip), ports, PROTOCOL_TCP)
+    this.#remove(at - (at % BUCKET_BYTES), client, view.getUint32(at + KNOWN.vip), ports, PROTOCOL_TCP)
   }
 
   #remove(bucket: number, client: number, vip: number, ports: number, protocol: number): boolean {
@@ -178,7 +174,7 @@ export class KnownFlows {
 
   /** Reads the flow at a byte offset. */
   read(at: number, nowMs: number): FoundFlow {
-    return readKnown(this.#at, this.view, at, nowMs)
+    return readKnown(this.view, at, nowMs)
   }
 
   /**
@@ -188,9 +184,9 @@ export class KnownFlows {
    */
   walk(from: number, places: number, nowMs: number, each: (flow: FoundFlow) => void): number {
     const { words } = this.#memory
-    const end = Math.min(this.#bytes, from + places * this.#at.bytes)
-    for (let at = from; at < end; at += this.#at.bytes) {
-      const client = words[(at + this.#at.client) / 4]!
+    const end = Math.min(this.#bytes, from + places * KNOWN.bytes)
+    for (let at = from; at < end; at += KNOWN.bytes) {
+      const client = words[(at + KNOWN.client) / 4]!
       // The previous daemon may have exited before freeing this slot.
       if (client === (TAKEN | 0)) this.#leaving.push(at)
       else if (client !== 0 && this.#isPublished(at)) each(this.read(at, nowMs))
@@ -205,25 +201,24 @@ export class KnownFlows {
 
   /** Reads the slot's first word with acquire ordering. Otherwise, on arm64, later loads could see unwritten fields. */
   #isPublished(at: number): boolean {
-    const client = Atomics.load(this.#memory.words, (at + this.#at.client) / 4)
+    const client = Atomics.load(this.#memory.words, (at + KNOWN.client) / 4)
     return client !== 0 && client !== (TAKEN | 0)
   }
 
   #bucket(client: number, vip: number, ports: number, protocol: number): number {
     this.#hash.of(client, vip, ports, protocol)
-    return (this.#hash.high >>> this.#shift) * this.#bucketBytes
+    return (this.#hash.high >>> this.#shift) * BUCKET_BYTES
   }
 
   #find(bucket: number, client: number, vip: number, ports: number, protocol: number): number {
     const { view } = this.#memory
-    const at = this.#at
     const flag = protocol === PROTOCOL_UDP ? KNOWN_UDP : 0
-    for (let place = bucket; place < bucket + this.#bucketBytes; place += at.bytes) {
+    for (let place = bucket; place < bucket + BUCKET_BYTES; place += KNOWN.bytes) {
       if (
-        view.getUint32(place + at.client) === client &&
-        view.getUint32(place + at.clientPort) === ports &&
-        view.getUint32(place + at.vip) === vip &&
-        (view.getUint32(place + at.what, true) & KNOWN_UDP) === flag &&
+        view.getUint32(place + KNOWN.client) === client &&
+        view.getUint32(place + KNOWN.clientPort) === ports &&
+        view.getUint32(place + KNOWN.vip) === vip &&
+        (view.getUint32(place + KNOWN.what, true) & KNOWN_UDP) === flag &&
         this.#isPublished(place)
       )
         return place
@@ -270,7 +265,7 @@ function dueOf(firstMs: number, nowMs: number): number {
 
 /**
  * UDP flows store their QUIC connection ID in the TCP sequence number fields, so that it survives a daemon restart. A
- * flow without an ID stores the time of its first packet in `initial`, in ticks. Older versions left that field 0.
+ * flow without an ID stores the time of its first packet in `initial`, in ticks, or 0 if that time is unknown.
  */
 const ID_PLACES = [KNOWN.initial, KNOWN.next, KNOWN.acknowledged] as const
 const id = new Uint32Array(ID_WORDS)
@@ -294,29 +289,29 @@ export function restoreUdp(flows: FlowTable, entry: number, found: FoundFlow, no
   flows.ids.take(entry, id, 0)
 }
 
-export function readKnown(at: KnownLayout, view: DataView, place: number, nowMs: number): FoundFlow {
-  const what = view.getUint32(place + at.what, true)
+export function readKnown(view: DataView, place: number, nowMs: number): FoundFlow {
+  const what = view.getUint32(place + KNOWN.what, true)
   return {
-    client: view.getUint32(place + at.client),
-    vip: view.getUint32(place + at.vip),
-    ports: view.getUint32(place + at.clientPort),
+    client: view.getUint32(place + KNOWN.client),
+    vip: view.getUint32(place + KNOWN.vip),
+    ports: view.getUint32(place + KNOWN.clientPort),
     protocol: (what & KNOWN_UDP) === 0 ? PROTOCOL_TCP : PROTOCOL_UDP,
     state: (what & KNOWN_STATE) - 1,
     hasStrayed: (what & KNOWN_STRAYED) !== 0,
     // Sign-extend the field, so that all ones becomes `HERE` (0xffff).
     destination: ((what | 0) >> DESTINATION_SHIFT) & 0xffff,
     generation: (what >>> GENERATION_SHIFT) & GENERATION_MASK,
-    initialSequence: view.getUint32(place + at.initial, true),
-    next: view.getUint32(place + at.next, true),
-    acknowledged: view.getUint32(place + at.acknowledged, true),
-    seen: seenAt(at, view, place, nowMs),
+    initialSequence: view.getUint32(place + KNOWN.initial, true),
+    next: view.getUint32(place + KNOWN.next, true),
+    acknowledged: view.getUint32(place + KNOWN.acknowledged, true),
+    seen: seenAt(view, place, nowMs),
   }
 }
 
 /** Returns the time of a flow's last packet in ticks, rounded up to the end of its time unit. */
-export function seenAt(at: KnownLayout, view: DataView, place: number, nowMs: number): number {
+export function seenAt(view: DataView, place: number, nowMs: number): number {
   const now = ticksOf(nowMs, nowMs) >>> UNIT_SHIFT
-  const age = ((now - view.getUint16(place + at.seen, true)) << 16) >> 16
+  const age = ((now - view.getUint16(place + KNOWN.seen, true)) << 16) >> 16
   return (((now - age + 1) << UNIT_SHIFT) - 1) >>> 0
 }
 

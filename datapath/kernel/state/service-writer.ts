@@ -52,7 +52,7 @@ export class ServiceWriter {
     const screens = isUsable && (!filters.isEmpty || tables.some(({ isRemote }) => isRemote))
     view.setUint32(base + at.CONFIG.services, first, true)
     view.setUint32(base + at.CONFIG.lacksFilters, Number(lacksFilters), true)
-    // The two lists of the nodes' filter lie before `access`, where the programs of older versions do not look.
+    // The two lists of the nodes' filter lie before `access`.
     view.setUint32(base + at.CONFIG.access, isUsable && access !== 0 ? access + 2 : 0, true)
     view.setUint32(base + at.CONFIG.bans, isUsable ? bans : 0, true)
     view.setUint32(base + at.CONFIG.screens, Number(screens), true)

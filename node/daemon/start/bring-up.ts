@@ -158,7 +158,7 @@ export class BringUp {
 
   async #steer(plan: HostPlan): Promise<void> {
     const { parts, setup, membership, log, asked } = this.#options
-    const { datapath, control, deliveryWatch, handoff, mesh } = parts
+    const { control, deliveryWatch, handoff, mesh } = parts
     deliveryWatch?.configure(plan.vips)
     mesh?.noteHandshakes(membership.members())
     control.runRound()
@@ -174,7 +174,7 @@ export class BringUp {
     await setup.steer(plan)
     this.#steering = 'on'
     await handoff.recover(scope, true)
-    await deliveryWatch?.begin(datapath, control.clusterState.self.index, plan.vips)
+    deliveryWatch?.begin(plan.vips)
   }
 
   #follow(plan: HostPlan): HostFollower {

@@ -1,5 +1,6 @@
 /** The daemon's process on Linux. */
 import { isatty } from 'node:tty'
+import { refuseOldPrograms } from '../../../datapath/host/old-release.ts'
 import { createCommands } from '../../../system/linux/command.ts'
 import { checkHost } from '../../../system/linux/preflight.ts'
 import { runProgram } from '../../../system/linux/program-run.ts'
@@ -20,7 +21,7 @@ export function linuxProcess(): HostProcess {
     env: process.env,
     supervisor: supervisorOf(process.env),
     createLogger,
-    preflight: () => checkHost(createCommands()),
+    preflight: () => checkHost(createCommands()).then(refuseOldPrograms),
     lock: acquireSingleInstance,
     onSignal: (signal, listener) => void process.on(signal, listener),
     onUncaught: (listener) => void process.on('uncaughtException', listener),

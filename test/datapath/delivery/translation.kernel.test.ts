@@ -360,12 +360,6 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(departs(refusal(OWN, port))).toEqual(refusal(ALIAS, 40_000))
   })
 
-  it('a UDP flow that predates translation keeps its alias address', () => {
-    delivery.table.keepUdpFlow(number(CLIENT), number(ALIAS), 40_000 * 65_536 + 53)
-    expect(redirected(datagram(ALIAS))).toEqual(datagram(ALIAS))
-    expect(redirected(datagram(ALIAS, { sourcePort: 40_001 }))).toEqual(datagram(OWN, { sourcePort: 40_001 }))
-  })
-
   it('the next daemon reuses the table', () => {
     redirected(request(ALIAS))
     delivery.close()

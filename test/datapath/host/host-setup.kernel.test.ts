@@ -1,4 +1,4 @@
-import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -104,21 +104,6 @@ describe('a full cycle', () => {
     await program.must({ do: 'undo' })
     await undoAndEnd(program)
     expect(host.state()).toBe(before)
-  })
-
-  it('restores a sysctl that the previous release set', async () => {
-    await (await steering()).kill()
-    host.run('sysctl -qw net.ipv4.fwmark_reflect=1')
-    const file = join(host.runtimeDirectory, 'host.json')
-    const journal = JSON.parse(readFileSync(file, 'utf8')) as object
-    writeFileSync(
-      file,
-      JSON.stringify({ ...journal, reflection: { key: 'net/ipv4/fwmark_reflect', before: 0, ours: 1 } }),
-    )
-    const program = await steering()
-    expect(host.run('cat /proc/sys/net/ipv4/fwmark_reflect').trim()).toBe('0')
-    expect(readFileSync(file, 'utf8')).not.toContain('reflect')
-    await undoAndEnd(program)
   })
 
   it('keeps settings that another program changed later', async () => {

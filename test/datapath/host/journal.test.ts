@@ -40,14 +40,14 @@ it('is created by the first change, outlives its writer, and is deleted when emp
   await journal.discard()
 })
 
-it('stores IPv6 entries separately, so that older releases can read the rest', async () => {
+it('stores IPv6 entries separately, as 0.4.0 does', async () => {
   const sysctl = { key: 'net/ipv4/conf/all/arp_ignore', before: 0, ours: 1 }
   const journal = await openIt()
   await journal.record((draft) => {
     draft.addresses = ['fd00::1', '10.1.0.101']
     draft.steered = ['10.1.0.101', 'fd00::1']
     draft.tables = ['ip6 dpr_guard', 'dpr_guard']
-    draft.sysctls = [{ ...sysctl, key: 'net/ipv6/fwmark_reflect' }, sysctl]
+    draft.sysctls = [{ ...sysctl, key: 'net/ipv6/conf/eth0/use_oif_addrs_only' }, sysctl]
   })
   expect(JSON.parse(readFileSync(file(), 'utf8'))).toMatchObject({
     addresses: ['10.1.0.101'],
@@ -165,4 +165,15 @@ it('the lock is exclusive and can be taken again after release', () => {
   expect(() => takeHostLock(directory)).toThrow(expect.objectContaining({ code: 'E_HOST_BUSY' }))
   lock.release()
   takeHostLock(directory).release()
+})
+
+it('refuses a change that only a release before 0.4.0 can revert, until the next boot', async () => {
+  await (await openIt()).record(() => undefined)
+  const reflection = { key: 'net/ipv4/fwmark_reflect', before: 0, ours: 1 }
+  const old = { ...(JSON.parse(readFileSync(file(), 'utf8')) as object), reflection }
+  writeFileSync(file(), JSON.stringify(old))
+  await expect(openIt()).rejects.toMatchObject({ code: 'E_OLD_RELEASE', remedy: 'Reboot the host.' })
+  writeFileSync(file(), JSON.stringify({ ...old, bootId: 'another' }))
+  await openIt()
+  expect(voided).toEqual(['it is from an earlier boot'])
 })

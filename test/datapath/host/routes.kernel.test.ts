@@ -173,28 +173,6 @@ describe('anycast routes', () => {
     await areGone()
   })
 
-  it.each([
-    ['are removed if already expired', ''],
-    ['are removed when they expire', 'ip address add 169.254.77.78/32 dev lo scope host valid_lft 3 preferred_lft 3;'],
-  ])('left by a crashed daemon of the previous release %s', { tags: 'long' }, async (_what, lease) => {
-    otherDevices()
-    program = await steer(plan(A, B))
-    await program.kill()
-    await areGone()
-    host.run(`${lease}
-      for address in ${A} ${B}; do
-        ip address replace $address/32 dev lo valid_lft 3 preferred_lft 3
-        ip route add blackhole $address/32 proto 205 metric 4000 src 169.254.77.78
-      done`)
-    const { routes: _routes, ...starting } = plan()
-    program = await steer(starting)
-    await areGone()
-    await program.must({ do: 'update', plan: plan(A) })
-    expect(routes()).toEqual([A])
-    await program.must({ do: 'undo' })
-    expect(host.run('ip address show dev lo; ip route')).not.toContain('169.254.77.7')
-  })
-
   it.runIf(hasIpv6())('have their own lifetime for IPv6 (needs a kernel with IPv6)', async () => {
     program = await steer(plan(A6))
     expect(routes()).toEqual([A6])

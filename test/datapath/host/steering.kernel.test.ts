@@ -171,23 +171,6 @@ describe('in NAT mode, traffic to the node IP', () => {
     await program.must({ do: 'update', plan: { ...plan, nodePorts } })
     expect(host.run('tc filter show dev eth0 ingress')).toBe(before)
   })
-
-  it("replaces an older version's filters, which all had one priority", async () => {
-    const { mac, address } = host.eth0
-    const steered = (keys: string) =>
-      `tc filter add dev eth0 ingress protocol ip pref 48103 u32 match ether dst ${mac} match ip dst ${address}/32 ` +
-      `${keys} action mirred egress redirect dev ${DEVICE}`
-    host.run(`
-      tc filter del dev eth0 ingress protocol ip pref 48102 u32
-      tc filter del dev eth0 ingress protocol ip pref 48103 u32
-      ${steered('match u32 0x00060000 0x00ff0000 at 8 match u32 0x00000050 0x0000ffff at 20')}
-      ${steered('match u32 0x00110000 0x00ff0000 at 8 match u32 0x00000035 0x0000ffff at 20')}
-      ${Array.from({ length: 14 }, (_, bit) => steered(`match u32 ${1 << bit} ${1 << bit} at 4`)).join('\n')}`)
-    expect(await steeredOf(...tinyFragments)).toEqual([])
-    await program.must({ do: 'update', plan: { ...plan, nodePorts } })
-    expect(await steeredOf(...tinyFragments)).toEqual(tinyFragments)
-    expect(host.run('tc filter show dev eth0 ingress').match(/pref 48103 .* terminal/g)).toHaveLength(4)
-  })
 })
 
 describe('with port ranges', () => {

@@ -11,8 +11,6 @@ import { COUNTER, DROP, DROP_REASONS } from '../../../datapath/counters.ts'
 import { addressProbeReply } from '../../../datapath/packet/address-probe.ts'
 import {
   KNOWN,
-  LAYOUT,
-  LAYOUTS,
   SHARED,
   SPAN,
   SPAN_SHIFT,
@@ -541,14 +539,14 @@ export class BothDeciders {
 
 /** Flow as the programs know it, in its places or apart. */
 function knownFlow({ known, shared, maps }: KernelMemory, { client, vip, ports, protocol }: FlowKey, nowMs: number) {
-  const flows = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
+  const flows = new KnownFlows(known, shared)
   const at = flows.find(client, vip, ports, protocol)
   if (at >= 0) return flows.read(at, nowMs)
   const key = Buffer.alloc(16)
   for (const [i, word] of [client, vip, ports].entries()) key.writeUInt32BE(word, i * 4)
   key.writeUInt32LE(protocol, 12)
   const value = readFromMap(maps.flows, key, KNOWN.bytes)
-  return value && readKnown(KNOWN, new DataView(value.buffer, value.byteOffset), 0, nowMs)
+  return value && readKnown(new DataView(value.buffer, value.byteOffset), 0, nowMs)
 }
 
 /**

@@ -2,7 +2,7 @@
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
 import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/state/known.ts'
-import { KNOWN, LAYOUT, LAYOUTS, SHARED, TAKEN } from '../../../datapath/kernel/state/layout.ts'
+import { KNOWN, SHARED, TAKEN } from '../../../datapath/kernel/state/layout.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { OPENED } from '../../../datapath/rules/flow-table.ts'
 import { B, C, P1 } from '../../../lab/harness/core-harness.ts'
@@ -207,7 +207,7 @@ describe('the next daemon', () => {
 
 it('a UDP flow with the same ports is a separate flow', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
-  const known = new KnownFlows(h.memory.known, h.memory.shared, LAYOUTS[LAYOUT]!)
+  const known = new KnownFlows(h.memory.known, h.memory.shared)
   const { flows } = h.core
   const key = [CLIENT, VIP, portsOf(1)] as const
   for (const protocol of [PROTOCOL_TCP, PROTOCOL_UDP]) {

@@ -30,7 +30,7 @@ function arp(operation: number, sender: string, senderMac: Uint8Array, target: s
 
 describe('a VIP with rivals', () => {
   const [RIVAL, DEAD] = ['02:00:00:00:00:03', '02:00:00:00:00:04']
-  const rivals: SnapshotRivals = { addresses: [P], macs: [RIVAL, DEAD] }
+  const rivals: SnapshotRivals = { addresses: [P], late: [], macs: [RIVAL, DEAD] }
 
   /** Returns the seconds at which the VIP is announced. */
   function announcements(responder: ArpResponder, untilS: number, now = rivals): number[] {

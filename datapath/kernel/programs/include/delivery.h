@@ -159,7 +159,7 @@ inline_always __u16 *sampled_slot(struct delivery *d, __u64 key)
 	return &d->sampled[nat_hash(d, key) >> (32 - SAMPLED_BITS)];
 }
 
-/* True if only a VIP was translated. No earlier release did that, so no host expects such a packet on a fallback interface. */
+/* True if only a VIP was translated. Such a packet uses no fallback interface. */
 inline_always int is_for_bound_server(const struct packet *packet)
 {
 	return packet->alias != 0 && !is_alias(packet, SERVER) && !has_target(packet);

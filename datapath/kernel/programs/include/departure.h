@@ -81,7 +81,7 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 	if (packet->tcp_flags & SYN) {
 		/*
 		 * The entry is left from an earlier connection, so remove it. This happens if the client's SYN did not
-		 * pass through `deliver`, for example after a downgrade.
+		 * pass through `deliver`.
 		 */
 		if (is_closed(entry) || idle_seconds(d, entry) >= HALF_OPEN_SECONDS) {
 			free_translation(d, key, entry);

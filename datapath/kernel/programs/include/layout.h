@@ -244,7 +244,7 @@ enum table_option {
 	OPTION_AFFINITY = 2,
 	OPTION_IS_REMOTE = 4,
 	OPTION_IGNORES_LOAD = 8,
-	/* Older versions set 16. */
+	/* 16 is unused. */
 	OPTION_SENDS_LOCAL_CLIENTS = 32,
 	OPTION_SENDS_LOCAL_SESSIONS = 64,
 };
@@ -319,7 +319,7 @@ struct event {
 	__u8 tcp_flags;
 	__u16 is_apart; /* EVENT_OPENED: the flow is in the overflow map `flows` */
 	__u32 stamp; /* event number + 1; written last to publish the event */
-	__u32 hash; /* the upper half of the flow hash. Only a hint, because older programs do not write it. */
+	__u32 hash; /* the upper half of the flow hash */
 };
 
 /* Size of the event ring, a power of two. */

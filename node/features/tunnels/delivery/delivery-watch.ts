@@ -16,13 +16,10 @@ import {
   type Sample,
   type Variant,
 } from '../../../../datapath/delivery/routes.ts'
-import type { FlowAccess } from '../../../../datapath/flows/access.ts'
-import { pagesOf } from '../../../../datapath/flows/pages.ts'
 import { boottimeMs } from '../../../../system/linux/libc.ts'
 import { nftGeneration } from '../../../../system/linux/nft-generation.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import { PROTOCOL_UDP } from '../../../../system/ip/protocols.ts'
 import { isPlaceholder } from '../../../base/config/placeholder.ts'
 import type { ConfigFile } from '../../../base/config/keys.ts'
 import type { Problem } from '../../../base/errors.ts'
@@ -180,25 +177,11 @@ export class DeliveryWatch {
     return this.overrides.check(current, next, this.#nodeIps(config))
   }
 
-  /**
-   * Starts translating alias addresses to the node IP. Existing UDP flows that an earlier version delivered to an alias
-   * address are exempt from translation.
-   */
-  async begin(datapath: Pick<FlowAccess, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
+  /** Starts translating alias addresses to the node IP. */
+  begin(accepted: readonly string[]): void {
     const { delivery, log } = this.#options
-    const aliases = new Set(accepted.filter(isAliasAddress).map(ipNumber))
-    if (aliases.size > 0 && !delivery.translates(false) && !delivery.translates(true)) {
-      for await (const page of pagesOf(datapath, {
-        protocol: PROTOCOL_UDP,
-        destination: { index: self, generation: 0 },
-      })) {
-        for (const [i, alias] of page.vip.entries()) {
-          if (aliases.has(alias)) delivery.table.keepUdpFlow(page.client[i]!, alias, page.ports[i]!)
-        }
-      }
-    }
     delivery.beginTranslating()
-    if (aliases.size > 0 && !delivery.isRecoverable) {
+    if (accepted.some(isAliasAddress) && !delivery.isRecoverable) {
       log.warn(
         { event: 'delivery' },
         'redirected connections keep their alias address: translation needs CAP_SYS_ADMIN',
