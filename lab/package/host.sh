@@ -14,7 +14,7 @@ link=/usr/local/bin/dpr
 services='dpr.service dpr-shutdown.service'
 # The package has the links that pull in this unit, so it is never enabled.
 boot=dpr-boot.service
-# postrm searches this script for both names, depending on its version.
+# The postrm of 0.4.0 lifts the access lists unless it finds this file name in this script.
 drop_in=nftables.service.d/dpr-nftables.conf
 
 say() {
@@ -62,10 +62,10 @@ check() {
   [ -n "$pid" ] && $enter test -x "$1/cli/dpr" 2>/dev/null || enter=
   answer=0
   problems=$(NODE_DISABLE_COMPILE_CACHE=1 $enter "$1/cli/dpr" config check --pid "$pid" 2>&1) || answer=$?
-  # Any other exit code is no verdict on the configuration.
-  [ "$answer" = 4 ] || return 0
+  # 4: an invalid configuration; 113: a release before 0.4.0. Any other exit code is no verdict.
+  [ "$answer" = 4 ] || [ "$answer" = 113 ] || return 0
   printf '%s\n' "$problems" >&2
-  is_unit_changed "$pid" || return 1
+  [ "$answer" = 4 ] && is_unit_changed "$pid" || return 1
   say "continuing, because $file has changed since the daemon started, and may solve this"
 }
 
@@ -140,7 +140,7 @@ start() {
   esac
 }
 
-# After a failed upgrade, the current version may be one that lifts the access lists without a flag.
+# After a failed upgrade, the current version may be 0.4.0, which lifts the access lists without a flag.
 lift_flag() {
   ! "$library/current/cli/dpr" node stop --help | grep -qe --lift-access-lists || echo --lift-access-lists
 }

@@ -36,7 +36,7 @@ export const MACHINES = [
 export type Machine = (typeof MACHINES)[number]
 
 const UNITS = ['dpr.service', 'dpr-shutdown.service', BOOT_UNIT] as const
-/** SHA-256 of every released unit that users may have copied to /etc, since 501e46e. Unmodified copies can be removed. */
+/** SHA-256 of every released unit that users may have copied to /etc. Unmodified copies can be removed. */
 const RELEASED_UNITS = [
   'db67ca5bfa201f9ad8aa8bda1e42cd558ea47eba4e51464bd5c6adf105ea8aa8',
   '4e785c5cf2dd99c10740a337571af86d4a7fe888fb754e746ec07b1d17c62539',
@@ -48,6 +48,7 @@ const RELEASED_UNITS = [
   '22f20eb4b2723afbcd99688a0c060876297d110bb931847c4cc30ed3ea8ab9e4',
   '25babd7c5818b1ad7a0130f4be6558f4490ba5342cf8e1b762d7d18437e85e93',
   '832d56b6c3754799ed11fa43a4b57fcd2335d672f1ff75e978e4006bcff7ec6c',
+  '01ef39320680dd691bc91f9610dfcdcb42f3788ae49724340e8e05eeb81e6d6a',
 ]
 
 export interface Build {

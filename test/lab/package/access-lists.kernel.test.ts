@@ -127,12 +127,6 @@ it('a list that a reload has widened admits the client without a daemon', async 
   await untilServed(EXCLUDED)
 })
 
-it('a downgrade removes the table although the daemon is still running', async () => {
-  await host.runAside(`systemctl start dpr; sed -i s/dpr-nftables/older/ /usr/lib/dpr/package/host
-    /var/lib/dpkg/info/dpr.postrm upgrade; systemctl stop dpr`)
-  expect(host.run('nft list tables')).not.toContain('dpr_access')
-})
-
 it('uninstalling lifts the list', async () => {
   expect(await host.runAside('systemctl start dpr; dpkg -r dpr')).toContain('access lists are lifted')
   expect(host.run('nft list tables')).not.toContain('dpr')

@@ -8,14 +8,15 @@ import type { Finding } from '../../../node/interfaces/doctor/check.ts'
 import { untilPasses } from '../../patience.ts'
 import { DebianHost } from './debian-host.ts'
 import { VIP } from './echo-service.ts'
-import { olderPackage, packVersions } from './packages.ts'
+import { packVersions } from './packages.ts'
 
-const [RELEASED, TODAY] = ['158457e6', '9999.0.0']
+const TODAY = '9999.0.0'
 const VIP6 = '2001:db8::101'
 const NGINX = `include /etc/nginx/modules-enabled/*.conf; pid /run/nginx.pid; events {}
   stream { server {
     listen ${VIP}:80; listen [${VIP6}]:80; listen ${VIP}:5300 udp; listen [${VIP6}]:5300 udp; return "served\\n";
   } }`
+const WITHOUT_BOOT_UNIT = "sed 's/ dpr-boot.service//'"
 const SYSCTL_FILE = '/etc/sysctl.d/local.conf'
 
 let files: string
@@ -24,12 +25,11 @@ let host: DebianHost
 beforeAll(async () => {
   files = mkdtempSync(join(tmpdir(), 'dpr-boot-'))
   await packVersions(files, [TODAY])
-  olderPackage(files, RELEASED)
   writeFileSync(join(files, 'nginx.conf'), NGINX)
   copyFileSync(join(PROJECT, 'docs/dpr-boot.service'), join(files, 'dpr-boot.service'))
   host = await DebianHost.start(['nginx'], files)
   await host.untilBooted()
-  await install(RELEASED)
+  await install(TODAY)
   await host.runAside(`cp /mnt/nginx.conf /etc/nginx/
     dpr init --node-address 10.1.0.1 --published ${VIP},${VIP6} --services tcp/80,udp/5300 \
       --published-ranges 10.1.0.96/28,2001:db8::100/120
@@ -73,12 +73,15 @@ async function doctor(): Promise<string> {
 }
 
 it('without the unit, nginx fails at boot', async () => {
+  host.run('systemctl mask dpr-boot')
   await reboot()
   expect(nginxState()).toBe('failed')
 })
 
-it('an upgrade activates the unit, even with a modified dpr.service, and nginx serves after a reboot', async () => {
-  host.run('cp /usr/lib/systemd/system/dpr.service /etc/systemd/system/')
+it('the unit runs even with a dpr.service that does not name it, and nginx serves after a reboot', async () => {
+  host.run(
+    `systemctl unmask dpr-boot; ${WITHOUT_BOOT_UNIT} /usr/lib/systemd/system/dpr.service >/etc/systemd/system/dpr.service`,
+  )
   await install(TODAY)
   await untilSysctls('11')
   await reboot()
@@ -109,16 +112,13 @@ it('an invalid configuration fails only the daemon', async () => {
   host.run('sed -i /^typo/d /etc/dpr/config.yaml')
 })
 
-it("a reinstallation keeps the sysctls, and a downgrade keeps only the operator's value", async () => {
+it('a reinstallation keeps the sysctls', async () => {
   await install(TODAY)
   expect(sysctls()).toBe('11')
-  host.run(`echo net.ipv6.ip_nonlocal_bind=1 >${SYSCTL_FILE}`)
-  await install(RELEASED)
-  expect(sysctls()).toBe('01')
-  expect(unitFiles()).toBe('')
 })
 
 it("the unit keeps the operator's 0, and a removal reverts the sysctls", async () => {
+  await host.runAside('dpkg -r dpr')
   host.run(`echo net.ipv6.ip_nonlocal_bind=0 >${SYSCTL_FILE}; echo 0 >/proc/sys/net/ipv6/ip_nonlocal_bind`)
   await install(TODAY)
   await host.runAside('systemctl start dpr-boot')
@@ -128,22 +128,18 @@ it("the unit keeps the operator's 0, and a removal reverts the sysctls", async (
   expect(unitFiles()).toBe('')
 })
 
-it('without a package, the upgraded daemon adds the unit', async () => {
-  await host.runAside(`dpkg-deb -x /mnt/${TODAY}.deb /opt/new; dpkg-deb -x /mnt/${RELEASED}.deb /opt/old
+it('without a package, the daemon adds a missing unit', async () => {
+  await host.runAside(`dpkg-deb -x /mnt/${TODAY}.deb /opt/new
     mv /opt/new/usr/lib/dpr/package /opt/dpr; mkdir /opt/dpr/docs; ln -s /opt/dpr/cli/dpr /usr/local/bin/dpr
-    sed s,/usr/bin/,/usr/local/bin/, /opt/old/usr/lib/systemd/system/dpr.service >/etc/systemd/system/dpr.service
-    cp /mnt/dpr-boot.service /opt/dpr/docs/; rm -r /opt/new /opt/old; systemctl enable --now dpr`)
+    ${WITHOUT_BOOT_UNIT} /opt/new/usr/lib/systemd/system/dpr.service | sed s,/usr/bin/,/usr/local/bin/, >/etc/systemd/system/dpr.service
+    cp /mnt/dpr-boot.service /opt/dpr/docs/; rm -r /opt/new; systemctl enable --now dpr`)
   await untilSysctls('11')
   await reboot()
   expect(nginxState()).toBe('active')
 })
 
-it("the archive replaces that unit, and its downgrade keeps only the operator's value", async () => {
+it('the archive replaces that unit', async () => {
   host.run('rm /usr/local/bin/dpr /etc/systemd/system/dpr.service')
   await extract(TODAY)
   expect(unitFiles()).not.toContain('/etc/')
-  host.run(`echo net.ipv6.ip_nonlocal_bind=1 >${SYSCTL_FILE}`)
-  await extract(RELEASED)
-  await untilPasses(() => expect(host.run('ls /run/dpr')).not.toContain('nonlocal-bind'))
-  await untilSysctls('01')
 })

@@ -17,14 +17,14 @@ const KEPT = join(homedir(), '.cache/dpr/debian')
 
 /**
  * Layers of a host's files, which are fetched once for all runs: a plain Debian, the same with rpm, nginx or the servers
- * of the manual's job pages, what an installation of 501e46e adds to it, and tools that some hosts have.
+ * of the manual's job pages, what a checkout of 0.4.0 adds to it, and tools that some hosts have.
  */
 const LAYERS = {
   bookworm: 'fetch-debian.sh',
   rpm: 'fetch-rpm.sh',
   nginx: 'fetch-nginx.sh',
   jobs: 'fetch-jobs.sh',
-  released: 'fetch-released.sh',
+  'checkout-0.4.0': 'fetch-released.sh',
   tools: 'fetch-tools.sh',
 } as const
 

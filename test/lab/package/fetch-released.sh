@@ -1,5 +1,5 @@
 #!/bin/sh
-# Creates an overlay layer with DPR installed as the manual at 501e46e describes. Does nothing if the directory exists.
+# Creates an overlay layer with DPR installed as the manual of 0.4.0 describes for a checkout. Does nothing if the directory exists.
 #   fetch-released.sh DIRECTORY
 set -eu
 
@@ -12,10 +12,10 @@ trap 'rm -rf "$work"' EXIT
 trap 'exit 1' HUP INT TERM
 clone=$work/root/opt/dpr
 mkdir -p "$clone" "$work/root/usr/local/bin" "$work/root/etc/systemd/system"
-git archive 501e46e | tar -x -C "$clone"
+git archive 579dabae | tar -x -C "$clone"
 (cd "$clone" && npm ci --omit=dev --no-progress --loglevel=error >/dev/null)
 ln -s /opt/dpr/cli/dpr "$work/root/usr/local/bin/dpr"
-cp "$clone/docs/dpr.service" "$work/root/etc/systemd/system/"
+cp "$clone"/docs/*.service "$work/root/etc/systemd/system/"
 chmod 755 "$work/root"
 # Somebody else may have been quicker.
 mv -T "$work/root" "$directory" 2>/dev/null || [ -d "$directory" ]

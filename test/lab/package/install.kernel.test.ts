@@ -29,12 +29,12 @@ function files(host: DebianHost): string[] {
   return found.split('\n').filter((path) => /\bdpr/u.test(path))
 }
 
-describe('on a host installed as the manual at 501e46e describes', () => {
+describe('on a host with a checkout of 0.4.0', () => {
   let host: DebianHost
   let service: EchoService
 
   beforeAll(async () => {
-    host = await DebianHost.start(['released', 'bookworm'], packages)
+    host = await DebianHost.start(['checkout-0.4.0', 'bookworm'], packages)
     await host.untilBooted()
     service = await EchoService.start(host)
     host.run(`${INIT}; systemctl enable --now dpr`)
@@ -47,7 +47,7 @@ describe('on a host installed as the manual at 501e46e describes', () => {
   })
 
   it('the package replaces the checkout, and the connection survives', async () => {
-    expect(host.run('dpr --version')).toContain('0.1.0')
+    expect(host.run('dpr --version')).toContain('0.4.0')
     expect(installed(host, VERSIONS[0])).toContain('rm -r /opt/dpr')
     expect(host.run('systemctl is-active dpr dpr-shutdown')).toBe('active\nactive\n')
     expect(host.run('systemctl show -P FragmentPath dpr')).toMatch(/^(\/usr)?\/lib\/systemd\/system\/dpr\.service\n$/u)

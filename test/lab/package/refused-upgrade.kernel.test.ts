@@ -60,3 +60,27 @@ it.each([
   expect(await host.status()).toMatchObject({ version: '1.1.0' })
   await service.untilEchoing()
 })
+
+it('a daemon of 0.3.0 serves until it is stopped, even if its unit has changed', async () => {
+  const packages = mkdtempSync(join(tmpdir(), 'dpr-refused-'))
+  onTestFinished(() => rmSync(packages, { recursive: true, force: true }))
+  await packVersions(packages, ['0.3.0', '1.0.0'])
+  const host = await DebianHost.start(['bookworm'], packages)
+  onTestFinished(() => host.stop())
+  await host.untilBooted()
+  const service = await EchoService.start(host)
+  onTestFinished(() => service.stop())
+  await host.runAside(`apt-get install -y /mnt/0.3.0.deb; ${INIT}; ${CUSTOMIZE}`)
+  await service.connect()
+  const { pid } = await host.status()
+
+  const said = await host.runAside('touch /etc/dpr/env; apt-get install -y /mnt/1.0.0.deb 2>&1 || echo exit $?')
+  expect(said).toMatch(/running daemon is version 0\.3\.0[^]*dpr node stop[^]*keeps serving[^]*exit 100/u)
+  expect(await host.status()).toMatchObject({ pid, version: '0.3.0' })
+  await service.untilEchoing()
+
+  service.disconnect()
+  await host.runAside(`dpr node stop; ${/then run: (.*)/u.exec(said)![1]}; systemctl start dpr`)
+  expect(await host.status()).toMatchObject({ version: '1.0.0' })
+  await service.connect()
+})
