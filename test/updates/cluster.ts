@@ -9,10 +9,11 @@ import type { Lab } from '../../lab/lab.ts'
 import { urlOf, type LabHostPlan } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { DebianHost } from '../lab/package/debian-host.ts'
+import { PREVIOUS_RELEASE } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import type { Call } from './callers-main.ts'
 import type { ClusterPlan } from './plans.ts'
-import type { SetUp, Supervisor, Version } from './set-up.ts'
+import type { SetUp, Supervisor } from './set-up.ts'
 
 /** Numbers of connections that are held all the time. */
 const CONNECTIONS = { echo: 48, receive: 16 }
@@ -32,6 +33,7 @@ const SETTLE_MS = 120_000
 
 /** Version of these sources in the form of Debian's; it sorts after all that were released. */
 export const TODAY = '9999.0.0'
+export type Version = typeof TODAY | typeof PREVIOUS_RELEASE
 
 const SUPERVISE = `#!/bin/sh
 export DPR_SUPERVISED=1
@@ -60,11 +62,11 @@ export class UpdatedHost {
     return this.plan.name
   }
 
-  /** Configures the host as the manual of the first version says, up to the start. @returns the cluster's key */
-  async configure(first: Version, key: string | undefined, seeds: readonly string[]): Promise<string> {
+  /** Configures the host with the previous release, up to the start. @returns the cluster's key */
+  async configure(key: string | undefined, seeds: readonly string[]): Promise<string> {
     const { address, published } = this.plan
     if (this.#supervisor === 'systemd') await this.#debian.untilBooted()
-    if (first !== '501e46e') await this.#install(first)
+    if (!hasCheckout(this.setUps)) await this.#install(PREVIOUS_RELEASE)
     const given =
       key === undefined ? '' : `install -d /etc/dpr; umask 077; echo '${key}' >/etc/dpr/cluster.key; umask 022;`
     return this.#debian.run(`
@@ -90,11 +92,13 @@ export class UpdatedHost {
   /** Installs the next version, and waits until it runs. @returns the time since when it does, epoch ms */
   async update(version: Version): Promise<number> {
     const before = await this.#debian.status()
-    const script = this.setUps.find(({ update }) => update !== undefined)?.update
-    if (script === undefined) {
+    if (hasCheckout(this.setUps)) {
+      const change = version === TODAY ? 'mount --bind /mnt/checkout /opt/dpr' : 'umount --lazy /opt/dpr'
+      await this.#debian.runAside(`${change}; systemctl restart dpr`)
+    } else {
       await this.#install(version)
       if (this.#supervisor === 'loop') this.#debian.run(`kill ${before.pid}`)
-    } else await this.#debian.runAside(`mount --bind /mnt/checkout /opt/dpr; ${script}`)
+    }
     const installed = this.#debian.run('dpr --version')
     await eventually(
       `what runs on ${this.name}`,
@@ -107,8 +111,8 @@ export class UpdatedHost {
 
   #install(version: Version): Promise<string> {
     // dpkg needs a third of apt's CPU time, so only the host with systemd uses apt.
-    const install = this.#supervisor === 'systemd' ? 'apt-get install -y' : 'dpkg --install'
-    return this.#debian.runAside(`${install} /mnt/${version === 'today' ? TODAY : version}.deb`)
+    const install = this.#supervisor === 'systemd' ? 'apt-get install -y --allow-downgrades' : 'dpkg --install'
+    return this.#debian.runAside(`${install} /mnt/${version}.deb`)
   }
 
   /** Present state of the host's daemon, and the last lines of its log. */
@@ -138,7 +142,7 @@ export class UpdatedCluster {
   }
 
   /**
-   * Starts a cluster: all hosts serve with the first version of their set-up, and the connections are open.
+   * Starts a cluster: all hosts serve with the previous release, and the connections are open.
    * @param packages the directory of those that will be installed
    */
   static async start(name: string, plan: ClusterPlan, packages: string): Promise<UpdatedCluster> {
@@ -155,21 +159,19 @@ export class UpdatedCluster {
     }
   }
 
-  async #startHosts({ hosts, versions }: ClusterPlan, packages: string): Promise<void> {
-    const first = versions[0]!
+  async #startHosts({ hosts }: ClusterPlan, packages: string): Promise<void> {
     for (const [index, plan] of this.#lab.hosts.entries()) {
       const { supervisor, setUps } = hosts[index]!
       const init = supervisor === 'systemd' ? {} : { init: ['/bin/sleep', 'infinity'] }
-      const released = first === '501e46e' ? (['released'] as const) : []
+      const checkout = hasCheckout(setUps) ? (['checkout-0.4.0'] as const) : []
       const options = { ...init, name: plan.name, network: plan.namespace }
-      const debian = await DebianHost.start([...released, 'tools', 'bookworm'], packages, options)
+      const debian = await DebianHost.start([...checkout, 'tools', 'bookworm'], packages, options)
       this.hosts = [...this.hosts, new UpdatedHost(setUps, plan, supervisor, debian)]
     }
     let key: string | undefined
     for (const host of this.hosts) {
       const others = this.#lab.hosts.filter(({ name }) => name !== host.name)
       key = await host.configure(
-        first,
         key,
         others.map(({ address }) => address),
       )
@@ -273,6 +275,10 @@ export class UpdatedCluster {
     await Promise.all(this.hosts.map((host) => host.stop()))
     await labDown(this.#lab.name)
   }
+}
+
+export function hasCheckout(setUps: readonly SetUp[]): boolean {
+  return setUps.some(({ isCheckout }) => isCheckout)
 }
 
 function describeLoss({ how, kind, address, host }: SteadyEnded): string {

@@ -1,7 +1,7 @@
 /** Assigns the set-ups to clusters of two hosts. Daemon starts dominate the cost, so compatible set-ups share a cluster. */
 import { globSync } from 'node:fs'
 import { basename, join } from 'node:path'
-import { VERSIONS, type SetUp, type Supervisor, type Version } from './set-up.ts'
+import type { SetUp, Supervisor } from './set-up.ts'
 
 /** The set-ups of each host in the shared clusters. Any other set-up gets its own cluster. */
 const SHARED: readonly Record<Supervisor, readonly string[]>[] = [
@@ -10,8 +10,10 @@ const SHARED: readonly Record<Supervisor, readonly string[]>[] = [
     systemd: ['iptables-services-from-dpr0', 'key-of-another-user'],
     loop: ['nftables-services-from-dpr0', 'directories-for-a-group'],
   },
-  { systemd: ['update-by-a-script'], loop: ['directories-of-another-user', 'key-of-another-user'] },
-  { systemd: ['rollback'], loop: ['rollback', 'nftables-services-from-eth0'] },
+  {
+    systemd: ['checkout'],
+    loop: ['directories-of-another-user', 'key-of-another-user', 'nftables-services-from-eth0'],
+  },
 ]
 
 export interface HostPlan {
@@ -21,10 +23,7 @@ export interface HostPlan {
 
 export interface ClusterPlan {
   what: string
-  versions: readonly Version[]
   hosts: readonly HostPlan[]
-  /** Whether the upgrade to this version is known to fail. */
-  fails: boolean
 }
 
 /** @param chosen names of set-ups that each get their own cluster; by default, all set-ups run */
@@ -55,9 +54,7 @@ async function sharedCluster({ systemd, loop }: (typeof SHARED)[number]): Promis
   ])
 }
 
-/** The cluster runs the versions of its first set-up. */
 function planOf(hosts: readonly HostPlan[]): ClusterPlan {
   const all = [...new Set(hosts.flatMap(({ setUps }) => setUps))]
-  const { versions = VERSIONS, fails } = all[0]!
-  return { what: all.map(({ what }) => what).join('; '), versions, hosts, fails: fails !== undefined }
+  return { what: all.map(({ what }) => what).join('; '), hosts }
 }

@@ -5,11 +5,11 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { epochMs } from '../../lab/load/steady.ts'
 import { copyCheckout, olderPackage, packVersions } from '../lab/package/packages.ts'
-import { TODAY, UpdatedCluster } from './cluster.ts'
+import { PREVIOUS_RELEASE } from '../older-version.ts'
+import { hasCheckout, TODAY, UpdatedCluster, type Version } from './cluster.ts'
 import { clusterPlans } from './plans.ts'
-import type { Version } from './set-up.ts'
 
-/** Time limit that allows for the first run, in which Debian and the released versions are fetched. */
+/** Time limit that allows for the first run, in which Debian and the previous release are fetched. */
 const FETCH_MS = 900_000
 const STEP_MS = 900_000
 
@@ -19,20 +19,16 @@ let packages: string
 beforeAll(async () => {
   packages = mkdtempSync(join(tmpdir(), 'dpr-updates-'))
   await packVersions(packages, [TODAY])
+  olderPackage(packages, PREVIOUS_RELEASE)
   const setUps = plans.flatMap(({ hosts }) => hosts.flatMap((host) => host.setUps))
-  if (setUps.some(({ update }) => update !== undefined)) copyCheckout(join(packages, 'checkout'))
+  if (hasCheckout(setUps)) copyCheckout(join(packages, 'checkout'))
 }, FETCH_MS)
 afterAll(() => rmSync(packages, { recursive: true, force: true }))
 
 describe.each(plans.map((plan) => [plan.what, plan] as const))('%s', (_, plan) => {
-  const { versions, fails } = plan
   let cluster: UpdatedCluster
 
   beforeAll(async () => {
-    for (const version of new Set(versions)) {
-      // 501e46e has no package: it is installed from a checkout.
-      if (version !== '501e46e' && version !== 'today') olderPackage(packages, version)
-    }
     cluster = await UpdatedCluster.start(`update${process.pid}-${plans.indexOf(plan)}`, plan, packages)
   }, FETCH_MS)
   afterAll(() => cluster?.stop(), STEP_MS)
@@ -56,8 +52,6 @@ describe.each(plans.map((plan) => [plan.what, plan] as const))('%s', (_, plan) =
     }
   }
 
-  for (const [index, version] of versions.slice(1).entries()) {
-    const test = version === 'today' && fails ? it.fails : it
-    test(`loses no connection from ${versions[index]} to ${version}`, () => update(version), STEP_MS)
-  }
+  it('loses no connection in the upgrade', () => update(TODAY), STEP_MS)
+  it('loses no connection in the rollback', () => update(PREVIOUS_RELEASE), STEP_MS)
 })

@@ -6,8 +6,6 @@ import type { SetUp } from '../set-up.ts'
 
 export default {
   what: 'another user owns the state and runtime directories',
-  // 5e6e38d does not start with such a directory.
-  versions: ['501e46e', 'today'],
   prepare: 'install -d -o 1000 -g 1000 -m 755 /var/lib/dpr /run/dpr',
   supervisor: 'loop',
 } satisfies SetUp

@@ -1,10 +1,8 @@
-/** WireGuard traffic reaches the firewall on dpr0 with the TUN datapath, and on dprwg0-in with the eBPF datapath. */
+/** Decrypted packets need a delivery fallback on this host. */
 import type { SetUp } from '../set-up.ts'
 
 export default {
   what: 'nftables accepts services only from dpr0, and all traffic between nodes is encrypted',
-  // Version 5e6e38d gets no new connections on this host: with its engine they come from dprwg0-in.
-  versions: ['501e46e', 'today'],
   isClosedMeanwhile: true,
   prepare: `
     sed -i 's/^encryption: none/encryption: all/' /etc/dpr/config.yaml

@@ -3,8 +3,6 @@ import type { SetUp } from '../set-up.ts'
 
 export default {
   what: 'nftables accepts services from eth0, dpr0 and dprwg0-in, and all traffic between nodes is encrypted',
-  // Version 501e46e has only the TUN datapath, which never delivers on dprwg0-in.
-  versions: ['5e6e38d', 'today'],
   prepare: `
     sed -i 's/^encryption: none/encryption: all/' /etc/dpr/config.yaml
     nft -f - <<'RULES'

@@ -6,7 +6,5 @@ import type { SetUp } from '../set-up.ts'
 
 export default {
   what: 'cluster.key is owned by the user who copied it',
-  // 5e6e38d does not start with such a key.
-  versions: ['501e46e', 'today'],
   prepare: 'chown 1000:1000 /etc/dpr/cluster.key',
 } satisfies SetUp

@@ -1,13 +1,8 @@
-/**
- * With the TUN datapath, new connections arrive on dpr0. Earlier releases usually ran that datapath, and their manual
- * named that device.
- */
+/** This host needs a delivery fallback. */
 import type { SetUp } from '../set-up.ts'
 
 export default {
   what: 'nftables accepts services only from dpr0',
-  // Version 5e6e38d gets no new connections on this host: with its engine they arrive from eth0.
-  versions: ['501e46e', 'today'],
   isClosedMeanwhile: true,
   prepare: `nft -f - <<'RULES'
     table inet filter {

@@ -3,8 +3,6 @@ import type { SetUp } from '../set-up.ts'
 
 export default {
   what: 'nftables accepts services only from eth0',
-  // Version 501e46e, which has the tun engine, does not serve such a host.
-  versions: ['5e6e38d', 'today'],
   prepare: `nft -f - <<'RULES'
     table inet filter {
       chain input {

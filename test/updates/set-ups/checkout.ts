@@ -1,0 +1,3 @@
+import type { SetUp } from '../set-up.ts'
+
+export default { what: 'DPR runs from a checkout', isCheckout: true } satisfies SetUp
