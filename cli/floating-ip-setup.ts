@@ -6,8 +6,7 @@ import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { items, type FlagValues } from '../node/base/config/config.ts'
 import { anchorAdvice, needsAnchor } from '../node/base/config/floating-ip-keys.ts'
-import { canonicalIp } from '../node/base/config/ip.ts'
-import { isPrivateIpv4, isPublicIpv4, parseAddress } from '../node/base/config/ipv4.ts'
+import { canonicalIp, isPrivateIpv4, isPublicIpv4, parseIpv4Address } from '../node/base/config/ip.ts'
 import type { ConfigFile, FloatingIpSettings } from '../node/base/config/keys.ts'
 import {
   configuredFloatingIps,
@@ -146,7 +145,7 @@ function anchorsOf(
   if (written.some((item) => item.includes('='))) {
     return written.map((item) => [item.split('=', 1)[0]!, item.slice(item.indexOf('=') + 1)])
   }
-  const ipv4 = addresses.filter((address) => parseAddress(address) !== undefined)
+  const ipv4 = addresses.filter((address) => parseIpv4Address(address) !== undefined)
   const translated = ipv4.filter((address) => needsAnchor(provider, address) || (provider === 'hook' && given))
   if (written.length > translated.length) {
     const count = translated.length === 0 ? 'none' : `only ${translated.length}`

@@ -1,6 +1,5 @@
 /** For `dpr init` and `dpr join`: how the VIPs relate to the subnets of this host's interfaces. */
-import { coveringBlocks, formatIpBlock, isIn, parseIp, type Ip } from '../node/base/config/ip.ts'
-import { isBroadcastOf } from '../node/base/config/ipv4.ts'
+import { coveringBlocks, formatIpBlock, isBroadcastOf, isIn, parseIp, type Ip } from '../node/base/config/ip.ts'
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { hostAddress } from '../node/base/config/placeholder.ts'
 import { NodeError } from '../node/base/errors.ts'

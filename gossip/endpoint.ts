@@ -2,8 +2,8 @@
  * Gossip endpoints in text form: `a.b.c.d:port` or `[2001:db8::1]:port`. Also selects the address at which a member is
  * dialed: IPv4 if both ends have it, otherwise IPv6.
  */
+import { isCanonicalIpv6 } from '../system/ip/ip-text.ts'
 import { isInteger, isIpv4 } from './checks.ts'
-import { isCanonicalIpv6 } from './members/ipv6-fields.ts'
 import type { MemberRecord } from './types.ts'
 
 export interface Endpoint {

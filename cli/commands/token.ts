@@ -1,8 +1,8 @@
 /** `dpr token`: creates a token with which `dpr join` adds nodes to this node's cluster. */
 import { Command, Flags } from '@oclif/core'
+import { isPrivateIpv4 } from '../../node/base/config/ip.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
 import { controlGet, controlPost } from '../../node/interfaces/api/control-client.ts'
-import { isPrivateIpv4 } from '../../node/base/config/ipv4.ts'
 import { NodeError } from '../../node/base/errors.ts'
 import { readClusterKeys } from '../../node/features/members/cluster-keys.ts'
 import { refuseOnKubernetes } from '../../node/features/members/join/token-store.ts'

@@ -20,8 +20,7 @@ import {
   type Routing,
 } from '../../system/linux/reverse-path.ts'
 import { withRouteSocket } from '../../system/linux/routes.ts'
-import { parseIpv4 } from '../../system/ip/bytes.ts'
-import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { isIpv6Text, parseIpv4 } from '../../system/ip/ip-text.ts'
 import type { Delivery } from './delivery.ts'
 import { DELIVERY, REVERSE_PATH } from './layout.generated.ts'
 

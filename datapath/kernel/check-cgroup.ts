@@ -3,8 +3,7 @@
  * those of other local clients may go to a peer (programs/checks.bpf.c). The eBPF programs end with this process.
  */
 import { existsSync } from 'node:fs'
-import { parseIpv4 } from '../../system/ip/bytes.ts'
-import { parseIpv6 } from '../../system/ip/ip-text.ts'
+import { parseIpv4, parseIpv6 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { ChildCgroup } from '../../system/linux/cgroup.ts'
 import { close, errno } from '../../system/linux/libc.ts'

@@ -14,8 +14,7 @@ import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './loader/addr
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
 import { filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
 import { HostError } from '../../system/errors.ts'
-import { formatIpv4 } from '../../system/ip/bytes.ts'
-import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
+import { formatIpv4, ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 
 /** tc priority that runs after all steering filters. */
 export const FALLBACK_DECAP_PRIORITY = 48_120

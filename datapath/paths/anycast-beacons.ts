@@ -10,8 +10,9 @@
  * Beacons from other clusters cannot be authenticated. They are therefore sent with TTL 255 and ignored if they come
  * from more than a few hops away (GTSM, RFC 5082).
  */
+import { formatIpv4, parseIpv4 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_ICMP } from '../../system/ip/protocols.ts'
-import { formatIpv4, parseIpv4, put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
+import { put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, setIpv4Checksum } from '../packet/checksum.ts'
 import { IpView } from '../packet/ip-view.ts'
 import { sipHash4, sipHashHigh, type SipKey } from '../../system/siphash.ts'

@@ -6,9 +6,10 @@
  */
 import { randomInt } from 'node:crypto'
 import { connect, isIPv4 } from 'node:net'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_ICMP } from '../../system/ip/protocols.ts'
 import { filterIcmp, openRawSocket } from '../linux/raw-sockets.ts'
-import { parseIpv4, put16, put32 } from '../../system/ip/bytes.ts'
+import { put16, put32 } from '../../system/ip/bytes.ts'
 import { ECHO_BYTES, readIcmpLiveness, writeEcho } from '../packet/icmp.ts'
 import * as libc from '../../system/linux/libc.ts'
 

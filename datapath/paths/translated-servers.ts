@@ -12,8 +12,9 @@
  * server resets connections that it does not know.
  */
 import { HostError } from '../../system/errors.ts'
+import { formatIpv4 } from '../../system/ip/ip-text.ts'
 import { boottimeMs } from '../../system/linux/libc.ts'
-import { formatIpv4, NO_MAC } from '../../system/ip/bytes.ts'
+import { NO_MAC } from '../../system/ip/bytes.ts'
 import { LinkTable, type KernelLink } from '../../system/linux/links.ts'
 import { routeTo, type KernelRoute } from '../../system/linux/routes.ts'
 

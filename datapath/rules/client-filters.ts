@@ -3,8 +3,7 @@
  * changes between "allowed" and "blocked". A client is blocked if an odd number of these boundaries is less than or
  * equal to its address. The eBPF programs search the same lists (../kernel/programs/include/services.h).
  */
-import { parseIpv4 } from '../../system/ip/bytes.ts'
-import { ipv6Groups, isIpv6Text } from '../../system/ip/ip-text.ts'
+import { ipv6Groups, isIpv6Text, parseIpv4 } from '../../system/ip/ip-text.ts'
 import type { Snapshot, SnapshotAccess } from '../snapshot.ts'
 
 /** An address is four 32-bit words, the most significant first. An IPv4 address is followed by three zero words. */

@@ -10,11 +10,12 @@
  * The device disappears when this process exits.
  */
 import { writeFile } from 'node:fs/promises'
+import { formatIpv4, parseIpv4 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { createCommands, KilledCommandError, runBatch } from '../../system/linux/command.ts'
 import { isTracking } from '../../system/sockets/conntrack.ts'
 import * as libc from '../../system/linux/libc.ts'
-import { formatIpv4, parseIpv4, put32 } from '../../system/ip/bytes.ts'
+import { put32 } from '../../system/ip/bytes.ts'
 import { HAIRPIN_HOST, HAIRPIN_PREFIX_LENGTH } from '../../system/ip/hairpin-address.ts'
 import { IpView } from '../packet/ip-view.ts'
 import { readPortProbeReply, writePortProbe, writePortProbeReset } from '../packet/port-probe.ts'

@@ -1,4 +1,5 @@
 /** Validates and copies the DNS failover fields of a member record. */
+import { isCanonicalIpv6 } from '../../system/ip/ip-text.ts'
 import { escapeToken, isArrayOf, isInteger, isIpv4, isPeerId, isRecord, isText } from '../checks.ts'
 import {
   HELD_ADDRESSES_MAX,
@@ -7,7 +8,6 @@ import {
   type MemberRecord,
   type WitnessedAddress,
 } from '../types.ts'
-import { isCanonicalIpv6 } from './ipv6-fields.ts'
 
 const TASKS_MAX = 8
 const TASK_CHARACTERS_MAX = 64

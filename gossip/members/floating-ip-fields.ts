@@ -1,7 +1,7 @@
 /** Validates and copies the field `floatingIps` of a member record. */
+import { isCanonicalIpv6 } from '../../system/ip/ip-text.ts'
 import { escapeToken, isArrayOf, isInteger, isIpv4, isPeerId, isRecord, isText, isVersion } from '../checks.ts'
 import { FLOATING_IPS_MAX, SERVER_ID_MAX, type FloatingIpRecord, type FloatingIpsRecord } from '../types.ts'
-import { isCanonicalIpv6 } from './ipv6-fields.ts'
 
 /** The optional fields that are present only if they are true. */
 const FLAGS = ['isCutOff', 'expectsPackets', 'hasStrayPackets'] as const

@@ -5,21 +5,16 @@
  *
  *     ipv6:  map { homes: 16 bytes each, announces: 16 bytes and the epoch as uint64 each, accepts: 16 bytes each }
  */
+import { formatIpv6, ipBytes, isCanonicalIpv6 } from '../../system/ip/ip-text.ts'
 import { isBytes, isRecord } from '../checks.ts'
 import type { Claim, MemberRecord } from '../types.ts'
+
+export { isCanonicalIpv6 }
 
 const ADDRESS_BYTES = 16
 const CLAIM_BYTES = 24
 
 type Lists = Pick<MemberRecord, 'homes' | 'announces' | 'accepts'>
-
-/**
- * Whether a value is an IPv6 address in canonical RFC 5952 form. Addresses are compared as strings, so only one
- * spelling is allowed.
- */
-export function isCanonicalIpv6(value: unknown): value is string {
-  return typeof value === 'string' && /^[\da-f:]{2,39}$/u.test(value) && canonical(value) === value
-}
 
 /** Moves IPv6 addresses into the `ipv6` field. A record without IPv6 addresses is returned unchanged. */
 export function splitIpv6<Record extends Lists>(record: Record): Record | (Record & { ipv6: object }) {
@@ -33,9 +28,9 @@ export function splitIpv6<Record extends Lists>(record: Record): Record | (Recor
     announces: announces.filter(({ address }) => !isApart(address)),
     accepts: accepts.filter((address) => !isApart(address)),
     ipv6: {
-      homes: Buffer.concat(homes.filter(isApart).map(bytesOf)),
+      homes: Buffer.concat(homes.filter(isApart).map(ipBytes)),
       announces: Buffer.concat(announces.filter(({ address }) => isApart(address)).map(claimBytes)),
-      accepts: Buffer.concat(accepts.filter(isApart).map(bytesOf)),
+      accepts: Buffer.concat(accepts.filter(isApart).map(ipBytes)),
     },
   }
 }
@@ -74,14 +69,8 @@ const TEXTS_MAX = 4_096
 function textAt(view: DataView, at: number): string {
   const bytes = Buffer.from(view.buffer, view.byteOffset + at, ADDRESS_BYTES)
   const key = bytes.toString('latin1')
-  const known = texts.get(key)
-  if (known !== undefined) return known
   if (texts.size >= TEXTS_MAX) texts.clear()
-  const text = canonical(
-    [0, 2, 4, 6, 8, 10, 12, 14].map((offset) => bytes.readUInt16BE(offset).toString(16)).join(':'),
-  )!
-  texts.set(key, text)
-  return text
+  return texts.getOrInsertComputed(key, () => formatIpv6(bytes))
 }
 
 function claimAt(view: DataView, at: number): Claim {
@@ -89,19 +78,7 @@ function claimAt(view: DataView, at: number): Claim {
 }
 
 function claimBytes({ address, epoch }: Claim): Buffer {
-  const bytes = Buffer.concat([bytesOf(address), Buffer.alloc(CLAIM_BYTES - ADDRESS_BYTES)])
+  const bytes = Buffer.concat([ipBytes(address), Buffer.alloc(CLAIM_BYTES - ADDRESS_BYTES)])
   bytes.writeBigUInt64BE(BigInt(epoch), ADDRESS_BYTES)
   return bytes
-}
-
-/** Converts a canonical IPv6 string to bytes. */
-function bytesOf(text: string): Buffer {
-  const [front = [], back = []] = text.split('::').map((half) => half.split(':').filter((group) => group !== ''))
-  const zeros = Array<string>(8 - front.length - back.length).fill('0')
-  return Buffer.from([...front, ...zeros, ...back].map((group) => group.padStart(4, '0')).join(''), 'hex')
-}
-
-/** Returns the RFC 5952 form of an address, using the URL parser. */
-function canonical(text: string): string | undefined {
-  return URL.parse(`http://[${text}]`)?.hostname.slice(1, -1)
 }

@@ -9,6 +9,7 @@
  * IPv6 VIPs are encoded as in ipv6-fields.ts and `unserved` as in unserved-fields.ts. Anycast VIPs and alias addresses
  * appear in `anycast` and `own`, but not in `homes`.
  */
+import { isCanonicalIpv6 } from '../../system/ip/ip-text.ts'
 import {
   escapeToken,
   isArrayOf,
@@ -29,7 +30,7 @@ import { packValue, unpackValue } from './bounded-msgpack.ts'
 import { DNS_FIELD_CHECKS, freezeDnsFields } from './dns-fields.ts'
 import { freezeFloatingIps, isFloatingIps } from './floating-ip-fields.ts'
 import type { Signer, Verifier } from './identity.ts'
-import { isCanonicalIpv6, joinIpv6, splitIpv6 } from './ipv6-fields.ts'
+import { joinIpv6, splitIpv6 } from './ipv6-fields.ts'
 import { packUnserved, readUnserved, UNSERVED_MAX } from './unserved-fields.ts'
 import { isOffers, OFFER_ID_MAX, packOffers } from '../offers.ts'
 import { ENCRYPTION_STAGES, SOURCE_ADDRESSES_MAX, SUBNETS_MAX, UNFIT_ADDRESSES_MAX } from '../types.ts'

@@ -3,8 +3,9 @@
  * checksums are valid.
  */
 import { execFileSync } from 'node:child_process'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import * as libc from '../../system/linux/libc.ts'
-import { parseIpv4, parseMac, put16, put32 } from '../../system/ip/bytes.ts'
+import { parseMac, put16, put32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, setIpv4Checksum } from '../../datapath/packet/checksum.ts'
 import { SendBatch } from '../../datapath/tun/send-batch.ts'
 import { fixTcpChecksum, icmpError, ipPacket, tcpPacket, udpPacket } from '../harness/packets.ts'

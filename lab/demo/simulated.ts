@@ -1,5 +1,5 @@
 /** The demo's cluster in the simulator: whole daemons in virtual time, without privileges. */
-import { formatIpv4 } from '../../system/ip/bytes.ts'
+import { formatIpv4 } from '../../system/ip/ip-text.ts'
 import { INIT_SECTIONS } from '../init-config.ts'
 import { segmentName } from '../spec.ts'
 import { simulate, type Site } from '../world/site.ts'

@@ -11,7 +11,8 @@ import {
   sharedCountersBuffer,
   type CounterName,
 } from '../../datapath/counters.ts'
-import { formatIpv4, parseIpv4, parseMac, u32 } from '../../system/ip/bytes.ts'
+import { parseMac, u32 } from '../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../system/ip/ip-text.ts'
 import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import { sipKey } from '../../system/siphash.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'

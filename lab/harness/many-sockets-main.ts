@@ -3,7 +3,7 @@
  * uses blocking libc calls, because creating a Node socket object per connection would take a minute.
  */
 import koffi from 'koffi'
-import { parseIpv4 } from '../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { HELD_PORT } from './many-sockets.ts'
 
 const AF_INET = 2

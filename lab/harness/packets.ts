@@ -5,9 +5,10 @@
  * still written in IPv4 notation and are mapped into 2001:db8::/96. 250.x.y.z, the alias address of 10.x.y.z, is mapped
  * into a001:db8::/96. IPv4 fields that the IPv6 header lacks become extension headers.
  */
-import { parseIpv4, put16, put32 } from '../../system/ip/bytes.ts'
+import { put16, put32 } from '../../system/ip/bytes.ts'
 import { fold, addWords, pseudoHeaderSum, setIpv4Checksum } from '../../datapath/packet/checksum.ts'
 import { IpView } from '../../datapath/packet/ip-view.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_ICMP, PROTOCOL_ICMPV6 } from '../../system/ip/protocols.ts'
 
 let family: 4 | 6 = 4

@@ -1,5 +1,5 @@
 /** A configuration that uses every service feature at its limit, for the clients and ports of cost.bpf.c. */
-import { formatIpv4, parseIpv4 } from '../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../system/ip/ip-text.ts'
 import { sipHash4 } from '../../system/siphash.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { B, P1, tableOf } from './core-harness.ts'

@@ -1,5 +1,4 @@
 /** Valid encoded requests and responses for each RPC topic, as input for mutation. */
-import { parseIpv4 } from '../../system/ip/bytes.ts'
 import { packValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { TOPIC_RELEASE } from '../../node/features/ownership/vips/failover-runner.ts'
@@ -17,6 +16,7 @@ import { encodeFlows, TOPIC_WHO } from '../../node/features/flows/sync/flow-look
 import { TOPIC_POLICY } from '../../node/features/members/cluster-policy.ts'
 import { TOPIC_REACH } from '../../node/features/members/reached-at.ts'
 import * as clusterQuery from '../../node/interfaces/cluster-query/messages.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 
 export interface TopicExamples {
   readonly topic: Topic<unknown>

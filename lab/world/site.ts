@@ -1,6 +1,6 @@
 /** A simulated site: the nodes in their world. `simulate` runs a script against one. */
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import { formatIpv4, parseIpv4 } from '../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../system/ip/ip-text.ts'
 import { CloudApi } from './cloud/api.ts'
 import { Cloud } from './cloud/cloud.ts'
 import { SimulatedNode } from './machine/node.ts'

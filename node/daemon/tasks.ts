@@ -1,7 +1,7 @@
 /** Creates the watches of a serving daemon and schedules them. rounds.ts runs them. */
 import { DEVICE_ADDRESS } from '../../datapath/host/tun-device.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import type { KernelLink } from '../../system/linux/links.ts'
-import { parseIpv4 } from '../../system/ip/bytes.ts'
 import type { AccessFollower } from '../features/access/access-follower.ts'
 import { AttachmentFollower } from '../host/links/attachment-follower.ts'
 import type { DaemonContext } from './context.ts'

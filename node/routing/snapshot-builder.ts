@@ -1,6 +1,6 @@
 /** Builds the part of the datapath's snapshot that describes the nodes and addresses of the cluster. Pure. */
-import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
-import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
+import { parseMac } from '../../system/ip/bytes.ts'
+import { ipNumber, parseIpv4, parseIpv6 } from '../../system/ip/ip-text.ts'
 import type { SnapshotAddress, SnapshotMember, SnapshotCluster } from '../../datapath/snapshot.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import { entryNodeOf, isClaimed, present, type Vip } from '../state/claims.ts'

@@ -2,8 +2,7 @@
  * Maps the numbers in flow entries to node names and service addresses, and maps names from user input back to numbers.
  * Pure.
  */
-import { formatIpv4 } from '../../system/ip/bytes.ts'
-import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
+import { formatIpv4, ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import { nearest } from '../base/config/did-you-mean.ts'
 import { shownAddress } from './claims.ts'

@@ -1,7 +1,6 @@
 /** Finds the L2 segment of a VIP from member records. Only the nodes on that segment can own the VIP. Pure. */
 import type { Attachment, Member } from '../../gossip/types.ts'
-import { isIn, parseIp, parseIpBlock } from '../base/config/ip.ts'
-import { parseAddress } from '../base/config/ipv4.ts'
+import { isIn, parseIp, parseIpBlock, parseIpv4Address } from '../base/config/ip.ts'
 import { longestMatch } from '../host/links/pool-subnets.ts'
 
 /**
@@ -15,11 +14,11 @@ export function segmentOf(
   const hasSubnets = attachments.length > 1 && attachments.some(({ subnets }) => subnets !== undefined)
   const onLink = hasSubnets ? longestMatch(address, attachments) : undefined
   if (onLink !== undefined) return onLink.attachment.segment
-  const value = attachments.length > 1 ? parseAddress(address) : undefined
+  const value = attachments.length > 1 ? parseIpv4Address(address) : undefined
   if (value === undefined) return attachments[0]?.segment
   let best: { segment: string; bits: number } | undefined
   for (const own of attachments) {
-    const bits = Math.clz32((parseAddress(own.address)! ^ value) >>> 0)
+    const bits = Math.clz32((parseIpv4Address(own.address)! ^ value) >>> 0)
     if (best === undefined || bits > best.bits) best = { segment: own.segment, bits }
   }
   return best?.segment

@@ -10,8 +10,7 @@
  * be used in one cluster. Currently assigned IPv6 addresses do not collide: global addresses start with 001, and unique
  * local addresses with 1111110.
  */
-import { formatIpv4, parseIpv4 } from './bytes.ts'
-import { formatIpv6, isIpv6Text, parseIpv6 } from './ip-text.ts'
+import { formatIpv4, formatIpv6, isIpv6Text, parseIpv4, parseIpv6 } from './ip-text.ts'
 import { ipv6Number, isIpv6Number } from './ipv6-number.ts'
 
 const IPV4_BITS = 0xf000_0000

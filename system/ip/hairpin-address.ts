@@ -1,5 +1,5 @@
 /** The subnet of the hairpin device (datapath/tun/hairpin-device.ts), from which health checks reach containers. */
-import { parseIpv4 } from './bytes.ts'
+import { parseIpv4 } from './ip-text.ts'
 
 /** The host's address in the device's /28. The virtual neighbors use the other 13 addresses. */
 export const HAIRPIN_HOST = parseIpv4('169.254.77.81')

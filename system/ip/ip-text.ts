@@ -1,13 +1,27 @@
 /**
- * Parses and formats IP addresses. The canonical IPv6 form (RFC 5952) comes from the runtime's URL parser, which uses
- * the same form.
+ * The one parser and formatter of IP addresses. `node:net` decides what is valid: no octal, hexadecimal or short IPv4
+ * forms. The canonical IPv6 form (RFC 5952) comes from the runtime's URL parser. Addresses are compared and hashed as
+ * text, so that form must never change.
  */
-import { isIPv6 } from 'node:net'
-import { parseIpv4, u16 } from './bytes.ts'
+import { isIPv4, isIPv6 } from 'node:net'
+import { u16 } from './bytes.ts'
 import { ipv6Number } from './ipv6-number.ts'
 
+/**
+ * Parses a dotted quad into an unsigned 32-bit number.
+ * @throws RangeError if the address is invalid
+ */
+export function parseIpv4(text: string): number {
+  if (!isIPv4(text)) throw new RangeError(`"${text}" is not an IPv4 address`)
+  return text.split('.').reduce((address, part) => address * 256 + Number(part), 0)
+}
+
+export function formatIpv4(address: number): string {
+  return `${address >>> 24}.${(address >>> 16) & 255}.${(address >>> 8) & 255}.${address & 255}`
+}
+
 /** Parses an IPv6 address in any notation into 16 bytes. Returns undefined if it is invalid or has a zone ID. */
-export function parseIpv6(text: string): Uint8Array | undefined {
+export function parseIpv6(text: string): Uint8Array<ArrayBuffer> | undefined {
   if (!isIPv6(text) || text.includes('%')) return undefined
   return Uint8Array.from(ipv6Groups(text).flatMap((group) => [group >>> 8, group & 0xff]))
 }
@@ -23,6 +37,11 @@ export function ipv6Groups(text: string): number[] {
 /** Formats an IPv6 address in canonical form (RFC 5952): lower case, with the longest run of zeros compressed. */
 export function formatIpv6(bytes: Uint8Array, at = 0): string {
   return canonical([0, 2, 4, 6, 8, 10, 12, 14].map((offset) => u16(bytes, at + offset).toString(16)).join(':'))
+}
+
+/** Whether a value is an IPv6 address in canonical form. */
+export function isCanonicalIpv6(value: unknown): value is string {
+  return typeof value === 'string' && /^[\da-f:]{2,39}$/u.test(value) && isIPv6(value) && canonical(value) === value
 }
 
 /** Whether an address string is IPv6. */
@@ -44,7 +63,7 @@ function canonical(text: string): string {
 }
 
 /** Returns the 4 or 16 bytes of a valid address. */
-export function ipBytes(address: string): Uint8Array {
+export function ipBytes(address: string): Uint8Array<ArrayBuffer> {
   return parseIpv6(address) ?? Uint8Array.from(address.split('.'), Number)
 }
 

@@ -18,8 +18,8 @@
 import { readFileSync } from 'node:fs'
 import koffi from 'koffi'
 import { HostError } from '../errors.ts'
-import { formatIpv4, formatMac, NO_MAC } from '../ip/bytes.ts'
-import { formatIpv6 } from '../ip/ip-text.ts'
+import { formatMac, NO_MAC } from '../ip/bytes.ts'
+import { formatIpv4, formatIpv6 } from '../ip/ip-text.ts'
 import * as libc from './libc.ts'
 import {
   eachAttribute,

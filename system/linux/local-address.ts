@@ -1,8 +1,7 @@
 /** Tests whether this host has an address. bind(2) cannot tell, because it accepts any with `ip_nonlocal_bind`. */
 import { constants } from 'node:os'
 import { readTextOr } from '../files/optional-file.ts'
-import { parseIpv4 } from '../ip/bytes.ts'
-import { isIpv6Text, parseIpv6 } from '../ip/ip-text.ts'
+import { isIpv6Text, parseIpv4, parseIpv6 } from '../ip/ip-text.ts'
 import * as libc from './libc.ts'
 
 const IP_MULTICAST_IF = 32

@@ -9,8 +9,8 @@
  *   rtnexthop   0 length | 2 flags | 3 weight | 4 interface | attributes: one of several next hops of a route
  */
 import { readFileSync } from 'node:fs'
-import { formatIpv4, parseMac } from '../ip/bytes.ts'
-import { formatIpv6, ipBytes, isIpv6Text } from '../ip/ip-text.ts'
+import { parseMac } from '../ip/bytes.ts'
+import { formatIpv4, formatIpv6, ipBytes, isIpv6Text } from '../ip/ip-text.ts'
 import * as libc from './libc.ts'
 import {
   eachAttribute,

@@ -3,8 +3,9 @@
  * the resulting datapath state.
  */
 import { execFileSync } from 'node:child_process'
-import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
+import { parseMac } from '../../system/ip/bytes.ts'
 import { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 
 execFileSync('ip', ['link', 'set', 'lo', 'up'])
 const datapath = new WorkerDatapath({

@@ -17,7 +17,8 @@ import { frameOf } from '../../lab/harness/kernel-harness.ts'
 import { ipipPacket, type TcpFields, tcpPacket, udpPacket } from '../../lab/harness/packets.ts'
 import { Headers } from '../../lab/world/datapath/headers.ts'
 import type { FloatingIpFilter, LocalDelivery } from '../../node/host/forwarding.ts'
-import { formatIpv4, formatMac } from '../../system/ip/bytes.ts'
+import { formatMac } from '../../system/ip/bytes.ts'
+import { formatIpv4 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_IPIP } from '../../system/ip/protocols.ts'
 
 /** A verdict, or the frame that the programs send. */

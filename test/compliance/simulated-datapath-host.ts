@@ -9,9 +9,10 @@ import { simulatedForwarding } from '../../lab/world/datapath/forwarding.ts'
 import type { Nic, Process } from '../../lab/world/machine/kernel.ts'
 import { framed } from '../../lab/world/network/frames.ts'
 import { Scheduler, SimulatedProcess } from '../../lab/world/time/scheduler.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { configWith } from '../node/state/services/fixtures.ts'
 import { createLogger } from '../../node/base/log.ts'
-import { formatMac, parseIpv4 } from '../../system/ip/bytes.ts'
+import { formatMac } from '../../system/ip/bytes.ts'
 
 const LINK = { name: 'eth0', ifindex: 2, mac: OWN_MAC, address: parseIpv4('10.1.0.1') }
 const interfaces = [{ ...LINK, mac: formatMac(OWN_MAC), address: '10.1.0.1' }]

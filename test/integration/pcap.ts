@@ -1,8 +1,9 @@
 /** Runs tcpdump inside a lab and parses the capture (libpcap format, microsecond timestamps, Ethernet). */
 import { readFileSync } from 'node:fs'
 import { once } from 'node:events'
-import { formatIpv4, u32 } from '../../system/ip/bytes.ts'
+import { u32 } from '../../system/ip/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
+import { formatIpv4 } from '../../system/ip/ip-text.ts'
 import { eventually } from '../patience.ts'
 
 const FILE_HEADER_BYTES = 24

@@ -6,7 +6,8 @@
  */
 import { readFileSync } from 'node:fs'
 import koffi from 'koffi'
-import { parseIpv4, put16, put32 } from '../../system/ip/bytes.ts'
+import { put16, put32 } from '../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 
 /** Numbers from the kernel's ABI. */
 const AF_INET = 2

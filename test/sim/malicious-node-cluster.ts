@@ -15,8 +15,8 @@ import { Peer } from '../../gossip/peer.ts'
 import type { Member, MembershipEvent, OwnRecord, Setting } from '../../gossip/types.ts'
 import { gossipAddressOf } from '../../lab/simulate/identities.ts'
 import { randomStream, type Random } from '../../lab/simulate/random.ts'
+import { parseIpv4Block } from '../../node/base/config/ip.ts'
 import { vipView } from '../../node/state/claims.ts'
-import { parseBlock } from '../../node/base/config/ipv4.ts'
 import { Forgetting } from '../../node/features/members/forgetting.ts'
 import { MemoryNetwork, MemoryWorld } from '../compliance/memory-network.ts'
 import { below, pick } from '../../lab/harness/mutations.ts'
@@ -31,7 +31,7 @@ import {
 } from '../gossip/members/fixtures.ts'
 import { VirtualClock } from '../gossip/members/virtual-clock.ts'
 
-const RANGES = [parseBlock('10.2.0.0/16')!]
+const RANGES = [parseIpv4Block('10.2.0.0/16')!]
 const STEP_MS = 50
 /** Time that a member has after its start to be known to all. */
 const SETTLE_MS = 5_000

@@ -2,7 +2,7 @@
 import { ARP_REQUEST, parseArp, whoHas } from '../../datapath/packet/arp.ts'
 import { ROUTER } from '../../lab/world/network/router.ts'
 import type { Port } from '../../lab/world/network/switch.ts'
-import { parseIpv4 } from '../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import type { Cluster } from './cluster.ts'
 
 /** Returns the VIP of which a node is the preferred owner. */

@@ -1,5 +1,6 @@
 /** IPv4 address maps for the tunnel programs in fallback.bpf.c and udp.bpf.c. */
 import { isIPv4 } from 'node:net'
+import { ipBytes } from '../../../system/ip/ip-text.ts'
 import { Entries, HashMap } from './bpf-maps.ts'
 import { bpfError } from './bpf-errors.ts'
 import { HostError } from '../../../system/errors.ts'
@@ -97,5 +98,5 @@ export function addressBytes(address: string): Uint8Array<ArrayBuffer> {
       'Use dotted-decimal notation, such as 192.0.2.1.',
     )
   }
-  return Uint8Array.from(address.split('.'), Number)
+  return ipBytes(address)
 }

@@ -4,8 +4,9 @@
  */
 import { execFileSync } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
-import { formatIpv4, parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { SERVICE_PORT, setSysctl, VIP } from './datapath-alone.ts'
 import { serve } from '../child.ts'
 import {

@@ -10,8 +10,9 @@
  * identically.
  */
 import { join } from 'node:path'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { plainLab } from './init-labs.ts'
-import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { type Contender, viaVip } from '../compare.ts'
 import { type RunContext, type Scope, scoped } from '../context.ts'
 import { runOn } from '../labs.ts'

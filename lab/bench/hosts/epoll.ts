@@ -3,8 +3,8 @@
  * more memory and CPU than the code being measured.
  */
 import koffi from 'koffi'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 
 const SOCK_STREAM = 1
 const EPOLLIN = 1

@@ -5,9 +5,10 @@
  */
 import { randomInt } from 'node:crypto'
 import { sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { RawSocket, routeAsFrom } from '../../../datapath/linux/raw-sockets.ts'
-import { parseIpv4, put16, put32 } from '../../../system/ip/bytes.ts'
+import { put16, put32 } from '../../../system/ip/bytes.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { writeOuterHeader } from '../../../datapath/packet/ipip.ts'
 import type { SipKey } from '../../../system/siphash.ts'

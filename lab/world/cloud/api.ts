@@ -1,9 +1,9 @@
 /** The provider's API for floating IPs and DNS records. It is behind the router, so a disconnected node cannot call it. */
 import { sameAddresses } from '../../../node/host/dns/provider.ts'
+import { formatIpv4 } from '../../../system/ip/ip-text.ts'
 import { Stack } from '../machine/stack.ts'
 import { addressesOf, DNS_NAME, nodesOf } from '../spec.ts'
 import type { World } from '../world.ts'
-import { formatIpv4 } from '../../../system/ip/bytes.ts'
 import type { Cloud } from './cloud.ts'
 
 export const API_PORT = 443

@@ -4,7 +4,8 @@
  * IPs are public if the anchor is a second address, as at DigitalOcean.
  */
 import { ARP_REQUEST, arpReply, parseArp } from '../../../datapath/packet/arp.ts'
-import { parseIpv4, put32, u32 } from '../../../system/ip/bytes.ts'
+import { put32, u32 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { moveSteps } from '../../cloud/network.ts'
 import { API_ADDRESS, type Binding } from '../../cloud/rules.ts'
 import { DESTINATION_AT, SOURCE_AT, withChecksums } from '../network/frames.ts'

@@ -4,7 +4,7 @@ import type { FilteredAddress } from '../../../datapath/kernel/floating-filter.t
 import type { NodePort } from '../../../datapath/linux/node-ports.ts'
 import { isAddressProbe, isProbePort } from '../../../datapath/packet/address-probe.ts'
 import { replaceAddress } from '../../../datapath/packet/nat.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { UDP_BYTES } from '../network/frames.ts'
 import type { Headers } from './headers.ts'
 

@@ -1,7 +1,7 @@
 /** A simulated machine's files. Every write is atomic and durable, as the daemon's real writes are. */
 import { NodeError } from '../../../node/base/errors.ts'
 import type { Files } from '../../../node/host/files.ts'
-import { formatIpv4 } from '../../../system/ip/bytes.ts'
+import { formatIpv4 } from '../../../system/ip/ip-text.ts'
 import type { SimulatedNode } from '../machine/node.ts'
 
 /** The journal of the host changes. A stop reads the added addresses from it. */

@@ -14,7 +14,8 @@ import type {
   NetworkHandlers,
   PeerConnection,
 } from '../../../gossip/network.ts'
-import { formatIpv4, parseIpv4, put32, u32 } from '../../../system/ip/bytes.ts'
+import { put32, u32 } from '../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import type { Process } from '../machine/kernel.ts'
 import type { Stack } from '../machine/stack.ts'
 import type { TcpSocket } from '../machine/tcp.ts'

@@ -1,5 +1,6 @@
 /** Spreads the flows of an anycast VIP over the nodes that announce it, as a router with BGP and BFD does. */
-import { parseIpv4, u32 } from '../../../system/ip/bytes.ts'
+import { u32 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import type { SimulatedNode } from '../machine/node.ts'
 import type { World } from '../world.ts'
 import { DESTINATION_AT, L4_AT, SOURCE_AT } from './frames.ts'

@@ -1,6 +1,7 @@
 /** Builds and reads the world's Ethernet frames: IPv4 without options or fragments, with TCP, UDP or ICMP. */
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
-import { formatIpv4, put16, put32, u16, u32 } from '../../../system/ip/bytes.ts'
+import { put16, put32, u16, u32 } from '../../../system/ip/bytes.ts'
+import { formatIpv4 } from '../../../system/ip/ip-text.ts'
 import { PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 
 /** Offsets in a frame. */

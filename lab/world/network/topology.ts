@@ -5,7 +5,7 @@
  *                          ├ router ┤
  *   API 198.51.100.1 ──────┘        └── lan2 10.2.0.0/24 ── the last node (`two-segments`)
  */
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { API_ADDRESS } from '../../cloud/rules.ts'
 import { GOSSIP_PORT } from '../../simulate/identities.ts'
 import type { NicSpec } from '../machine/stack.ts'

@@ -1,5 +1,5 @@
 /** The machine behind the router on which all clients run. It gives them addresses and ports, and records their fate. */
-import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import type { Attempt, Connection } from '../../invariants/history.ts'
 import type { Random } from '../../simulate/random.ts'
 import { Stack } from '../machine/stack.ts'

@@ -2,7 +2,7 @@
  * Records the moves of a service's active node from the answers to new connections. Each side of a partition may have an
  * active node, so a client that only changes sides has seen no move. An entry node that changes its choice has.
  */
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { type Tuple, udpFrame, NO_DATA } from '../network/frames.ts'
 import { nodesOf } from '../spec.ts'
 import type { World } from '../world.ts'

@@ -1,6 +1,6 @@
 /** The keys of the `floatingIps` section, which configures VIPs that a provider's API moves. */
 import { z } from 'zod'
-import { isPrivateIpv4 } from './ipv4.ts'
+import { isPrivateIpv4 } from './ip.ts'
 import { key } from './key-notes.ts'
 import * as a from './values.ts'
 

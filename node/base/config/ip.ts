@@ -1,19 +1,16 @@
 /**
- * IPv4 and IPv6 addresses and CIDR blocks, for VIPs and client addresses. IPv4 is a number as in ipv4.ts and IPv6 is a
- * bigint, so the type identifies the address family and `<` sorts IPv4 first. IPv6 text follows RFC 5952.
+ * IP addresses as values: CIDR blocks (RFC 4632) and special-purpose ranges. IPv4 is an unsigned 32-bit number and IPv6
+ * is a bigint, so the type identifies the address family and `<` sorts IPv4 first.
  */
-import { formatIpv4 } from '../../../system/ip/bytes.ts'
-import { formatIpv6, parseIpv6 } from '../../../system/ip/ip-text.ts'
-import { blockOf as ipv4BlockOf, parseAddress, type Block } from './ipv4.ts'
+import { isIPv4 } from 'node:net'
+import { isInvalidClient } from '../../../system/ip/client-address.ts'
+import { formatIpv4, formatIpv6, isIpv6Text, parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 
 export type Ip = number | bigint
 
-export type IpBlock = Block | Ipv6Block
-
-interface Ipv6Block {
+export interface IpBlock<Address extends Ip = Ip> {
   /** First address. */
-  base: bigint
-  /** 0 to 128. */
+  base: Address
   prefixLength: number
 }
 
@@ -21,9 +18,13 @@ const IPV6_BITS = 128
 
 /** Parses an IP address. Returns undefined if the text is invalid or has a zone ID. */
 export function parseIp(text: string): Ip | undefined {
-  if (!text.includes(':')) return parseAddress(text)
-  const bytes = parseIpv6(text)
-  return bytes === undefined ? undefined : BigInt(`0x${Buffer.from(bytes).toString('hex')}`)
+  const bytes = isIpv6Text(text) ? parseIpv6(text) : undefined
+  return bytes === undefined ? parseIpv4Address(text) : BigInt(`0x${Buffer.from(bytes).toString('hex')}`)
+}
+
+/** Like `parseIp`, but only for IPv4. */
+export function parseIpv4Address(text: string): number | undefined {
+  return isIPv4(text) ? parseIpv4(text) : undefined
 }
 
 export function formatIp(address: Ip): string {
@@ -48,8 +49,13 @@ export function parseIpBlock(text: string): IpBlock | undefined {
   return block.base === prefix.address ? block : undefined
 }
 
+/** Like `parseIpBlock`, but only for IPv4. */
+export function parseIpv4Block(text: string): IpBlock<number> | undefined {
+  return isIpv6Text(text) ? undefined : (parseIpBlock(text) as IpBlock<number> | undefined)
+}
+
 export function ipBlockOf(address: Ip, prefixLength: number): IpBlock {
-  if (typeof address === 'number') return ipv4BlockOf(address, prefixLength)
+  if (typeof address === 'number') return { base: address - (address % 2 ** (32 - prefixLength)), prefixLength }
   const hostBits = BigInt(IPV6_BITS - prefixLength)
   return { base: (address >> hostBits) << hostBits, prefixLength }
 }
@@ -107,4 +113,31 @@ export function specialIpv6(address: bigint): string | undefined {
 /** Returns the IPv4 address inside an IPv4-mapped IPv6 address (RFC 4291, 2.5.5.2). */
 export function mappedIpv4(address: bigint): number | undefined {
   return isIn(MAPPED, address) ? Number(address & 0xffff_ffffn) : undefined
+}
+
+/** Whether `text` is the broadcast address of an interface's subnet. A /31 (RFC 3021) and a /32 have none. */
+export function isBroadcastOf(text: string, own: { address: string; prefixLength: number }): boolean {
+  const address = parseIpv4Address(own.address)
+  if (address === undefined || own.prefixLength >= 31) return false
+  return parseIpv4Address(text) === (address | (0xffff_ffff >>> own.prefixLength)) >>> 0
+}
+
+/** Whether an IPv4 address is an ordinary unicast address: not in 0.0.0.0/8, loopback, multicast or broadcast. */
+export function isUnicast(address: number): boolean {
+  return !isInvalidClient(address)
+}
+
+/** Private networks (RFC 1918) and shared address space (RFC 6598). */
+const PRIVATE = ['10.0.0.0/8', '172.16.0.0/12', '192.168.0.0/16', '100.64.0.0/10'].map((text) => parseIpBlock(text)!)
+
+/** Whether the text is an IPv4 address that is not routed on the internet. */
+export function isPrivateIpv4(text: string): boolean {
+  const address = parseIpv4Address(text)
+  return address !== undefined && PRIVATE.some((block) => isIn(block, address))
+}
+
+/** Whether the text is an IPv4 address that can be reached from the internet. */
+export function isPublicIpv4(text: string): boolean {
+  const address = parseIpv4Address(text)
+  return address !== undefined && isUnicast(address) && !isPrivateIpv4(text) && !text.startsWith('169.254.')
 }

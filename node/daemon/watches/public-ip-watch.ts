@@ -5,7 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Membership, ObservedAddress } from '../../../gossip/types.ts'
-import { isPrivateIpv4, isPublicIpv4 } from '../../base/config/ipv4.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../../base/config/ip.ts'
 import type { EventLog } from '../../base/event-log.ts'
 import type { Files } from '../../host/files.ts'
 import { Saver } from '../../host/files/saver.ts'

@@ -1,6 +1,6 @@
 /** Builds the access plan, and saves it as `access.json` for a start whose configuration file is broken. */
 import { join } from 'node:path'
-import { isPublicIpv4 } from '../../base/config/ipv4.ts'
+import { isPublicIpv4 } from '../../base/config/ip.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { mergePorts } from '../../base/config/ports.ts'
 import { accessPlanSchema, type AccessPlan } from '../../host/boot/access-plan.ts'

@@ -1,7 +1,6 @@
 /** The pools of floating VIPs: which addresses they have, and which Services may use them. Pure. */
 import { parseRange, rangeHas, type AddressRange } from '../../base/config/address-ranges.ts'
-import { formatIp, mappedIpv4, parseIp, specialIpv6, type Ip } from '../../base/config/ip.ts'
-import { isUnicast } from '../../base/config/ipv4.ts'
+import { formatIp, isUnicast, mappedIpv4, parseIp, specialIpv6, type Ip } from '../../base/config/ip.ts'
 import type { KubernetesConfig } from '../../base/config/kubernetes-keys.ts'
 import { familyOf, type KubeService } from './objects.ts'
 

@@ -18,7 +18,7 @@ import { endpointText, hostOf } from '../../../gossip/endpoint.ts'
 import type { Topic } from '../../../gossip/topic.ts'
 import type { Membership, ObservedAddress } from '../../../gossip/types.ts'
 import { parseJson } from '../../base/bounded-json.ts'
-import { isPrivateIpv4, isPublicIpv4, isUnicast, parseAddress } from '../../base/config/ipv4.ts'
+import { isPrivateIpv4, isPublicIpv4, isUnicast, parseIpv4Address } from '../../base/config/ip.ts'
 import type { Config, ConfigFile } from '../../base/config/keys.ts'
 import type { Sections } from '../../base/config/rule.ts'
 import { checkRules } from '../../base/config/rules.ts'
@@ -50,7 +50,7 @@ const EACH_MS = 500
 const ASKERS_MAX = 8
 
 const address = z.string().refine((text) => {
-  const parsed = parseAddress(text)
+  const parsed = parseIpv4Address(text)
   return parsed !== undefined && isUnicast(parsed)
 })
 const sighting = z.object({ address, answers: z.boolean() })

@@ -10,8 +10,7 @@
  */
 import { constants } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { isIpv6Text, parseIpv6 } from '../../../system/ip/ip-text.ts'
+import { isIpv6Text, parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
 import { markLocal } from './local-socket.ts'

@@ -5,8 +5,7 @@
  */
 import { createHmac, timingSafeEqual } from 'node:crypto'
 import { AUTHORITATIVE_ANSWER, decode, encode, type Answer, type DecodedPacket } from 'dns-packet'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { parseIpv6 } from '../../../system/ip/ip-text.ts'
+import { parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { canonicalIp, parseIp } from '../../base/config/ip.ts'
 import type { AddressSet, AddressType } from './provider.ts'
 

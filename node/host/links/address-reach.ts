@@ -1,7 +1,6 @@
 /** Reads from the kernel whether this host can exchange packets with remote clients at one of its addresses. */
 import { networkInterfaces } from 'node:os'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { isIpv6Text, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { queryRoutes, readIpv6Routes, requestRoute, withRouteSocket } from '../../../system/linux/routes.ts'
 import { canonicalIp } from '../../base/config/ip.ts'
 

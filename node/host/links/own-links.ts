@@ -1,8 +1,8 @@
 /**
  * Derives the local link details needed by the cluster state, the snapshot and VIP claims. Reads the kernel's routes.
  */
-import { formatIpv4 } from '../../../system/ip/bytes.ts'
 import type { Attachment } from '../../../gossip/types.ts'
+import { formatIpv4 } from '../../../system/ip/ip-text.ts'
 import type { HostRoutes } from '../interfaces.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { withUnderlay } from './vpn.ts'

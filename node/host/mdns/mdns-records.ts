@@ -14,7 +14,7 @@
 import { createHash, hkdfSync } from 'node:crypto'
 import type { QueryOutgoingPacket, QueryPacket, ResponseOutgoingPacket, ResponsePacket } from 'multicast-dns'
 import { TokenBucket } from '../../../system/token-bucket.ts'
-import { isUnicast, parseAddress } from '../../base/config/ipv4.ts'
+import { isUnicast, parseIpv4Address } from '../../base/config/ip.ts'
 
 type Question = QueryOutgoingPacket['questions'][number]
 type Answer = ResponseOutgoingPacket['answers'][number]
@@ -178,7 +178,7 @@ export class MdnsRecords {
 
   #hint(address: string, port: number): string | undefined {
     const { address: own, port: ownPort } = this.#self
-    const value = parseAddress(address)
+    const value = parseIpv4Address(address)
     if (value === undefined || !isUnicast(value) || !Number.isInteger(port) || port < 1 || port > 65_535)
       return undefined
     return address === own && port === ownPort ? undefined : `${address}:${port}`

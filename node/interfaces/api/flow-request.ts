@@ -4,8 +4,17 @@
  */
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import { NodeError } from '../../base/errors.ts'
-import { formatIp, formatIpBlock, ipBlockOf, mappedIpv4, parseIp, specialIpv6, type Ip } from '../../base/config/ip.ts'
-import { isUnicast, type Block } from '../../base/config/ipv4.ts'
+import {
+  formatIp,
+  formatIpBlock,
+  ipBlockOf,
+  isUnicast,
+  mappedIpv4,
+  parseIp,
+  specialIpv6,
+  type Ip,
+  type IpBlock,
+} from '../../base/config/ip.ts'
 import { nearest } from '../../base/config/did-you-mean.ts'
 import { FLOW_STATES } from '../../base/format.ts'
 import type { QueryParams } from '../../host/servers.ts'
@@ -29,7 +38,7 @@ export interface FlowEnd {
 
 export interface FlowsRequest {
   protocol?: 6 | 17
-  client?: Block
+  client?: IpBlock<number>
   /** IPv6 client prefix, without host bits. */
   clientIpv6?: { address: string; prefixLength: number }
   clientPort?: number

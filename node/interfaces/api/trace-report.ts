@@ -3,8 +3,7 @@
  * state. Does no I/O.
  */
 import type { FlowTrace, TracedMember, TracedPacket, TracedVerdict } from '../../../datapath/flows/trace.ts'
-import { formatIpv4 } from '../../../system/ip/bytes.ts'
-import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { formatIpv4, isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { PathJson } from '../../base/schema/control-api.ts'
 import type { TracedPacketJson, TracedMemberJson, TraceJson, VerdictJson } from '../../base/schema/flow-api.ts'
 import { activeNodesJson } from '../../features/ownership/roles/roles.ts'

@@ -2,7 +2,7 @@
  * Cluster queries: sends a request to all nodes in parallel and merges the responses within a second or two. A node
  * that is down, too slow or too old does not block the result, and is listed with the reason.
  */
-import { formatIpv4 } from '../../../system/ip/bytes.ts'
+import { formatIpv4 } from '../../../system/ip/ip-text.ts'
 import type { Compression } from '../../host/host.ts'
 import type { Membership } from '../../../gossip/types.ts'
 import type {

@@ -1,7 +1,6 @@
 /** Advice about floating IPs that `dpr doctor`, `dpr init` and `dpr join` share. Pure. */
 import type { networkInterfaces } from 'node:os'
-import { canonicalIp } from '../../base/config/ip.ts'
-import { isPrivateIpv4 } from '../../base/config/ipv4.ts'
+import { canonicalIp, isPrivateIpv4 } from '../../base/config/ip.ts'
 import type { FloatingIpSettings } from '../../base/config/keys.ts'
 
 export function usesKeyFile({ provider, credentials }: FloatingIpSettings): boolean {

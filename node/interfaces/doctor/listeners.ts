@@ -5,11 +5,10 @@
 import { readFile } from 'node:fs/promises'
 import { formatIpv6, isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { gossipPortConflict } from '../../base/config/gossip-port.ts'
-import { isIn, parseIp, parseIpBlock } from '../../base/config/ip.ts'
+import { isIn, parseIp, parseIpBlock, parseIpv4Address, parseIpv4Block } from '../../base/config/ip.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { hostAddress } from '../../base/config/placeholder.ts'
 import { isInstanceAlive } from '../../host/process/single-instance.ts'
-import { parseAddress, parseBlock } from '../../base/config/ipv4.ts'
 import { someOf } from '../../base/format.ts'
 import { targetPortAdvice } from '../../features/health/checks/node-ip-servers.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
@@ -196,9 +195,9 @@ function isCovered(
  * unknown here, so the server passes if it binds this node's VIPs and at least one other address in `publishedRanges`.
  */
 function coversCluster(here: readonly string[], own: readonly string[], publishedRanges: readonly string[]): boolean {
-  const ranges = publishedRanges.flatMap((range) => parseBlock(range) ?? [])
+  const ranges = publishedRanges.flatMap((range) => parseIpv4Block(range) ?? [])
   const countInRanges = (addresses: readonly string[]): number =>
-    addresses.filter((address) => ranges.some((range) => isIn(range, parseAddress(address)!))).length
+    addresses.filter((address) => ranges.some((range) => isIn(range, parseIpv4Address(address)!))).length
   const possible = ranges.reduce((sum, { prefixLength }) => sum + 2 ** (32 - prefixLength), 0)
   return (
     own.every((address) => here.includes(address)) && countInRanges(here) >= Math.min(possible, countInRanges(own) + 1)

@@ -1,7 +1,7 @@
 /** The planning of the `asymmetric` map, with a function in place of the kernel. */
 import { expect, it } from 'vitest'
 import { planReversePaths, type Verdict } from '../../../datapath/delivery/reverse-paths.ts'
-import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 const [FIRST, SECOND] = [parseIpv4('10.1.0.1'), parseIpv4('10.1.0.2')]
 const prefix = (text: string) => ({ address: parseIpv4(text.split('/')[0]!), length: Number(text.split('/')[1]) })

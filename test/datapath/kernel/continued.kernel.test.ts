@@ -5,10 +5,10 @@ import { HalfOpenFlows } from '../../../datapath/kernel/state/half-open.ts'
 import { loadWithXdp, type ProgramName } from '../../../datapath/kernel/programs.ts'
 import { HostError } from '../../../system/errors.ts'
 import { FIN } from '../../../datapath/rules/flow-table.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, C, member, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 afterEach(() => KernelHarness.closeAll())
 

@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
 import { readDatapathState } from '../../../datapath/counters.ts'
 import type { ProgramName, XdpHook } from '../../../datapath/kernel/programs.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import type { SnapshotAddress, SnapshotMember, SnapshotTable } from '../../../datapath/snapshot.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'

@@ -1,8 +1,9 @@
 /** Tests punted packets in the worker's packet loop, while the eBPF programs keep processing other packets. */
 import { afterEach, expect, it } from 'vitest'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
-import { parseIpv4, u32 } from '../../../system/ip/bytes.ts'
+import { u32 } from '../../../system/ip/bytes.ts'
 import { PacketLoop } from '../../../datapath/tun/packet-loop.ts'
 import { B, C } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'

@@ -6,7 +6,7 @@ import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
-import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { openTap, type Tap } from '../../../datapath/tun/tap.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
@@ -20,6 +20,7 @@ import {
   udpPacket,
   useFamily,
 } from '../../../lab/harness/packets.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import { workerOf } from '../../../datapath/kernel/queue.ts'
 import * as fc from 'fast-check'

@@ -1,11 +1,11 @@
 /** Tests what the eBPF programs do for services without a worker, and how many services fit in the kernel. */
 import { afterEach, describe, expect, it } from 'vitest'
-import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
 import { TABLES } from '../../../datapath/kernel/state/layout.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { B, C, tableOf } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { ipipPacket, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { block, restrict } from '../rules/client-filters.ts'
 
 afterEach(() => {

@@ -4,9 +4,10 @@
  */
 import { execFileSync } from 'node:child_process'
 import { beforeEach, expect, it } from 'vitest'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { interfaceIndex } from '../../../system/linux/libc.ts'
 import { parseArp, whoHas } from '../../../datapath/packet/arp.ts'
-import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { ArpSocket } from '../../../datapath/linux/arp-socket.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 

@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { addWords, fold } from '../../../datapath/packet/checksum.ts'
 import { ipPacket, tcpPacket } from '../../../lab/harness/packets.ts'
 import { ECHO_BYTES, readIcmpLiveness, writeEcho } from '../../../datapath/packet/icmp.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 const HOST = '10.2.0.2'
 const ID = 0x4711

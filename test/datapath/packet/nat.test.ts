@@ -4,13 +4,14 @@
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { parseIpv4, put16, u16, u32 } from '../../../system/ip/bytes.ts'
+import { put16, u16, u32 } from '../../../system/ip/bytes.ts'
 import { decrementTtl } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { keepIdentification, replaceDestination, replaceIcmpSource } from '../../../datapath/packet/nat.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { C, Harness, member, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { icmpError, ipPacket, pattern, tcpPacket, udpPacket, type IpFields } from '../../../lab/harness/packets.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 const NODE = '10.2.0.1'
 const [P, N] = [parseIpv4(P1), parseIpv4(NODE)]

@@ -1,9 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { formatIpv4, parseIpv4, parseMac, put16, u16 } from '../../../system/ip/bytes.ts'
+import { parseMac, put16, u16 } from '../../../system/ip/bytes.ts'
 import * as checksum from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import * as segment from '../../../datapath/packet/segment.ts'
 import { ipPacket, pattern, tcpPacket } from '../../../lab/harness/packets.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { slowSum } from './slow-parser.ts'
 
 function hex(text: string): Uint8Array {

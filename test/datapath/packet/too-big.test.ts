@@ -1,9 +1,10 @@
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { parseIpv4, put16, put32, u16 } from '../../../system/ip/bytes.ts'
+import { put16, put32, u16 } from '../../../system/ip/bytes.ts'
 import { addWords, fold } from '../../../datapath/packet/checksum.ts'
 import { readTooBig } from '../../../datapath/packet/icmp.ts'
 import { TEST_PROBE_ID } from '../../../datapath/packet/path-probe.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 const NODE = parseIpv4('10.1.0.1')
 const MEMBER = parseIpv4('10.2.0.1')

@@ -1,7 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { writeBeacon, readForeignBeacon } from '../../../datapath/paths/anycast-beacons.ts'
-import { parseIpv4, put16, put32 } from '../../../system/ip/bytes.ts'
+import { put16, put32 } from '../../../system/ip/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { sipKey } from '../../../system/siphash.ts'
 
 const [OURS, OLD, THEIRS] = [1, 2, 3].map((byte) => sipKey(new Uint8Array(16).fill(byte))) as [

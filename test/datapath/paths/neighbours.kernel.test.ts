@@ -1,8 +1,8 @@
 /** ARP and NDP queries to a real host behind a veth pair, which goes down, loses its interface and changes its MAC. */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
-import { parseIpv6 } from '../../../system/ip/ip-text.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
+import { parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { Neighbours } from '../../../datapath/paths/neighbours.ts'

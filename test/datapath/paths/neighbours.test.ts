@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { PendingQueries, QUERIES_MAX, type Unanswered } from '../../../datapath/paths/neighbours.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp, whoHas } from '../../../datapath/packet/arp.ts'
-import { formatIpv4, parseIpv4, parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
-import { parseIpv6 } from '../../../system/ip/ip-text.ts'
+import { parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { solicitation, unsolicitedAdvertisement } from '../../../datapath/packet/nd.ts'
 
 const OURS = parseMac('02:00:00:00:00:01')

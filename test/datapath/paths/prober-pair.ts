@@ -1,6 +1,6 @@
 /** Two or more path probers in virtual time, on a simulated network with loss, delay, partitions and MTU limits. */
 import { sharedCounters, sharedCountersBuffer, COUNTER, type CounterName } from '../../../datapath/counters.ts'
-import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PathProber, type OutgoingProbe } from '../../../datapath/paths/path-prober.ts'
 import {
@@ -10,6 +10,7 @@ import {
   sharedPathsBuffer,
   type PathType,
 } from '../../../datapath/paths/path-states.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import {
   MEMBERS_MAX,

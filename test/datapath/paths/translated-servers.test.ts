@@ -1,7 +1,7 @@
 /** Liveness tracking of servers behind DNAT, with fake routing tables and ARP replies. */
 import { describe, expect, it } from 'vitest'
 import { TranslatedServers, type HostTables } from '../../../datapath/paths/translated-servers.ts'
-import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import type { KernelLink } from '../../../system/linux/links.ts'
 
 const CONTAINER = parseIpv4('172.17.0.2')

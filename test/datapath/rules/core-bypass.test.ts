@@ -4,9 +4,9 @@
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, C, Harness, P1, P2, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, type TcpFields, udpPacket } from '../../../lab/harness/packets.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { socketsOn, type SocketSpec } from '../../system/sockets/socket-lists.ts'
 import type { LocalBypass } from '../../../datapath/rules/kernel-flow-table.ts'
 import { importFlows } from '../../../datapath/rules/handoff-flows.ts'

@@ -4,7 +4,7 @@ import { ENDED_WORDS } from '../../../datapath/flows/transfer.ts'
 import { FlowNotificationQueue, endFlows } from '../../../datapath/rules/ended-flows.ts'
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { socketsOn } from '../../system/sockets/socket-lists.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')

@@ -4,11 +4,11 @@ import { describe, expect, test } from 'vitest'
 import type { FlowTuple } from '../../../datapath/flows/flow.ts'
 import type { TraceReason } from '../../../datapath/flows/reasons.ts'
 import type { TracedVerdict } from '../../../datapath/flows/trace.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { SnapshotAddress, SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, Harness, member, P1, P2, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 const CLIENT = '10.9.0.9'
 

@@ -3,10 +3,10 @@ import { describe, expect, it, test } from 'vitest'
 import { FLOW_STATES, type FlowState } from '../../../datapath/flows/flow.ts'
 import { ABSENT_MS, LOOKUP_TIMEOUT_MS } from '../../../datapath/flows/limits.ts'
 import { createHandoffFlows, type HandoffFlows } from '../../../datapath/flows/transfer.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { socketsOn } from '../../system/sockets/socket-lists.ts'
 import {
   FlowLookups,

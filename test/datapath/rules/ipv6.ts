@@ -1,7 +1,8 @@
 /** Tests the IPv6-only rules: extension headers, invalid client addresses and malformed packets. */
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
-import { formatIpv4, put16 } from '../../../system/ip/bytes.ts'
+import { put16 } from '../../../system/ip/bytes.ts'
+import { formatIpv4 } from '../../../system/ip/ip-text.ts'
 import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import { B, C, type Harness, tableOf } from '../../../lab/harness/core-harness.ts'
 import {

@@ -3,7 +3,7 @@
  * and flow misses forwarded by peers. See docs/design/flow-table.md.
  */
 import { describe, expect, it } from 'vitest'
-import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import { type Harness, B, C, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { icmpError, pattern, tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'

@@ -4,9 +4,9 @@
  */
 import { describe, expect, it } from 'vitest'
 import { sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
-import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
 import { decrementTtl } from '../../../datapath/packet/checksum.ts'
 import { writeOuterHeader } from '../../../datapath/packet/ipip.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import {
   type Snapshot,

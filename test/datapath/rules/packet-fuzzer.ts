@@ -5,11 +5,12 @@
  */
 import * as core from '../../../datapath/rules/core.ts'
 import { COUNTER, DROP_REASONS, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
-import { parseIpv4, put16 } from '../../../system/ip/bytes.ts'
+import { put16 } from '../../../system/ip/bytes.ts'
 import { decrementTtl, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { cutToKeepalive } from '../../../datapath/packet/keepalive.ts'
 import { replaceAddress, replaceDestination, replaceQuoted } from '../../../datapath/packet/nat.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import type { Snapshot, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'

@@ -1,13 +1,14 @@
 /** Tests both tunnel endpoints: RFC 2003 byte for byte against another implementation, and all of RFC 6040. */
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
-import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { decrementTtl, ipv4HeaderValid } from '../../../datapath/packet/checksum.ts'
 import { writeOuterHeader } from '../../../datapath/packet/ipip.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { OUTER_HEADER_BYTES } from '../../../datapath/snapshot.ts'
 import { type Harness, C } from '../../../lab/harness/core-harness.ts'
 import { familyInUse, ipipPacket, ipPacket, pattern, tcpPacket } from '../../../lab/harness/packets.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
 export function tunnelRules(Kind: typeof Harness): void {

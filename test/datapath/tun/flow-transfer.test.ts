@@ -3,10 +3,10 @@ import { describe, expect, it } from 'vitest'
 import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
 import { createHandoffFlows, type HandoffFlows, type MergeResult } from '../../../datapath/flows/transfer.ts'
 import { ENDED, ESTABLISHED, FIN, HALF_OPEN, LOCAL, OPENED, STRAYED } from '../../../datapath/rules/flow-table.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, C, Harness, P1, P2 } from '../../../lab/harness/core-harness.ts'
 import { workerOf } from '../../../datapath/kernel/queue.ts'
 import { TunFlowTransfer, WorkerFlowTransfer, SLICE_MS } from '../../../datapath/tun/flow-transfer.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
 

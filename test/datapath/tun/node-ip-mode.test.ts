@@ -3,9 +3,10 @@
  * rules/node-ip-mode.ts.
  */
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { GSO_TCPV4, GSO_TCPV6, NEEDS_CSUM, VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
-import { parseIpv4, parseMac, put16, u32 } from '../../../system/ip/bytes.ts'
+import { parseMac, put16, u32 } from '../../../system/ip/bytes.ts'
 import { fold, isIpv6Packet, pseudoHeaderSum } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PacketLoop } from '../../../datapath/tun/packet-loop.ts'

@@ -1,7 +1,8 @@
 /** The TUN datapath's transmit paths, and the steps required before a packet is sent. */
 import { expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
-import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import { Transmitter } from '../../../datapath/tun/transmit.ts'
 import { IP_AT, SLOT_BYTES, slotsOf } from '../../../datapath/tun/slot.ts'

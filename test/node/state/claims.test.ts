@@ -2,12 +2,11 @@ import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { ClaimIndex, commonSegment, memberEndpoint, vipView, successors } from '../../../node/state/claims.ts'
 import { segmentOf } from '../../../node/state/vip-segments.ts'
-import { parseIpBlock } from '../../../node/base/config/ip.ts'
-import { parseBlock } from '../../../node/base/config/ipv4.ts'
+import { parseIpBlock, parseIpv4Block } from '../../../node/base/config/ip.ts'
 import { memberOf } from '../members.ts'
 
 const P = '10.1.0.101'
-const RANGES = [parseBlock('10.1.0.96/28')!]
+const RANGES = [parseIpv4Block('10.1.0.96/28')!]
 const byId = (_address: string, id: string): number => id.charCodeAt(id.length - 1)
 
 function claims(name: string, epoch: number, status: 'alive' | 'suspect' | 'dead' | 'left' = 'alive') {
@@ -67,7 +66,7 @@ describe('service addresses', () => {
   })
 
   describe('are limited to 1,024', () => {
-    const ranges = [parseBlock('10.0.0.0/8')!]
+    const ranges = [parseIpv4Block('10.0.0.0/8')!]
     const homes = (third: number, count: number): string[] =>
       Array.from({ length: count }, (_, i) => `10.${third}.${i >> 8}.${i & 255}`)
     const members = Array.from({ length: 5 }, (_, i) => memberOf(`h${i + 1}`, { homes: homes(i + 10, 256) }))

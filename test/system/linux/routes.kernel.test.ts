@@ -1,8 +1,9 @@
 /** Route lookups on a host with two uplinks and source-based policy routing. */
 import { execFileSync } from 'node:child_process'
 import { beforeAll, describe, expect, it } from 'vitest'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { interfaceIndex } from '../../../system/linux/libc.ts'
-import { formatIpv4, formatMac, parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import { formatMac, parseMac } from '../../../system/ip/bytes.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { gatewaysOf, NextHops, readIpv6Routes, routeKind, routeTo } from '../../../system/linux/routes.ts'
 

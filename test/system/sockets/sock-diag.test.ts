@@ -1,6 +1,7 @@
 /** Parsing of handwritten sock_diag dumps: checks what is read, what is skipped, and that nothing throws. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import {
   dumpProgress,
   NLM_F_DUMP_INTR,
@@ -22,7 +23,6 @@ import {
 } from '../../../system/sockets/sock-diag.ts'
 import { AF_INET, AF_INET6 } from '../../../system/linux/libc.ts'
 import { SocketList, SocketScope, type LocalSockets } from '../../../system/sockets/local-sockets.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { socketTexts } from './socket-lists.ts'
 
 const P = parseIpv4('10.1.0.101')

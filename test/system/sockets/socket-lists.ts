@@ -1,4 +1,5 @@
 /** Lists of sockets written as text: "10.9.0.9:40000 80 established". */
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import {
   SocketList,
   SocketScope,
@@ -8,7 +9,6 @@ import {
   TCP_SYN_RECV,
   type LocalSockets,
 } from '../../../system/sockets/local-sockets.ts'
-import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
 import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import { familyInUse, ipv6Of } from '../../../lab/harness/packets.ts'
 

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { readLine } from '../../../system/sockets/socket-reader.ts'
 import { SocketList, SocketScope } from '../../../system/sockets/local-sockets.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { socketTexts } from './socket-lists.ts'
 
 const SCOPE = new SocketScope([parseIpv4('10.1.0.101')], [80])

@@ -3,9 +3,9 @@
  * (host-watch.ts). A probe takes less than a second and never blocks the control loop. VIP failover is decided
  * separately, in node/features/ownership/vips/failover.ts.
  */
-import { formatIpv4 } from '../../../../system/ip/bytes.ts'
 import { MEMBERS_MAX, type SnapshotMember } from '../../../../datapath/snapshot.ts'
 import type { Member, Attachment } from '../../../../gossip/types.ts'
+import { formatIpv4 } from '../../../../system/ip/ip-text.ts'
 import type { HostRoutes } from '../../../host/interfaces.ts'
 import { commonSegment } from '../../../state/claims.ts'
 import { memberAddress } from '../../../base/config/placeholder.ts'

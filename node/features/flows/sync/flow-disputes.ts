@@ -16,8 +16,7 @@
  */
 import { STRAY_WINDOW } from '../../../../datapath/flows/limits.ts'
 import { vipOf, type FlowSequences, type FlowTuples } from '../../../../datapath/flows/transfer.ts'
-import { formatIpv4 } from '../../../../system/ip/bytes.ts'
-import { formatIpv6 } from '../../../../system/ip/ip-text.ts'
+import { formatIpv4, formatIpv6 } from '../../../../system/ip/ip-text.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import { nameOf, type SyncInputs } from './sync-context.ts'
 

@@ -2,8 +2,8 @@
  * Finds the interface and next hop through which a client on this host's network would reach a service address. The
  * kernel cannot be asked, because the address is on `lo`.
  */
-import { formatIpv4, NO_MAC } from '../../../../system/ip/bytes.ts'
-import { formatIpv6, isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { NO_MAC } from '../../../../system/ip/bytes.ts'
+import { formatIpv4, formatIpv6, isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { ipBlockOf, isIn, parseIp, parseIpPrefix } from '../../../base/config/ip.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { HostInterfaces } from '../../../host/interfaces.ts'

@@ -3,8 +3,7 @@
  * so neither a client nor the server sees a connection.
  */
 import type { Outcome } from '../../../../datapath/delivery/routes.ts'
-import { formatIpv4, parseIpv4 } from '../../../../system/ip/bytes.ts'
-import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { formatIpv4, isIpv6Text, parseIpv4 } from '../../../../system/ip/ip-text.ts'
 import { isIpv6Number } from '../../../../system/ip/ipv6-number.ts'
 import { TCP_ESTABLISHED, type LocalSockets } from '../../../../system/sockets/local-sockets.ts'
 import type { ServerFinding, ServerRequest } from './messages.ts'

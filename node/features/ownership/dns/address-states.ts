@@ -13,7 +13,7 @@
  *     offline      no         no     node IP that its node has lost, or that has lost its default route
  */
 import type { Member, MemberRecord } from '../../../../gossip/types.ts'
-import { isPublicIpv4 } from '../../../base/config/ipv4.ts'
+import { isPublicIpv4 } from '../../../base/config/ip.ts'
 import { Quorum, votersOf, type Share } from '../../../state/quorum.ts'
 import { addressHealth, isAnswering, type AddressHealth, type DnsInput } from './dns-addresses.ts'
 

@@ -14,7 +14,7 @@
  * Half and minority stop removing an address that another node has restored, for as long as that node is active.
  */
 import { doubledMs } from '../../../../system/backoff.ts'
-import { isPublicIpv4 } from '../../../base/config/ipv4.ts'
+import { isPublicIpv4 } from '../../../base/config/ip.ts'
 import type { AddressStates, TrackedAddress } from './address-states.ts'
 import { typeOf, type AddressType } from '../../../host/dns/provider.ts'
 

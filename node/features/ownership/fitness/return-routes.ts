@@ -3,8 +3,7 @@
  * the further NICs of peers are tested, because gossip proves the route to a node IP.
  */
 import type { Attachment, Member } from '../../../../gossip/types.ts'
-import { formatIpBlock, isIn, parseIp, type IpBlock } from '../../../base/config/ip.ts'
-import { isPrivateIpv4 } from '../../../base/config/ipv4.ts'
+import { formatIpBlock, isIn, isPrivateIpv4, parseIp, type IpBlock } from '../../../base/config/ip.ts'
 import type { HostRoutes } from '../../../host/interfaces.ts'
 import { longestMatch } from '../../../host/links/pool-subnets.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'

@@ -4,7 +4,7 @@
  * Detection uses hello packets sent to the anycast addresses. The clusters share no key, so a foreign hello is
  * unauthenticated and only a hint.
  */
-import { parseIpv4 } from '../../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../../system/ip/ip-text.ts'
 import { sipKey, type SipKey } from '../../../../system/siphash.ts'
 import type { AnycastBeacons, ForeignAnycastHost } from '../../../../datapath/paths/anycast-beacons.ts'
 import type { Logger } from '../../../base/log.ts'

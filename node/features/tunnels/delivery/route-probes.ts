@@ -14,8 +14,8 @@ import {
 import { hasStrictReversePath } from '../../../../system/linux/reverse-path.ts'
 import { routeTo } from '../../../../system/linux/routes.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
-import { formatIpv4, u32 } from '../../../../system/ip/bytes.ts'
-import { formatIpv6, ipBytes, ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { u32 } from '../../../../system/ip/bytes.ts'
+import { formatIpv4, formatIpv6, ipBytes, ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { InjectedSyn } from '../../health/evidence/client-evidence.ts'
 import { chooseVariant, isAccepted, type VariantChoice } from './variant-choice.ts'
 

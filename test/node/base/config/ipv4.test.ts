@@ -1,7 +1,15 @@
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { coveringBlocks, formatIpBlock, isIn } from '../../../../node/base/config/ip.ts'
-import { blockOf, isUnicast, parseAddress, parseBlock, type Block } from '../../../../node/base/config/ipv4.ts'
+import {
+  coveringBlocks,
+  formatIpBlock,
+  ipBlockOf,
+  isIn,
+  isUnicast,
+  parseIpv4Address,
+  parseIpv4Block,
+  type IpBlock,
+} from '../../../../node/base/config/ip.ts'
 
 const address = fc.integer({ min: 0, max: 0xffffffff })
 const SEEDED = { seed: 4, numRuns: 500 }
@@ -21,7 +29,7 @@ describe('addresses', () => {
     ['10.1..1', undefined],
     ['', undefined],
   ])('"%s" is %s', (text, number) => {
-    expect(parseAddress(text)).toBe(number)
+    expect(parseIpv4Address(text)).toBe(number)
   })
 
   test.each<[text: string, unicast: boolean]>([
@@ -36,7 +44,7 @@ describe('addresses', () => {
     ['255.255.255.254', true],
     ['255.255.255.255', false],
   ])('%s is unicast: %s', (text, unicast) => {
-    expect(isUnicast(parseAddress(text)!)).toBe(unicast)
+    expect(isUnicast(parseIpv4Address(text)!)).toBe(unicast)
   })
 })
 
@@ -53,7 +61,7 @@ describe('blocks', () => {
     ['10.1.0.0', false],
     ['10.1.0.0/8/8', false],
   ])('"%s" is a block: %s', (text, valid) => {
-    const block = parseBlock(text)
+    const block = parseIpv4Block(text)
     expect(block !== undefined).toBe(valid)
     if (block !== undefined) expect(formatIpBlock(block)).toBe(text)
   })
@@ -61,8 +69,8 @@ describe('blocks', () => {
   test('a block contains its address, but not the address after its end', async () => {
     await fc.assert(
       fc.property(address, fc.integer({ min: 1, max: 32 }), (number, prefixLength) => {
-        const block = blockOf(number, prefixLength)
-        const next = block.base + 2 ** (32 - prefixLength)
+        const block = ipBlockOf(number, prefixLength)
+        const next = Number(block.base) + 2 ** (32 - prefixLength)
         expect(isIn(block, number)).toBe(true)
         if (next <= 0xffffffff) expect(isIn(block, next)).toBe(false)
       }),
@@ -73,8 +81,8 @@ describe('blocks', () => {
   test('the covering block contains all addresses, and neither of its halves does', async () => {
     await fc.assert(
       fc.property(fc.array(address, { minLength: 1, maxLength: 5 }), (numbers) => {
-        const { base, prefixLength } = coveringBlocks(numbers)[0] as Block
-        const inside = (length: number, at: number) => numbers.every((number) => isIn(blockOf(at, length), number))
+        const { base, prefixLength } = coveringBlocks(numbers)[0] as IpBlock<number>
+        const inside = (length: number, at: number) => numbers.every((number) => isIn(ipBlockOf(at, length), number))
         expect(inside(prefixLength, base)).toBe(true)
         if (prefixLength < 32) {
           expect(inside(prefixLength + 1, base)).toBe(false)

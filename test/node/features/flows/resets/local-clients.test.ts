@@ -4,7 +4,7 @@ import { LocalClientResets } from '../../../../../node/features/flows/resets/loc
 import type { LocalClient } from '../../../../../node/host/sockets.ts'
 import type { ClusterState } from '../../../../../node/state/cluster-state.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
-import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../../../system/ip/ip-text.ts'
 
 const VIP = '10.1.0.101'
 const PEER = { index: 1, generation: 1, existing: 'forward', member: { status: 'alive' } }

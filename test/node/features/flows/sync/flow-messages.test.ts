@@ -2,7 +2,6 @@
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { FLOW_STATES } from '../../../../../datapath/flows/flow.ts'
-import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
 import {
   acceptedFlows,
   type ValidationContext,
@@ -17,6 +16,7 @@ import {
   type PulledFlows,
   type HandedFlow,
 } from '../../../../../node/features/flows/sync/flow-messages.ts'
+import { parseIpv4 } from '../../../../../system/ip/ip-text.ts'
 
 const P = parseIpv4('10.1.0.101')
 const CLIENT = parseIpv4('10.9.0.9')

@@ -2,8 +2,8 @@
 import { describe, expect, it } from 'vitest'
 import { FLOW_STATES } from '../../../../../datapath/flows/flow.ts'
 import type { FlowPage } from '../../../../../datapath/flows/pages.ts'
+import { parseIpv4 } from '../../../../../system/ip/ip-text.ts'
 import { SOCKETS_MAX, type LocalSockets } from '../../../../../system/sockets/local-sockets.ts'
-import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
 import { socketsOn } from '../../../../system/sockets/socket-lists.ts'
 import { FlowLists, LISTED_BYTES_MAX } from '../../../../../node/features/flows/sync/flow-pull.ts'
 import {

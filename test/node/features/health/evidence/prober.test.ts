@@ -5,7 +5,8 @@ import { PROBES_PER_SECOND } from '../../../../../node/features/health/evidence/
 import { PortProbes } from '../../../../../node/features/ownership/dns/port-probes.ts'
 import { ArpChecks } from '../../../../../node/features/ownership/vips/arp-checks.ts'
 import { FailoverActions } from '../../../../../node/features/ownership/vips/failover-actions.ts'
-import { formatIpv4, parseIpv4, parseMac } from '../../../../../system/ip/bytes.ts'
+import { parseMac } from '../../../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../../../system/ip/ip-text.ts'
 import { fakeProber } from '../../../fake-prober.ts'
 import { memberOf } from '../../../members.ts'
 

@@ -8,7 +8,7 @@ import type { FlowPage } from '../../../../../datapath/flows/pages.ts'
 import { ARRIVAL_FIRST_PORT } from '../../../../../datapath/packet/probes-layout.generated.ts'
 import { HAIRPIN_HOST } from '../../../../../system/ip/hairpin-address.ts'
 import { linuxFiles } from '../../../../../node/host/linux/files.ts'
-import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../../../system/ip/ip-text.ts'
 import {
   SocketList,
   SocketScope,
