@@ -133,7 +133,7 @@ it.each<[files: string, mode: Mode]>([
 
   // An idle cluster redirects nothing by itself.
   await sh(lab, 'h1', 'dpr policy set ring')
-  await untilStatus(lab, 'h2', ({ policy }) => policy.name === 'ring')
+  await untilStatus(lab, 'h2', ({ policy }) => policy === 'ring')
   const counts = { echo: 12, idle: 12, receive: 4 }
   const held = new SteadyClient(lab, addresses, { counts, intervalMs: 200, timeoutMs: 120_000 }, 1)
   onTestFinished(() => held.kill())
