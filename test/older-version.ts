@@ -1,11 +1,9 @@
-/** Extracts an older release from git, to run next to the current version. */
+/** Extracts the previous release from git, to run next to the current version. */
 import { execFileSync } from 'node:child_process'
 import { existsSync, mkdirSync, symlinkSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 
 const ROOT = resolve(import.meta.dirname, '..')
-/** Commit of the version that a cluster in mid-upgrade still runs. */
-export const OLDER = '501e46e'
 /** Commit of the latest release. */
 export const PREVIOUS_RELEASE = '579dabae'
 
@@ -22,7 +20,7 @@ function olderCheckout(directory: string, commit: string): void {
  * Runs the older version instead of this one: for `startDaemon`, whose command line begins with this version's program.
  * @param directory of the test's own, where it is unpacked
  */
-export function olderDaemon(directory: string, commit = OLDER): string[] {
+export function olderDaemon(directory: string, commit = PREVIOUS_RELEASE): string[] {
   olderCheckout(directory, commit)
   return ['sh', '-c', `shift; exec ${join(directory, 'cli', 'dpr')} "$@"`, 'older']
 }

@@ -37,9 +37,7 @@ export async function runScenario(
   const before = await footprints(cluster)
   const residentBefore = resident(cluster)
   const avoided = scenario.avoids === undefined ? [] : cluster.addressesOf(scenario.avoids)
-  const addresses = cluster
-    .addresses()
-    .filter((address) => !avoided.includes(address) && (scenario.isIpv4Only !== true || !address.includes(':')))
+  const addresses = cluster.addresses().filter((address) => !avoided.includes(address))
   const client = new SteadyClient(cluster.lab, addresses, scenario.load ?? USUAL_LOAD, firstId)
   const stage = new Stage(cluster, client, repetitions, say)
   try {

@@ -17,8 +17,6 @@ export interface Scenario {
   readonly load?: SteadyLoad
   /** Host through whose VIPs none of the usual connections goes. */
   readonly avoids?: string
-  /** Opens no IPv6 connections. */
-  readonly isIpv4Only?: true
   /** Rows of the table that the scenario is measured for. */
   readonly rows?: readonly Row[]
   run(stage: Stage): Promise<void>

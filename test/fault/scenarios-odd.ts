@@ -4,9 +4,9 @@
 import { pause } from './cluster.ts'
 import { crashDaemon, exhaustDescriptors, startOnSmallDisk, startWithClock } from './inject-process.ts'
 import type { Scenario } from './scenario.ts'
-import { publishedRanges, SERVICE_PORT } from '../../lab/spec.ts'
+import { publishedRanges } from '../../lab/spec.ts'
 import type { Stage } from './stage.ts'
-import { OLDER, olderDaemon } from '../older-version.ts'
+import { olderDaemon, PREVIOUS_RELEASE } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 
 const GATEWAY = '10.1.0.254'
@@ -172,21 +172,13 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'older-version',
-    title: 'a node runs an older release: it serves connections, and is then upgraded',
+    title: 'a node runs the previous release: it serves connections, and is then upgraded',
     rows: ['announcers', 'bytes'],
     avoids: 'h5',
-    isIpv4Only: true,
     async run(stage) {
       const { cluster } = stage
-      stage.mark(`h5 runs ${OLDER}`)
-      // The older release supports neither IPv6 nor health checks, and its sources have no compiled eBPF programs.
-      const config = {
-        published: [cluster.vipOf('h5')],
-        publishedRanges: publishedRanges(cluster.lab.spec).filter((range) => !range.includes(':')),
-        services: [{ protocol: 'tcp', port: SERVICE_PORT }],
-        datapath: { engine: 'tun' },
-      }
-      const restore = await restartWith(stage, 'h5', config, () =>
+      stage.mark(`h5 runs ${PREVIOUS_RELEASE}`)
+      const restore = await restartWith(stage, 'h5', undefined, () =>
         cluster.startDaemon('h5', olderDaemon(cluster.directory('older'))),
       )
       await cluster.untilMembers()

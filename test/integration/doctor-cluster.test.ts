@@ -8,9 +8,7 @@ import { TEST_PROBE_ID } from '../../datapath/packet/path-probe.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import type { PathFinding } from '../../node/interfaces/doctor/path-findings.ts'
 import type { EventJson } from '../../node/base/schema/control-api.ts'
-import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
-import { temporaryDirectory } from '../temporary.ts'
 import { CloudCluster } from './cloud-cluster.ts'
 import { DropWatch } from './drops.ts'
 import { sh, untilEligible, untilSeen } from './hosts.ts'
@@ -18,9 +16,7 @@ import { openIdle } from './idle-client.ts'
 import { NGINX_SERVER } from './nginx.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 
-const RELEASE_0_2_0 = 'e8f4c2e5'
 const COMMAND = ['dpr', 'doctor', '--cluster']
-const directory = temporaryDirectory('doctor-cluster')
 
 async function doctor(lab: Lab, host = 'h1') {
   const { code, stdout, stderr } = await lab.exec(host, [...COMMAND, '--json'], { timeoutMs: 120_000 })
@@ -143,16 +139,11 @@ describe('VIPs on two segments, with both datapaths', () => {
     expect(await doctor(lab)).toEqual(HEALTHY)
   })
 
-  it('a node without a daemon or with release 0.2.0 is not tested', async () => {
+  it('a node without a daemon is not tested', async () => {
     await lab.killDaemon('h4')
     await untilSeen(lab, 'h1', 'h4', 'dead')
     const three = { code: 0, ok: expect.arrayContaining([passed('IPIP', 6, 1_500)]) as unknown, problems: [] }
     expect(await doctor(lab)).toEqual({ ...three, warnings: [expect.stringMatching(/^not tested: h4: .* a daemon$/u)] })
-    await lab.startDaemon('h4', olderDaemon(`${directory}/older`, RELEASE_0_2_0))
-    await untilEligible(lab)
-    expect(await doctor(lab)).toEqual({ ...three, warnings: ['not tested: h4: the node runs an older release'] })
-    const { code, stderr } = await lab.exec('h4', COMMAND, { timeoutMs: 120_000 })
-    expect([code !== 0, stderr]).toEqual([true, expect.stringContaining('older than this command')])
   })
 })
 

@@ -11,8 +11,6 @@ import type { Lab } from '../../lab/lab.ts'
 import { inNamespace } from '../../lab/command.ts'
 import { processesInNamespaces } from '../../lab/processes.ts'
 import type { PathJson, PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
-import type { ConvergenceJson } from '../../node/base/schema/convergence-api.ts'
-import { isMissingRoute } from '../../node/interfaces/api/control-client.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
 import { DISTANT_MS } from '../../policy/requests/live-terms.ts'
 import { eventually } from '../patience.ts'
@@ -245,34 +243,16 @@ export async function untilPeersAreNear(lab: Lab, host: string): Promise<void> {
   )
 }
 
-/**
- * Waits until these hosts are alive and their cluster is settled, as `dpr status --wait` does. An older release cannot
- * report, so it only has to see the hosts alive.
- */
+/** Waits until these hosts are alive and their cluster is settled, as `dpr status --wait` does. */
 export async function untilConverged(lab: Lab, hosts: readonly string[]): Promise<void> {
   const pending = async (): Promise<string[]> => {
-    const found = await convergenceOf(lab, hosts)
-    const reasons = found.pending.map(({ node, why }) => `${node}: ${why}`)
-    reasons.push(...hosts.filter((host) => !found.nodes.includes(host)).map((host) => `${host} is not alive`))
-    for (const older of hosts.filter((host) => found.unverified.includes(host))) {
-      for (const host of hosts)
-        if ((await seen(lab, older, host)) !== 'alive') reasons.push(`${older}: ${host} is not alive`)
-    }
-    return reasons
+    const found = await lab.convergence(hosts[0]!)
+    return [
+      ...found.pending.map(({ node, why }) => `${node}: ${why}`),
+      ...hosts.filter((host) => !found.nodes.includes(host)).map((host) => `${host} is not alive`),
+    ]
   }
   await eventually('pending', pending, (reasons) => reasons.length === 0)
-}
-
-/** Asks the first host whose release has the convergence signal. */
-async function convergenceOf(lab: Lab, hosts: readonly string[]): Promise<Omit<ConvergenceJson, 'settled'>> {
-  for (const host of hosts) {
-    try {
-      return await lab.convergence(host)
-    } catch (error) {
-      if (!isMissingRoute(error)) throw error
-    }
-  }
-  return { nodes: [...hosts], unverified: [...hosts], pending: [] }
 }
 
 /** Host that answers at an address; otherwise curl's complaint. */

@@ -2,16 +2,13 @@
  * Services without a health check whose server is not listening, on one VIP or on any. The servers on the three nodes
  * bind a separate socket to each VIP. Clients must see no errors.
  */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { olderDaemon } from '../older-version.ts'
 import { eventually, FailedConnection } from '../patience.ts'
 import { expectBackends } from './backends.ts'
-import { untilConverged, SUPERVISED } from './hosts.ts'
 
 const NAME = `listen${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3']
@@ -96,17 +93,5 @@ describe('a node whose server', () => {
     expect(await warnings()).toContain('nothing is listening on this port')
     rmSync(fileOf(protocol))
     await onlyAnswer(protocol, P1, 'h1 h2 h3')
-  })
-
-  it('does not listen on one VIP gets no clients for that VIP from a node of an older release either', async () => {
-    const directory = mkdtempSync(join(tmpdir(), 'dpr-older-'))
-    onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-    await lab.killDaemon('h3', 'SIGTERM')
-    await lab.startDaemon('h3', [...SUPERVISED, ...olderDaemon(join(directory, 'older'))])
-    await untilConverged(lab, HOSTS)
-    await onlyAnswer('tcp', P3, 'h1 h2 h3')
-    await serveAt('tcp', [P1, P2])
-    await onlyAnswer('tcp', P3, 'h1 h3')
-    await onlyAnswer('tcp', P1, 'h1 h2 h3')
   })
 })

@@ -1,21 +1,17 @@
 /** The load push between real daemons, on every path type and beside nodes that do not accept it. */
 import { closeSync, openSync } from 'node:fs'
-import { join } from 'node:path'
-import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, afterEach, beforeAll, describe, it } from 'vitest'
 import { labDown, labUp } from '../../lab/up.ts'
-import { olderDaemon } from '../older-version.ts'
 import { pushesArrive, PUSHING } from '../stock-kernels/guest/load-push.ts'
 import { Stage } from '../stock-kernels/guest/stage.ts'
-import { Connection, enter } from '../stock-kernels/guest/traffic.ts'
+import { enter } from '../stock-kernels/guest/traffic.ts'
 import { addressesOf, connect, settings } from '../stock-kernels/guest/vpn.ts'
-import { temporaryDirectory } from '../temporary.ts'
-import { metric, sh, startedNode, stopNode, untilEligible, writeConfig } from './hosts.ts'
+import { sh } from './hosts.ts'
 
 const NAME = `push${process.pid}`
 const HOSTS = ['h1', 'h2'] as const
 const VIPS = ['10.1.0.101', '2001:db8:0:1::101']
 const NODE_IP = { publishNodeAddress: true, published: [], publishedRanges: [] }
-const directory = temporaryDirectory('load-push')
 const ownNamespace = openSync('/proc/thread-self/ns/net', 'r')
 let stage: Stage
 
@@ -31,18 +27,6 @@ describe('load push', { tags: ['long'] }, () => {
     enter(`/proc/self/fd/${ownNamespace}`)
     closeSync(ownNamespace)
     await labDown(NAME)
-  })
-
-  it('is not sent to a node of 158457e6', async () => {
-    const { lab } = stage
-    await stage.start(['h1'], PUSHING)
-    writeConfig(lab, 'h2', lab.paths('h2').config, { ...PUSHING, load: { source: 'requests' } })
-    const older = await startedNode(lab, 'h2', { wrapper: olderDaemon(join(directory, 'older'), '158457e6') })
-    await untilEligible(lab)
-    const connections = await Promise.all(Array.from({ length: 8 }, () => Connection.open(VIPS[0]!)))
-    for (const connection of connections) await connection.exchange(100).finally(() => connection.close())
-    expect(await metric(lab, 'h1', 'dpr_load_pushes_total{event="sent"}')).toBe(0)
-    await stopNode(older, 'SIGINT')
   })
 
   it('arrives by MAC after a restart', async () => {

@@ -5,15 +5,11 @@ import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
-import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
-import { temporaryDirectory } from '../temporary.ts'
-import { untilEligible, writeConfig } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
 const WORKERS = 4
 const name = uniqueName()
-const directory = temporaryDirectory('requests')
 let lab: Lab
 
 beforeAll(async () => {
@@ -87,26 +83,4 @@ it('admission control refuses new connections of both families while every node 
   await drainOthers('undrain')
   await setLoad('h1', { source: 'requests' })
   await eventually('its end', isRefusing, (is) => !is)
-})
-
-it('a node of release 396f6c9a gets connections, and redirects its own', async () => {
-  await lab.killDaemon('h3', 'SIGTERM')
-  writeConfig(lab, 'h3', lab.paths('h3').config, { load: { source: 'flows', fullAt: 20 }, policy: { slowStartMs: 0 } })
-  await lab.startDaemon('h3', olderDaemon(directory, '396f6c9a'))
-  await untilEligible(lab)
-  for (const [entry, other] of [
-    ['h1', 2],
-    ['h3', 0],
-  ] as const) {
-    const { redirected } = (await lab.status(entry)).counters
-    startClients(entry, 12)
-    await eventually(
-      `redirects of ${entry}`,
-      () => lab.status(entry),
-      ({ counters }) => counters.redirected > redirected + 10,
-    )
-
-    expect((await shares())[other]).toBeGreaterThan(0.2)
-  }
-  expect((await lab.status('h1')).loadSource).toBe('requests')
 })

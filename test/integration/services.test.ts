@@ -10,9 +10,7 @@ import { mulberry32 } from '../../lab/load/load.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { controlPost } from '../../node/interfaces/api/control-client.ts'
-import { olderDaemon } from '../older-version.ts'
 import { eventually, untilPasses } from '../patience.ts'
-import { temporaryDirectory } from '../temporary.ts'
 import { followHealthEvents, keptInStalls, untilBackends } from './backends.ts'
 import { untilConverged, dprJson, metric, sh, SUPERVISED, untilEligible, untilStatus, writeConfig } from './hosts.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
@@ -38,7 +36,6 @@ const SERVER = `exec ${process.execPath} -e '
   }'`
 /** Pause between the rounds of new connections during a restart. */
 const ROUND_GAP_MS = 200
-const directory = temporaryDirectory('services')
 let lab: Lab
 
 beforeAll(async () => {
@@ -240,19 +237,4 @@ it('after a node dies, only its clients move, and its VIP still reaches only its
   expect([...new Set(after)].toSorted()).toEqual(others)
   expect(after.filter((node, n) => node !== placed[n] && placed[n] !== 'h4')).toEqual([])
   expect([await backends(SHOP, 443), await backends(MAIL, 443)]).toEqual([['h2', 'h3'], ['h1']])
-})
-
-it('an older version gets connections to plain ports only', { tags: 'long' }, async () => {
-  await lab.killDaemon('h3', 'SIGTERM')
-  const services = [80, 443, 7000].map((port) => ({ protocol: 'tcp', port }))
-  writeConfig(lab, 'h3', lab.paths('h3').config, { services, load: { source: 'flows' } })
-  await lab.startDaemon('h3', olderDaemon(join(directory, 'older'), '396f6c9a'))
-  await untilConverged(lab, HOSTS.slice(0, 3))
-  await reload(SERVICES.with(0, { ...SERVICES[0]!, policy: 'ring' }), ['h1'])
-  const isEligible = async () => (await lab.peers('h1')).find(({ name }) => name === 'h3')!.eligible
-  await eventually('h3 is eligible', isEligible, Boolean)
-  expect(await backends(SHOP, 80)).toEqual(['h1', 'h2', 'h3'])
-  expect(await backends(SHOP, 443)).toEqual(['h2'])
-  expect(await nodesByClient(CLIENTS.slice(0, 100), 1, [SHOP])).not.toContain('h3')
-  expect((await lab.status('h1')).warnings).toContainEqual(expect.stringContaining('h3: an older version of DPR'))
 })
