@@ -84,7 +84,6 @@
       when: reload is skipped or reload.rc == 54
       register: check
       changed_when: false
-      failed_when: check.rc == 1 # 2: an older package has no check
 
     - name: Restart the daemon if the configuration or version requires it
       ansible.builtin.systemd: { name: dpr, state: restarted }

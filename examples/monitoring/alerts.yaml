@@ -162,10 +162,8 @@ groups:
       # -- servers and load
 
       - alert: DprServiceDown
-        # Uses the maximum, because a partitioned node may wrongly report a service as down. Older versions export only
-        # dpr_service_health.
-        expr: >-
-          (max by (job, service) (dpr_service_up) or max by (job, service) (dpr_service_health{health="healthy"})) == 0
+        # Uses the maximum, because a partitioned node may wrongly report a service as down.
+        expr: max by (job, service) (dpr_service_up) == 0
         for: 1m
         labels: { severity: critical }
         annotations:

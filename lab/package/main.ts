@@ -106,7 +106,7 @@ async function packForHosts(program: Program): Promise<void> {
     progress('signing the APT repository')
     const repository = join(out, 'apt')
     writeRepository(repository, packages, key)
-    console.log(`${repository}/  APT repository, signed by ${key.fingerprint}: see docs/upgrades.md`)
+    console.log(`${repository}/  APT repository, signed by ${key.fingerprint}: see docs/installation.md`)
   }
 }
 

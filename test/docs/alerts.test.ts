@@ -46,6 +46,7 @@ const HEALTHY: Readonly<Record<string, Values>> = {
   'dpr_warnings{about="cluster"}': 0,
   'dpr_warnings{about="differences"}': 0,
   'dpr_service_health{health="healthy",service="tcp/80"}': 1,
+  'dpr_service_up{service="tcp/80"}': 1,
   dpr_load_ratio: 0.5,
   dpr_cluster_load_ratio: 0.5,
   'dpr_engine_limit_used{of="protected_entries"}': 500,
@@ -272,7 +273,7 @@ const CASES: readonly Case[] = [
   },
   {
     is: 'all servers are unhealthy',
-    when: { 'all dpr_service_health{health="healthy",service="tcp/80"}': 0 },
+    when: { 'all dpr_service_health{health="healthy",service="tcp/80"}': 0, 'all dpr_service_up{service="tcp/80"}': 0 },
     fires: [
       ['DprServiceDown', { job: 'web', service: 'tcp/80' }, 'web: no node has a healthy server for tcp/80'],
       ...HOSTS.map(
