@@ -15,6 +15,8 @@ export interface RouteFacts {
   /** The index of the interface with the default route. */
   uplink: number | undefined
   ipv6GatewayOf: (interfaceName: string) => string | undefined
+  /** Whether a program's connection from before this daemon's start has this source address at a VIP. */
+  isInheritedSource?: (vip: string, source: string) => boolean
 }
 
 export function localRoutesOf(
@@ -26,7 +28,7 @@ export function localRoutesOf(
     vipLinks = [],
   }: Pick<HostPlan, 'interfaces' | 'vips' | 'ownAddresses' | 'placesAllLocalClients' | 'vipLinks'>,
   { nodeAddress, nodeAddressIpv6 }: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>,
-  { links, ipv6Listing, uplink, ipv6GatewayOf }: RouteFacts,
+  { links, ipv6Listing, uplink, ipv6GatewayOf, isInheritedSource }: RouteFacts,
 ): LocalRoute[] {
   const all = addIpv6Addresses(links, ipv6Listing)
   const addressesOf = ({ addresses, ipv6Addresses = [] }: KernelLink) => [...addresses, ...ipv6Addresses]
@@ -49,7 +51,10 @@ export function localRoutesOf(
     const near = longestMatch(address, nics)?.attachment
     // The backend node gets the packet on the VIP's interface, where a reverse path filter may drop the node IP.
     const facing = near ?? linkOf.get(address)
-    const second = placesAllLocalClients && facing?.address !== nodeAddress ? facing : undefined
+    const usual = isIpv6Text(address) ? nodeIpv6 : nodeAddress
+    // Another source would reset the open connections.
+    const isFixed = usual !== undefined && isInheritedSource?.(address, usual) === true
+    const second = placesAllLocalClients && !isFixed && facing?.address !== nodeAddress ? facing : undefined
     if (!isIpv6Text(address)) {
       const { ifindex, address: linkIp } = near ?? routed
       return {

@@ -36,4 +36,7 @@ test("with localClients, a VIP in a second interface's subnet gets that interfac
     localRoutesOf({ ...plan, ...more }, { nodeAddress: '10.1.0.1' }, facts).map(({ nodeIp }) => nodeIp)
   expect(sources({ placesAllLocalClients: true })).toEqual(['10.1.0.1', '192.0.2.1', '10.1.0.1'])
   expect(sources({})).toEqual(['10.1.0.1', '10.1.0.1', '10.1.0.1'])
+  const restarted = { ...facts, isInheritedSource: (_vip: string, source: string) => source === '10.1.0.1' }
+  const [, kept] = localRoutesOf({ ...plan, placesAllLocalClients: true }, { nodeAddress: '10.1.0.1' }, restarted)
+  expect(kept?.nodeIp, 'with open connections from the node IP').toBe('10.1.0.1')
 })
