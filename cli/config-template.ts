@@ -6,6 +6,7 @@ import type { OwnService } from '../node/state/services/service.ts'
 import { serviceTableOf } from '../node/state/services/table.ts'
 import { usesKeyFile } from '../node/interfaces/doctor/floating-ip-advice.ts'
 import { encryptionOf } from '../node/base/config/encryption.ts'
+import { defaultTunnels } from '../node/base/config/tunnels.ts'
 
 /**
  * Placeholders for `publishedRanges`: the documentation ranges of RFC 5737, which no real network uses. The cluster has
@@ -33,10 +34,6 @@ nodeAddress: ${flow(config.nodeAddress)}
 
 # Public address of this host, if the node IP is behind NAT.
 ${config.reachedAt === undefined ? '# reachedAt: "203.0.113.7"' : `reachedAt: ${flow(config.reachedAt)}`}
-
-# publish | auto | withhold: whether DNS failover publishes a private node IP. auto withholds it while this host may
-# have a public address.
-privateAddress: ${config.privateAddress}
 
 # Shared cluster key. Copy the same file to every node, with mode 0600.
 clusterKeyFile: ${flow(config.clusterKeyFile)}
@@ -89,19 +86,12 @@ ${config.attachments.length === 0 ? '# attachments: [{ interface: eth0, segment:
 ${config.encryption === undefined ? '# ' : ''}encryption: ${encryptionOf(config)}
 
 # ip | udp: encapsulation of unencrypted traffic between nodes. Use udp (port ${gossip.port}) if IPIP is blocked.
-${config.tunnels === 'udp' ? '' : '# '}tunnels: udp
-
-# public | auto: with auto, WireGuard tunnels between nodes behind NAT use their private network if they share one.
-tunnelNetwork: ${config.tunnelNetwork}
+${config.tunnels === undefined ? '# ' : ''}tunnels: ${config.tunnels ?? defaultTunnels(config)}
 
 datapath:
   # auto | bpf | tun. auto uses the eBPF datapath if the host supports it, and otherwise the slower user-space TUN
   # datapath. dpr status and dpr doctor show which one is used and why.
   engine: ${datapath.engine}
-  # Size of the flow table, chosen for this host's memory. dpr status warns before it is full (docs/memory.md).
-  flowTableEntries: ${datapath.flowTableEntries}
-  # Number of distinct sets of backend nodes with policy hash, affinity or anycast for which memory is reserved.
-  ${datapath.maglevTables === undefined ? '# maglevTables: 64' : `maglevTables: ${datapath.maglevTables}`}
 
 # above-average | ring | hash | router | local
 policy:

@@ -10,15 +10,13 @@ const RELOAD_TIMEOUT_MS = 30_000
 type Sections = Readonly<Record<string, unknown>>
 
 /**
- * A copy, because `lab` may not import `cli`. A test compares it with the output of `dpr init`. It omits `datapath` and
- * `privateAddress`, which depend on the machine.
+ * A copy, because `lab` may not import `cli`. A test compares it with the output of `dpr init`.
  */
 export const INIT_SECTIONS: Sections = {
   services: [{ protocol: 'tcp', port: SERVICE_PORT }],
   policy: { name: 'above-average', tolerance: 0.05 },
   capacity: 1,
   load: { source: 'requests' },
-  tunnelNetwork: 'auto',
 }
 
 /** Overrides that give every host of a lab these sections. */

@@ -22,20 +22,12 @@ import { isInstanceAlive } from '../../node/host/process/single-instance.ts'
 import { deleteClusterFiles } from '../cluster-files.ts'
 import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
 import { floatingIpHostKeys, floatingIpNotes, ownNetwork, wantedFloatingIps } from '../floating-ip-setup.ts'
-import {
-  guessPrivateAddress,
-  readHostNetwork,
-  remoteSeeds,
-  startCommand,
-  vpnWith,
-  type HostNetwork,
-} from '../host-guesses.ts'
+import { readHostNetwork, remoteSeeds, startCommand, vpnWith, type HostNetwork } from '../host-guesses.ts'
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { ensureOperatorKey, operatorKeyFileBeside } from '../operator-key.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { hasWebCheck, requireSiteHost, routedSiteHost, validateSiteHost } from '../site-host.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
-import { flowTableEntriesFor } from '../table-size.ts'
 import { coveringRanges, refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { vip as isVip, splitEndpoint } from '../../node/base/config/values.ts'
@@ -43,6 +35,7 @@ import { isHeldUnder, loadDocument, readDocument } from '../../node/features/con
 import { publicKeyOf } from '../../node/features/configuration/operator-key.ts'
 import { createClusterKeyFile, readClusterKeyFile, readClusterKeys } from '../../node/features/members/cluster-keys.ts'
 import { encryptionOf } from '../../node/base/config/encryption.ts'
+import { defaultTunnels } from '../../node/base/config/tunnels.ts'
 
 export default class Init extends Command {
   static override summary = 'Create a commented configuration file and a cluster key.'
@@ -85,12 +78,7 @@ export default class Init extends Command {
     const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress, network) : undefined
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked || vpn ? encryptionOf(given) : encryptionFor(given, remote)
-    const privateAddress = guessPrivateAddress()
-    const newKeys = {
-      privateAddress,
-      datapath: { ...given.datapath, flowTableEntries: flowTableEntriesFor(), maglevTables: 64 },
-      tunnelNetwork: 'auto',
-    } as const
+    const newKeys = {} as const
     const config: ConfigFile = { ...given, encryption, ...newKeys }
     if (flags.host !== undefined) validateSiteHost(flags.host, config)
     // Validate the text with the daemon's parser before writing it.
@@ -135,7 +123,7 @@ export default class Init extends Command {
       const how = vpn ? `through ${vpn.interface}, which must encrypt it,` : 'unencrypted'
       const passedOn =
         config.encryption === 'none'
-          ? `is sent ${how} over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
+          ? `is sent ${how} over ${(config.tunnels ?? defaultTunnels(config)) === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
           : `is encrypted with WireGuard, which needs wireguard-tools and UDP port ${config.wireguard.port}`
       const nodeIps = config.publishNodeAddress === true ? [config.reachedAt ?? hostAddress(config)] : []
       const addresses = [...(config.floatingIps?.addresses ?? []), ...nodeIps].join(', ')
@@ -258,7 +246,7 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, whole: HostNetwo
     publishedRanges: guessedRanges,
     services: [{ protocol: 'tcp', port: 80 }],
     ...(isOwn && { publishNodeAddress: true }),
-    ...((needsUdp || isIpv6Alone) && (encryption === 'all' ? { encryption } : { encryption: 'none', tunnels: 'udp' })),
+    ...((needsUdp || isIpv6Alone) && { encryption: encryption === 'all' ? 'all' : 'none' }),
   }
   return parseConfig(JSON.stringify(guesses), 'guess', {}, own?.flags ?? flags)
 }

@@ -163,11 +163,12 @@ function versionText({ version, pid, uptimeMs }: StatusJson, paint: Paint): stri
   return `${text}; ${paint('warning', `version ${VERSION} is installed: restart the daemon to use it`)}`
 }
 
-function memoryRows({ memory }: StatusJson): [string, string][] {
+function memoryRows({ memory, flowTableEntries }: StatusJson): [string, string][] {
   if (memory === undefined) return []
   const sizes = [memory.totalBytes, memory.daemonBytes, memory.mapsBytes, memory.helpersBytes]
   const [total, daemon, maps, helpers] = sizes.map((bytes) => Math.round(bytes / 2 ** 20))
-  return [['memory', `${total} MiB (daemon ${daemon}, eBPF maps ${maps}, helper processes ${helpers})`]]
+  const table = flowTableEntries ? `; space for ${flowTableEntries} flows` : ''
+  return [['memory', `${total} MiB (daemon ${daemon}, eBPF maps ${maps}, helper processes ${helpers})${table}`]]
 }
 
 /** Maximum number of VIP rows. With more VIPs, only those that are not on their preferred owner are listed. */

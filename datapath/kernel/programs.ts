@@ -59,17 +59,11 @@ const PLACES_MEMORY_SHARE = 1 / 64
  * Size of the `cells` map: 256 Maglev tables and their rings take 8.5 MiB, and the largest service list and client
  * filters 1.4 MiB. A host with less than 1.5 GiB of memory gets a smaller map.
  */
-const CELLS_LISTS_MIB = 1.5
-const CELLS_TABLES_MIB = 9.5
-const MAGLEV_TABLES = 256
+const CELLS_MIB = 11
 const CELLS_MEMORY_SHARE = 1 / 128
 
 export interface ProgramsOptions {
   flowTableEntries: number
-  /** Maximum fraction of half-open and unconfirmed flows. See flow-table.ts. */
-  unprovenShare?: number | undefined
-  /** Number of Maglev tables for which the `cells` map has space. */
-  maglevTables?: number | undefined
   /** The hook to attach to. See `wantsXdp`. */
   hook?: XdpHook
   /** How long to keep the previous daemon's peers (see `KernelMaps`). Default: 10 s. */
@@ -113,13 +107,13 @@ export class Programs extends Classifier {
    * @throws HostError E_NO_LIBBPF, E_NO_BPF
    */
   open(interfaces: readonly number[] = []): { kernel: KernelMaps } {
-    const { flowTableEntries, unprovenShare = UNPROVEN_SHARE, hook = 'tc', awaitsMembersMs = 10_000 } = this.#options
-    const handshakes = Math.min(HALF_OPEN_FLOWS_MAX, flowTableEntries * unprovenShare)
+    const { flowTableEntries, hook = 'tc', awaitsMembersMs = 10_000 } = this.#options
+    const handshakes = Math.min(HALF_OPEN_FLOWS_MAX, flowTableEntries * UNPROVEN_SHARE)
     const buckets = 2 ** Math.max(1, Math.round(Math.log2(handshakes / BUCKET_HALF_OPEN_FLOWS)))
     const knownBuckets = knownBucketsOf(flowTableEntries, totalmem())
     const flowsApart = Math.ceil(flowTableEntries * OVERFLOW_SHARE)
     const processors = processorsOf(readPossible())
-    const cells = cellsOf(totalmem(), this.#options.maglevTables)
+    const cells = cellsOf(totalmem())
     const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1, cells }
     const { kept, predecessor } = mapsBefore(interfaces, entries)
     this.isContinued = kept !== undefined || predecessor !== undefined
@@ -294,6 +288,17 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
   return {}
 }
 
+/** Returns the size of the flow table for which the previous daemon has made its maps; 0 without such maps. */
+export function inheritedFlowEntries(interfaces: readonly number[]): number {
+  const maps = interfaces.flatMap((ifindex) => {
+    const place = programPosition(ifindex, false, false)
+    const program = filterName(place) === PROGRAMS_NAME ? filterProgram(place) : undefined
+    return program === undefined ? [] : mapsOf(program)
+  })
+  for (const { fd } of maps) libc.close(fd)
+  return (maps.find(({ name }) => name === KERNEL_NAMES.flows)?.entriesMax ?? 0) / OVERFLOW_SHARE
+}
+
 /**
  * Reads the list of possible CPUs, which includes CPUs that a virtual machine may hot-plug later.
  * @throws HostError E_NO_BPF if /sys is not mounted
@@ -314,9 +319,8 @@ export function knownBucketsOf(flowTableEntries: number, memoryBytes: number): n
 }
 
 /** Returns the size of the `cells` map. `memoryBytes` is the host's total memory. */
-function cellsOf(memoryBytes: number, maglevTables = MAGLEV_TABLES): number {
-  const mib = CELLS_LISTS_MIB + (CELLS_TABLES_MIB * maglevTables) / MAGLEV_TABLES
-  return (Math.ceil(Math.min(mib, (memoryBytes * CELLS_MEMORY_SHARE) / 2 ** 20)) * 2 ** 20) / CELL.bytes
+function cellsOf(memoryBytes: number): number {
+  return (Math.ceil(Math.min(CELLS_MIB, (memoryBytes * CELLS_MEMORY_SHARE) / 2 ** 20)) * 2 ** 20) / CELL.bytes
 }
 
 /** Returns the highest CPU number plus 1. For example, `0-3,8-11` gives 12. */

@@ -145,13 +145,12 @@ export class ActiveFlows implements FlowListener {
     routing: Routing,
     { flowsByMember, movedByMember }: Pick<SharedCounters, 'flowsByMember' | 'movedByMember'>,
     bypass: LocalBypass | undefined,
-    unprovenShare: number | undefined,
     { load, unanswered, connections }: HostCounts,
     addresses: Ipv6Addresses,
     kernel?: KernelFlowTable,
   ) {
     this.#addresses = addresses
-    this.flows = new FlowTable(flowTableEntries, key, this, unprovenShare)
+    this.flows = new FlowTable(flowTableEntries, key, this)
     if (kernel !== undefined) {
       // A stateless service has no lookups, so only an entry keeps a handshake from going to the node of its hash.
       this.flows.ignoresHalfOpenSocket = (vip, port) => {

@@ -78,8 +78,6 @@ export interface CoreOptions {
   /** This node's IPIP tunnel endpoint addresses. */
   ownAddresses: readonly number[]
   shared: SharedCounters
-  /** See `UNPROVEN_SHARE` in flow-table.ts. */
-  unprovenShare?: number
   /** Fast path for local TCP flows: their packets can skip user space. */
   bypass?: LocalBypass
   /** The eBPF datapath's flow table, which handles most TCP packets in the kernel. Mutually exclusive with `bypass`. */
@@ -132,7 +130,7 @@ export class ForwardingCore {
   readonly #bypass: LocalBypass | undefined
 
   constructor(options: CoreOptions) {
-    const { flowTableEntries, key, ownAddresses, shared, bypass, kernel, unprovenShare } = options
+    const { flowTableEntries, key, ownAddresses, shared, bypass, kernel } = options
     const { newFlows, shedding } = this
     const addresses = new Ipv6Addresses(flowTableEntries)
     const packet = new Packet(addresses)
@@ -148,7 +146,6 @@ export class ForwardingCore {
       routing,
       shared,
       bypass,
-      unprovenShare,
       { ...host, connections: options.live?.connections },
       addresses,
       kernel,

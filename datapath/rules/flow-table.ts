@@ -129,9 +129,8 @@ export class FlowTable {
 
   /**
    * @param capacity maximum number of entries, 16 to 2^24
-   * @param unprovenShare maximum fraction of the table for half-open and unconfirmed entries
    */
-  constructor(capacity: number, key: SipKey, listener: FlowListener, unprovenShare = UNPROVEN_SHARE) {
+  constructor(capacity: number, key: SipKey, listener: FlowListener) {
     if (!Number.isInteger(capacity) || capacity < 16 || capacity > 2 ** 24) {
       throw new RangeError(`flow table capacity must be between 16 and ${2 ** 24}, got ${capacity}`)
     }
@@ -162,7 +161,7 @@ export class FlowTable {
     this.#key = halfSipKey(key, KEY_PURPOSE)
     this.ids = new QuicIds(this, key)
     this.#listener = listener
-    this.unprovenMax = Math.max(1, Math.floor(capacity * unprovenShare))
+    this.unprovenMax = Math.max(1, Math.floor(capacity * UNPROVEN_SHARE))
   }
 
   /** True if the table has no free entry and no entry that can be evicted. */

@@ -132,7 +132,6 @@ export class PacketWorker {
       share,
       resetsPerSecond: Math.ceil(RESETS_PER_SECOND / setup.shared.length),
       asksShare: 1 / setup.shared.length,
-      ...(setup.unprovenShare !== undefined && { unprovenShare: setup.unprovenShare }),
       ...(bypass && { bypass }),
       ...(live && { live }),
       ...(kernelFlows && { kernel: kernelFlows }),

@@ -52,14 +52,14 @@ export interface Tap {
  * @throws HostError E_NO_TUN, E_NOT_ROOT, E_ENGINE (name in use), E_NO_BPF or E_NO_LIBBPF (queue selection
  * unavailable)
  */
-export function openTap(name: string, choice: QueueChoice, queueFrames = QUEUE_FRAMES): Tap {
+export function openTap(name: string, choice: QueueChoice): Tap {
   // The device holds its own reference to the program.
   using object = choice.workers > 1 ? loadQueueProgram(choice, ETHERNET_BYTES) : undefined
   const fds: number[] = []
   try {
     for (let i = 0; i < choice.workers; i++) fds.push(openQueue(name, i, choice.workers > 1))
     if (object !== undefined) pickQueuesBy(object.programs.dpr_queue, fds[0]!)
-    return { fds, mac: bringUp(name, fds[0]!, queueFrames) }
+    return { fds, mac: bringUp(name, fds[0]!) }
   } catch (error) {
     for (const fd of fds) libc.close(fd)
     throw error
@@ -110,7 +110,7 @@ function pickQueuesBy(program: number, fd: number): void {
   )
 }
 
-function bringUp(name: string, fd: number, queueFrames: number): Uint8Array {
+function bringUp(name: string, fd: number): Uint8Array {
   const check = (result: number): void => {
     if (result < 0) throw tunError(name, libc.errno())
   }
@@ -126,7 +126,7 @@ function bringUp(name: string, fd: number, queueFrames: number): Uint8Array {
   check(control)
   using _control = libc.closing(control)
   prepare(name)
-  view.setInt32(IFREQ_DATA, queueFrames, true)
+  view.setInt32(IFREQ_DATA, QUEUE_FRAMES, true)
   check(libc.ioctl(control, SIOCSIFTXQLEN, address))
   prepare(name)
   check(libc.ioctl(control, SIOCGIFFLAGS, address))

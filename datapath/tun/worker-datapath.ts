@@ -41,10 +41,6 @@ export interface WorkerDatapathOptions {
   links: DatapathLink[]
   /** Total flow table capacity, divided equally among the workers. */
   flowTableEntries: number
-  /** See `UNPROVEN_SHARE` in flow-table.ts. */
-  unprovenShare?: number | undefined
-  /** Length of each device queue in frames; see tap.ts. */
-  queueFrames?: number | undefined
   announce: AnnounceSchedule
   /** Key of the local hash tables, 16 bytes. */
   hashKey: Uint8Array
@@ -303,17 +299,17 @@ export class WorkerDatapath implements Datapath, FlowAccess {
   }
 
   #openTap(): Tap {
-    const { device, queueFrames } = this.#options
+    const { device } = this.#options
     this.#reason = undefined
     this.#choice = { seed: randomBytes(4).readUInt32LE(), workers: this.#wanted }
     try {
-      return this.#io.openTap(device, this.#choice, queueFrames)
+      return this.#io.openTap(device, this.#choice)
     } catch (error) {
       if (!isBpfError(error)) throw error
       this.#reason = error.message.split('\n', 1)[0]!
     }
     this.#choice = { seed: 0, workers: 1 }
-    return this.#io.openTap(device, this.#choice, queueFrames)
+    return this.#io.openTap(device, this.#choice)
   }
 
   /** Shuts down all workers when one fails, because the failed worker's clients would otherwise be blackholed. */

@@ -38,8 +38,6 @@ export interface WorkerSetup {
   tapMac: Uint8Array
   /** Capacity of this worker's flow table. */
   flowTableEntries: number
-  unprovenShare?: number | undefined
-  queueFrames?: number | undefined
   announce: AnnounceSchedule
   /** Hash key, 16 bytes. */
   hashKey: Uint8Array

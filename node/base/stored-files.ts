@@ -20,6 +20,7 @@ export const STORED_FILES = {
     'hash-key.json',
     'join-tokens.json',
     'joined.json',
+    'kept-defaults.json',
     'key-rotation.json',
     'lost-services.yaml',
     'members.json',

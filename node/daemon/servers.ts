@@ -115,7 +115,7 @@ function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
   const { control } = sources.parts
   return queryRoutes({
     peers: () => peersJson(control.now()),
-    status: () => ({ ...statusOf(sources), memory: memoryOf(sources) }),
+    status: () => ({ ...statusOf(sources), memory: memoryOf(sources), flowTableEntries: flowTableEntriesOf(sources) }),
     flows: flowQueries(sources),
     events: new EventQueries(sources.eventLog),
     metrics,
@@ -225,6 +225,10 @@ function statusOf(sources: Sources): StatusJson {
 
 function encryptionStatus({ mesh, encryption }: Sources['parts']): StatusJson['encryption'] {
   return mesh === undefined || isBeforeSwitch(encryption.stage) ? null : mesh.status()
+}
+
+function flowTableEntriesOf({ parts }: Sources): number | undefined {
+  return parts.datapath.state().limits.protectedEntries?.max
 }
 
 function memoryOf({ host, parts: { mesh } }: Sources): StatusJson['memory'] {

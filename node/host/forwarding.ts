@@ -31,18 +31,10 @@ export type HostDatapath = Datapath &
     | 'testArrivals'
   >
 
-/** The options that the daemon computes. The host adds its eBPF maps and the number of packet threads. */
+/** The options that the daemon computes. The host adds its eBPF maps, the table size and the packet threads. */
 export type DatapathSettings = Pick<
   WorkerDatapathOptions,
-  | 'device'
-  | 'links'
-  | 'flowTableEntries'
-  | 'unprovenShare'
-  | 'queueFrames'
-  | 'announce'
-  | 'hashKey'
-  | 'placementKey'
-  | 'probeKeys'
+  'device' | 'links' | 'announce' | 'hashKey' | 'placementKey' | 'probeKeys'
 >
 
 /** The gates and the request meter, which act where packets enter the local network stack. */
@@ -78,6 +70,8 @@ export interface DatapathRequest {
   config: Config
   /** Indices of the interfaces on which a previous daemon may have left eBPF programs attached. */
   interfaces: readonly number[]
+  /** Number of flows that a previous TUN datapath has saved. */
+  savedFlows?: number
   /** Time after a start in which known peers may not have been rediscovered yet. */
   awaitsMembersMs: number
   log: Logger

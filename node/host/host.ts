@@ -54,6 +54,10 @@ export interface HostProviders {
 
 /** The properties of a host on which default settings depend. */
 export interface HostFacts {
+  /** Whether the host can load the eBPF programs for UDP tunnels. */
+  readonly hasUdpTunnels: () => boolean
+  /** Whether the host runs in a cloud where a private node IP usually has a public counterpart. */
+  readonly isInNatCloud: () => boolean
   /** Returns the feature for lack of which local clients must stay on this host, if there is one. */
   readonly localClientsFallback: (config: ConfigFile) => string | undefined
 }

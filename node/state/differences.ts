@@ -26,7 +26,7 @@ const KEY_CHARACTERS = 16
 export function clusterWideSettings({
   publishedRanges,
   gossip,
-  tunnels,
+  tunnels = 'ip',
   policy,
   hooks,
   nopreempt,

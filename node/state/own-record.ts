@@ -213,7 +213,7 @@ function failbackServices({ all }: ServiceTable): string[] {
 
 /** A node with a public seed reaches the internet, and may be behind 1:1 NAT. */
 function privateAddressOf(config: Config): Pick<OwnRecord, 'privateAddress'> {
-  const { privateAddress, publishNodeAddress, nodeAddress, reachedAt, gossip } = config
+  const { privateAddress = 'auto', publishNodeAddress, nodeAddress, reachedAt, gossip } = config
   const isUnknown = publishNodeAddress === true && reachedAt === undefined && isPrivateIpv4(nodeAddress)
   if (!isUnknown || privateAddress === 'publish') return {}
   return { privateAddress: gossip.seeds.map(hostOf).some(isPublicIpv4) ? 'withhold' : privateAddress }

@@ -44,7 +44,7 @@ describe('dpr init', () => {
   test.each([
     [`${HETZNER} --provider-reads-per-hour 90`, { floatingIps: { readsPerHour: 90 } }],
     [ROLE, { floatingIps: { credentials: 'instance-role' } }],
-    [`${HETZNER} --encryption none`, { encryption: 'none', tunnels: 'udp' }],
+    [`${HETZNER} --encryption none`, { encryption: 'none' }],
     [`${HETZNER} --node-address-ipv6 2001:db8::1`, { publishNodeAddress: true }],
     [`${HETZNER} --published 10.1.0.101`, { publishedRanges: ['10.1.0.101/32'], floatingIps: { addresses: [IP] } }],
     [

@@ -10,7 +10,6 @@ import { runDpr } from './run-dpr.ts'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 import { readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
 import {
-  isInNatCloud,
   defaultIpv6Interface,
   defaultRouteInterface,
   remoteSeeds,
@@ -21,6 +20,7 @@ import {
   startCommand,
   temporaryAddresses,
 } from '../../cli/host-guesses.ts'
+import { isInNatCloud } from '../../node/host/linux/facts.ts'
 
 let dir: string
 let config: string
@@ -85,7 +85,7 @@ describe('dpr init', () => {
   test('node-IP mode without encryption uses UDP tunnels', async () => {
     const { stdout } = await init(...ADDRESS, '--encryption', 'none')
     expect(stdout).toContain('traffic between nodes is sent unencrypted over UDP port 7600')
-    expect(loadConfig({ file: config, env: {}, flags: {} })).toMatchObject({ encryption: 'none', tunnels: 'udp' })
+    expect(loadConfig({ file: config, env: {}, flags: {} })).toMatchObject({ encryption: 'none' })
   })
 
   test("uses the host's IPv6 address if it is the only global one", () => {

@@ -129,8 +129,8 @@ warning                    <warning>limit reached`,
 
   test('shows the total memory and its parts', () => {
     const memory = { totalBytes: 150 << 20, daemonBytes: 110 << 20, mapsBytes: 35 << 20, helpersBytes: 5 << 20 }
-    expect(renderStatus(status({ memory }), toned)).toMatch(
-      /^memory +150 MiB \(daemon 110, eBPF maps 35, helper processes 5\)$/mu,
+    expect(renderStatus(status({ memory, flowTableEntries: 65_536 }), toned)).toMatch(
+      /^memory +150 MiB \(daemon 110, eBPF maps 35, helper processes 5\); space for 65536 flows$/mu,
     )
   })
 

@@ -2,6 +2,7 @@
  * A node-IP cluster whose files have no `encryption` key is upgraded from the last release that sent cleartext by
  * default. Connections that were opened before the upgrade verify every byte until the cluster has switched.
  */
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -35,12 +36,13 @@ const directory = temporaryDirectory('encryption-default')
 const daemons: Record<string, TestDaemon> = {}
 let lab: Lab
 let flows: SteadyClient | undefined
+let tunnels: 'udp' | undefined = 'udp'
 
 const older = (): string[] => olderDaemon(join(directory, 'older'), RELEASE_0_4_0)
 
 async function start(host: string, wrapper: readonly string[] = [], encryption?: string): Promise<void> {
   if (daemons[host]?.isRunning()) await stopNode(daemons[host])
-  const config = writeConfig(lab, host, join(directory, `${host}.yaml`), { encryption, tunnels: 'udp' })
+  const config = writeConfig(lab, host, join(directory, `${host}.yaml`), { encryption, tunnels })
   daemons[host] = await startedNode(lab, host, { config, wrapper: [...SUPERVISED, ...wrapper] })
 }
 
@@ -152,4 +154,40 @@ it('never falls back, even if every node starts again without WireGuard', async 
   await Promise.all([start('h1', WITHOUT_WG), start('h2')])
   await untilConverged(lab, ['h1', 'h2'])
   for (const host of ['h1', 'h2']) expect(await requestsTo(host)).toEqual({ servedBy: [host], isReadable: false })
+})
+
+/** Replaces the cluster with a new one of h1 and h2, whose files have no `tunnels` key. */
+async function startNewCluster(wrapper: readonly string[], encryption?: string): Promise<void> {
+  for (const host of ['h1', 'h2']) {
+    await sh(host, 'dpr node stop')
+    await daemons[host]!.ended
+    rmSync(lab.paths(host).state, { recursive: true })
+  }
+  tunnels = undefined
+  await Promise.all(['h1', 'h2'].map((host) => start(host, wrapper, encryption)))
+}
+
+it(
+  'a new cluster without WireGuard sends no cleartext and says why, also after a restart',
+  { tags: 'long' },
+  async () => {
+    // The provider now passes IPIP, which a fallback would use.
+    await sh('router', 'nft flush ruleset')
+    await startNewCluster(WITHOUT_WG)
+    for (const isRestart of [false, true]) {
+      if (isRestart) for (const host of ['h1', 'h2']) await start(host, WITHOUT_WG)
+      await untilConverged(lab, ['h1', 'h2'])
+      for (const host of ['h1', 'h2']) {
+        await untilWarning(host, /wireguard-tools/u)
+        await untilWarning(host, /no new flows are redirected/u)
+        expect(await requestsTo(host)).toEqual({ servedBy: [host], isReadable: false })
+      }
+    }
+  },
+)
+
+it('a new cluster with encryption: none uses UDP tunnels', { tags: 'long' }, async () => {
+  await startNewCluster([], 'none')
+  await untilPath(lab, 'h1', 'h2', { open: true, tunnelPort: 7_600 })
+  await untilServedBy('h1', ['h1', 'h2'])
 })

@@ -6,13 +6,13 @@ import type { Lab } from '../../lab/lab.ts'
 import type { Calls, Target } from './line-client-main.ts'
 
 export class LineClients {
-  readonly #lab: Lab
+  readonly #lab: Pick<Lab, 'spawn'>
   readonly #children = new Map<string, ChildProcess>()
   readonly #pending: ((result: string) => void)[] = []
   #ids = 0
   #isClosed = false
 
-  constructor(lab: Lab) {
+  constructor(lab: Pick<Lab, 'spawn'>) {
     this.#lab = lab
   }
 

@@ -38,7 +38,7 @@ it('init takes both node IPs from the VPN, and does not encrypt twice', async ()
   const dir = `${stage.lab.paths('h1').state}/init`
   await sh(stage.lab, 'h1', `dpr init --dir ${dir} --node-address 100.64.0.1`)
   const text = readFileSync(`${dir}/config.yaml`, 'utf8')
-  for (const line of [/^nodeAddressIpv6: "?fd7a:115c:a1e0::1/mu, /^encryption: none/mu, /^tunnels: udp/mu])
+  for (const line of [/^nodeAddressIpv6: "?fd7a:115c:a1e0::1/mu, /^encryption: none/mu, /^publishNodeAddress: true/mu])
     expect(text).toMatch(line)
 })
 

@@ -14,7 +14,7 @@ import { median } from '../statistics.ts'
 import { type BenchResult, failedChecks, SERIES_COLUMNS, tableOf } from '../tables.ts'
 import { B, C, Harness, P1 } from '../../harness/core-harness.ts'
 import { tcpPacket } from '../../harness/packets.ts'
-import { DEFAULTS } from '../../../node/base/config/keys.ts'
+import { FLOW_ENTRIES_MAX } from '../../../datapath/flows/table-size.ts'
 
 const ROUNDS = 9
 /** Rounds before those that count, for the compiler. */
@@ -129,7 +129,7 @@ class CoreBench {
 
   constructor(spec: Case) {
     this.#spec = spec
-    this.#harness = new Harness({ ring: Uint16Array.of(PATHS[spec.path].ring) }, DEFAULTS.datapath.flowTableEntries)
+    this.#harness = new Harness({ ring: Uint16Array.of(PATHS[spec.path].ring) }, FLOW_ENTRIES_MAX)
     if (spec.kind !== 'known') return
     for (let first = 0; first < spec.flows; first += SYNS) {
       const end = Math.min(first + SYNS, spec.flows)

@@ -24,8 +24,8 @@ import { linkOf } from '../frames.ts'
 import { linkCounts, nftCounters, schedulerTimes, workerTimes } from '../kernel-counts.ts'
 import { member, tableOf } from '../../harness/core-harness.ts'
 import { enterOwnNetworkNamespace } from '../../harness/own-namespace.ts'
-import { DEFAULTS } from '../../../node/base/config/keys.ts'
 import { GARP_EVERY_MS, GARP_SCHEDULE_MS } from '../../../node/base/constants.ts'
+import { FLOW_ENTRIES_MAX } from '../../../datapath/flows/table-size.ts'
 
 const DEVICE = 'dpr0'
 const NODE_IP = '10.1.0.1'
@@ -70,7 +70,7 @@ async function startDatapath({ mode, workers = 1 }: AloneSpec, ifindex: number, 
   datapath = new WorkerDatapath({
     device: DEVICE,
     links: [{ name: 'eth0', ifindex, mac: parseMac(mac), address: parseIpv4(NODE_IP) }],
-    flowTableEntries: DEFAULTS.datapath.flowTableEntries,
+    flowTableEntries: FLOW_ENTRIES_MAX,
     announce: { scheduleMs: GARP_SCHEDULE_MS, everyMs: GARP_EVERY_MS },
     hashKey: new Uint8Array(16).fill(7),
     workers,

@@ -21,7 +21,6 @@ import {
   SPANS,
 } from '../../../datapath/kernel/state/layout.ts'
 import { type KernelObject, loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
-import { DEFAULTS } from '../../../node/base/config/keys.ts'
 import { LOOPBACK_IFINDEX } from '../../../system/ip/protocols.ts'
 import type { Scope } from '../context.ts'
 import { putInMap, runRepeatedly } from '../../harness/bpf-calls.ts'
@@ -31,6 +30,7 @@ import { frameOf, KernelHarness, OWN_MAC } from '../../harness/kernel-harness.ts
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { type TcpFields, tcpPacket, udpPacket, useFamily } from '../../harness/packets.ts'
 import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
+import { FLOW_ENTRIES_MAX } from '../../../datapath/flows/table-size.ts'
 
 /** The two hooks: the program that restores the packet, the measured program, its baseline and their verdicts. */
 const HOOKS = {
@@ -235,7 +235,7 @@ export class ProgramRuns {
 
 /** Returns test runs with the default flow table, which are closed at the end of the scope. */
 export function openRuns({ defer }: Scope, options?: RunsOptions): ProgramRuns {
-  const runs = new ProgramRuns(DEFAULTS.datapath.flowTableEntries, options)
+  const runs = new ProgramRuns(FLOW_ENTRIES_MAX, options)
   defer(() => runs.close())
   return runs
 }

@@ -15,7 +15,7 @@ import { serve } from '../child.ts'
 import { timeSlices } from '../kernel-counts.ts'
 import { HELD_PORT, holdSockets } from '../../harness/many-sockets.ts'
 import { enterOwnNetworkNamespace } from '../../harness/own-namespace.ts'
-import { DEFAULTS } from '../../../node/base/config/keys.ts'
+import { FLOW_ENTRIES_MAX } from '../../../datapath/flows/table-size.ts'
 
 enterOwnNetworkNamespace()
 execFileSync('ip', ['link', 'set', 'lo', 'up'])
@@ -45,7 +45,7 @@ async function list(method: keyof typeof readers) {
 
 /** Reconciles a flow table with a new list in each round, as a datapath worker does. */
 async function reconcile(rounds: number) {
-  const flows = new FlowTable(DEFAULTS.datapath.flowTableEntries, sipKey(new Uint8Array(16).fill(7)), { moved() {} })
+  const flows = new FlowTable(FLOW_ENTRIES_MAX, sipKey(new Uint8Array(16).fill(7)), { moved() {} })
   const local = new LocalFlows(flows)
   const times = []
   for (let round = 0; round < rounds; round++) {

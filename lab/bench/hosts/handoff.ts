@@ -11,7 +11,6 @@ import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, Harness, P1 } from '../../harness/core-harness.ts'
 import { WorkerFlowTransfer } from '../../../datapath/tun/flow-transfer.ts'
-import { DEFAULTS } from '../../../node/base/config/keys.ts'
 import { Crowd, CROWD_LAB, type Proof } from './crowd.ts'
 import { type RunContext, scoped } from '../context.ts'
 import { count, fixed } from '../format.ts'
@@ -21,6 +20,7 @@ import { difference, sum } from '../statistics.ts'
 import { type BenchResult, type ResultTable, SERIES_COLUMNS, tableOf } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { untilTrue } from '../../waiting.ts'
+import { FLOW_ENTRIES_MAX } from '../../../datapath/flows/table-size.ts'
 
 const SIZES = [10_000, 100_000]
 /** Number of connections that send at the worst moment, right after the daemon is killed. */
@@ -186,6 +186,6 @@ function measureForget() {
 }
 
 function newTransfer() {
-  const { core, shared } = new Harness({}, DEFAULTS.datapath.flowTableEntries)
+  const { core, shared } = new Harness({}, FLOW_ENTRIES_MAX)
   return { core, values: shared.values, transfer: new WorkerFlowTransfer(core, shared.values, () => performance.now()) }
 }

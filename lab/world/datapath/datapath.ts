@@ -25,7 +25,7 @@ export class SimulatedDatapath extends WorkerDatapath {
   #inherited: Snapshot | undefined
   #isPublished = false
 
-  constructor(settings: DatapathSettings, surroundings: Surroundings) {
+  constructor(settings: DatapathSettings & { flowTableEntries: number }, surroundings: Surroundings) {
     super(settings, simulatedIo(surroundings))
     const { programs } = surroundings.loaded
     this.kind = programs === undefined ? 'tun' : 'bpf'

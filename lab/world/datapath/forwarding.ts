@@ -13,6 +13,7 @@ import { SimulatedFloatingFilter } from './floating-filter.ts'
 import { simulatedArpFallback, SimulatedSetup } from './host-setup.ts'
 import { MeterFeed } from './meter-feed.ts'
 import { SimulatedPrograms } from './programs.ts'
+import { flowTableEntriesFor } from '../../../datapath/flows/table-size.ts'
 
 const nothing = (): void => undefined
 
@@ -58,7 +59,11 @@ function choose(
         ? { active: true }
         : { active: false, reason: 'no interface has steering filters' }
     },
-    createDatapath: (settings) => new SimulatedDatapath(settings, { filters, process, loaded, awaitsMembersMs }),
+    createDatapath: (settings) =>
+      new SimulatedDatapath(
+        { ...settings, flowTableEntries: config.datapath.flowTableEntries ?? flowTableEntriesFor(0) },
+        { filters, process, loaded, awaitsMembersMs },
+      ),
     createSetup: () => new SimulatedSetup(filters, process, loaded),
     close: () => meter.close(),
   }

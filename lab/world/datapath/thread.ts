@@ -36,7 +36,6 @@ export class SimulatedThread implements WorkerThread {
   readonly #kernel: Kernel
   readonly #process: Process
   readonly #calls: SimulatedCalls
-  readonly #queueFrames: number
   readonly #messages: ToWorker[] = []
   readonly #probeReplies: Uint8Array[] = []
   readonly #arpSockets = new Set<ArpSocket>()
@@ -52,7 +51,6 @@ export class SimulatedThread implements WorkerThread {
     this.#kernel = kernel
     this.#process = process
     this.#calls = new SimulatedCalls(kernel, deliver)
-    this.#queueFrames = setup.queueFrames ?? QUEUE_FRAMES
     const reply = (message: FromWorker): void => void process.post(() => this.events.emit('message', message), WAKE_MS)
     this.#cancelTurn = process.post(() => {
       this.#worker = new PacketWorker(setup, {
@@ -86,7 +84,7 @@ export class SimulatedThread implements WorkerThread {
 
   /** Queues a frame on the TAP. */
   steer(frame: Uint8Array): void {
-    if (this.#calls.queue.length < this.#queueFrames) this.#calls.queue.push(frame)
+    if (this.#calls.queue.length < QUEUE_FRAMES) this.#calls.queue.push(frame)
     else this.#dropped++
     this.#wake()
   }

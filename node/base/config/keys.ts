@@ -133,10 +133,11 @@ export const configSchema = a.section({
       summary: 'public IPv4 address of this host, if the node IP is behind 1:1 NAT',
     },
   }),
-  privateAddress: key(a.oneOf(['publish', 'auto', 'withhold']).default('publish'), {
+  privateAddress: key(a.oneOf(['publish', 'auto', 'withhold']).optional(), {
+    otherwise: '`auto`; `withhold` in a cloud with 1:1 NAT',
     is:
       'whether DNS failover [publishes a private node IP](../dns-failover.md#private-addresses) while no public IP is ' +
-      'known. `auto` withholds it if the node may have a public IP. `dpr init` writes `auto` or `withhold`',
+      'known. `auto` withholds it if the node may have a public IP',
     reload: true,
   }),
   clusterKeyFile: key(a.path.default('/etc/dpr/cluster.key'), {
@@ -377,22 +378,13 @@ export const configSchema = a.section({
         is: 'eBPF datapath: where the programs attach, to traffic control (`tc`) or to the NIC driver (`xdp`)',
       }),
       device: key(a.interfaceName.default('dpr0'), { is: 'name of the TUN device that DPR creates' }),
-      flowTableEntries: key(a.integer(1_024, TABLE_ENTRIES_MAX).default(1_048_576), {
-        is: 'maximum number of flow table entries. `dpr init` and `dpr join` write a value that suits the host',
+      flowTableEntries: key(a.integer(1_024, TABLE_ENTRIES_MAX).optional(), {
+        otherwise: '[follows the memory](../memory.md#table-sizes) that the daemon may use',
+        is: 'maximum number of flow table entries',
       }),
       translationEntries: key(a.integer(8_192, TABLE_ENTRIES_MAX).optional(), {
         otherwise: 'follows `flowTableEntries`',
         is: 'size of the translation table, rounded to a power of two',
-      }),
-      maglevTables: key(a.integer(64, 256).optional(), {
-        otherwise: '`256`; `dpr init` writes `64`',
-        is: 'eBPF datapath: number of Maglev tables for which memory is reserved, one per distinct set of backend nodes',
-      }),
-      unprovenShare: key(a.real(0.01, 0.9).default(0.25), {
-        is: 'maximum fraction of the flow table for half-open flows, which have sent only one packet',
-      }),
-      queueFrames: key(a.integer(256, 65_536).default(4_096), {
-        is: 'TUN queue length per worker, in frames',
       }),
       bypass: key(a.flag.default(true), {
         is: 'TUN datapath: packets of local flows bypass user space if the kernel supports it, which saves CPU time',
@@ -426,22 +418,19 @@ export const configSchema = a.section({
       summary: 'which forwarded traffic to encrypt with WireGuard: none, cross-segment or all',
     },
   }),
-  tunnels: key(a.oneOf(['ip', 'udp']).default('ip'), {
+  tunnels: key(a.oneOf(['ip', 'udp']).optional(), {
+    otherwise:
+      '`udp` on Kubernetes, and unless `encryption` is `all`, in node-IP mode, with floating IPs and behind NAT; ' +
+      'otherwise `ip`',
     is:
       'encapsulation of unencrypted tunnels. `ip`: IPIP. `udp`: UDP to the gossip port, for networks that ' +
-      'block IPIP. Two nodes use UDP only if both set `udp`',
+      'block IPIP. Two nodes use UDP only if both have `udp`',
     flag: {
       name: 'tunnels',
       commands: ['init'],
       kind: 'text',
       summary: 'encapsulation of unencrypted tunnels between nodes: ip (IPIP) or udp',
     },
-  }),
-  tunnelNetwork: key(a.oneOf(['public', 'auto']).default('public'), {
-    is:
-      "network for WireGuard tunnels between nodes behind 1:1 NAT. `auto` uses a peer's private address if the peer is " +
-      'reachable there. `dpr init` writes `auto`',
-    reload: true,
   }),
   wireguard: a
     .section({

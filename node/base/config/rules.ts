@@ -21,6 +21,7 @@ import {
 } from './rule.ts'
 import { SERVICE_RULES } from './service-rules.ts'
 import { encryptionOf } from './encryption.ts'
+import { defaultTunnels } from './tunnels.ts'
 
 /** Returns this node's floating and anycast VIPs, each with its configuration path. */
 function configuredVips({ published, anycast }: Sections): { text: string; path: KeyPath }[] {
@@ -112,7 +113,7 @@ const ipv6OnlyHostFits: Rule = (sections) => {
  * in its outer header.
  */
 const translatedNeedsUdp: Rule = (sections) => {
-  const { reachedAt, nodeAddress, tunnels } = sections
+  const { reachedAt, nodeAddress, tunnels = defaultTunnels(sections) } = sections
   const encryption = encryptionOf(sections)
   if (reachedAt === undefined || reachedAt === nodeAddress || encryption === 'all' || tunnels === 'udp') return []
   const because = `but encryption is ${encryption}, and only WireGuard and UDP tunnels work through NAT`

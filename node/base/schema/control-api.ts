@@ -561,6 +561,8 @@ export interface StatusJson {
   configuration?: ConfigurationJson
   /** Up to 10 s old. Older daemons omit this field. */
   memory?: MemoryJson | undefined
+  /** Size of the flow table. */
+  flowTableEntries?: number | undefined
 }
 
 export interface MemoryJson {

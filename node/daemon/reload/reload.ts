@@ -35,6 +35,7 @@ import { withFirewallCheck } from './firewall-check.ts'
 import { partialText, reloadedTexts, withNotInForce } from './reload-texts.ts'
 import { reread, underDocument } from './reread.ts'
 import { type Expired, Withdrawals } from './withdrawals.ts'
+import { HostDefaults } from '../../features/configuration/host-defaults.ts'
 
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
@@ -63,6 +64,7 @@ type ReloaderHost = Pick<Host, 'clock' | 'files' | 'facts'>
 export class Reloader {
   /** The services in force, including those that are being withdrawn. */
   readonly services: ServiceStore
+  readonly defaults: HostDefaults
   readonly #host: ReloaderHost
   readonly #read: () => ConfigFile
   readonly #log: Logger
@@ -91,7 +93,8 @@ export class Reloader {
 
   /** @param read rereads the configuration */
   constructor(host: ReloaderHost, file: ConfigFile, read: () => ConfigFile, log: Logger) {
-    const config = withFallback(host, file)
+    this.defaults = new HostDefaults(host, file)
+    const config = withFallback(host, this.defaults.fill(file))
     this.#config = config
     this.#fileServices = config.services
     this.#effective = this.#withdrawals.over(config)
@@ -307,7 +310,8 @@ export class Reloader {
     return { ...result, config, edits }
   }
 
-  #reread(next: ConfigFile) {
+  #reread(written: ConfigFile) {
+    const next = this.defaults.fill(written)
     const { keptVips, localClientsFallback } = this.config
     const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }), localClientsFallback }
     const shared = this.#shared

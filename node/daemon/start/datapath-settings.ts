@@ -14,9 +14,10 @@ export function chooseDatapath(
   config: Config,
   attachments: readonly HostAttachment[],
   log: Logger,
+  savedFlows = 0,
 ): DatapathChoice {
   const interfaces = attachments.map(({ ifindex }) => ifindex)
-  const choice = forwarding.choose({ config, interfaces, awaitsMembersMs: awaitsMembersMs(config), log })
+  const choice = forwarding.choose({ config, interfaces, savedFlows, awaitsMembersMs: awaitsMembersMs(config), log })
   if (choice.delivery !== undefined || attachments.length !== 1 || !attachments[0]!.vpn) return choice
   choice.close()
   throw vpnWithoutBpf(attachments[0]!.interface)
@@ -32,9 +33,6 @@ export function createDatapath(
   return choice.createDatapath({
     device: config.datapath.device,
     links: attachments.map(datapathLink),
-    flowTableEntries: config.datapath.flowTableEntries,
-    unprovenShare: config.datapath.unprovenShare,
-    queueFrames: config.datapath.queueFrames,
     announce: { scheduleMs: GARP_SCHEDULE_MS, everyMs: GARP_EVERY_MS },
     hashKey: keys.probeKeys[0]!,
     placementKey: keys.hashKey.bytes,

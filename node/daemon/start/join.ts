@@ -66,6 +66,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   for (const directory of [reloader.config.stateDirectory, reloader.config.runtimeDirectory])
     await host.directories.removeHalfWritten(directory).catch(() => undefined)
   const clusterFile = await openClusterFile(context, keys)
+  undo.add('kept defaults', reloader.defaults.save({ files, log, warnings }))
   const documents = new Documents({ files, keys: keys.fingerprints, clusterFile, reloader, eventLog, log, warnings })
   undo.add('document file', () => documents.close())
   const vips = storedVips({ files, stateDirectory: reloader.config.stateDirectory, log, warnings })

@@ -16,12 +16,12 @@ import type { KernelMaps } from '../../../datapath/kernel/state/kernel-memory.ts
 import { UdpTunnels } from '../../../datapath/kernel/udp-tunnels.ts'
 import { HostError } from '../../../system/errors.ts'
 import { BypassProgram, type BypassMaps } from '../../../datapath/kernel/bypass.ts'
-import { Programs } from '../../../datapath/kernel/programs.ts'
+import { inheritedFlowEntries, Programs } from '../../../datapath/kernel/programs.ts'
 import { pushTrigger } from '../../../datapath/kernel/push-trigger.ts'
 import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { createCommands } from '../../../system/linux/command.ts'
 import { interfaceIndex } from '../../../system/linux/libc.ts'
-import { formatIpv6 } from '../../../system/ip/ip-text.ts'
+import { formatIpv6, ipNumber } from '../../../system/ip/ip-text.ts'
 import { LinkTable, readIpv6Addresses } from '../../../system/linux/links.ts'
 import { defaultInterface, ipv6GatewaysOf } from '../../../system/linux/routes.ts'
 import type { Config } from '../../base/config/keys.ts'
@@ -32,6 +32,10 @@ import type { DatapathChoice, Forwarding, DatapathRequest } from '../forwarding.
 import { workersOf } from '../links/host-table.ts'
 import { localRoutesOf } from '../links/local-routes.ts'
 import { accessTable } from './access-table.ts'
+import { flowTableEntriesFor } from '../../../datapath/flows/table-size.ts'
+
+/** Leaves space for half-open flows, and for an uneven split between the TUN workers. */
+const ENTRIES_PER_SAVED_FLOW = 1.5
 
 interface ClassifierChoice {
   /** The loaded eBPF programs that classify packets ahead of the packet thread. */
@@ -41,8 +45,11 @@ interface ClassifierChoice {
   reason?: string
 }
 
+type SizedRequest = DatapathRequest & { flowTableEntries: number }
+
 export const linuxForwarding: Forwarding = {
-  choose(request) {
+  choose(given) {
+    const request = { ...given, flowTableEntries: flowTableEntriesOf(given) }
     const delivery = openDelivery(request)
     try {
       return choiceOf(request, chooseClassifier(request, delivery), delivery)
@@ -58,8 +65,14 @@ export const linuxForwarding: Forwarding = {
   floatingFilter: (device) => new FloatingFilter(() => interfaceIndex(device)),
 }
 
+/** Without the key, a restart never makes the table too small for the flows that it inherits. */
+function flowTableEntriesOf({ config, interfaces, savedFlows = 0 }: DatapathRequest): number {
+  const forSaved = 2 ** Math.ceil(Math.log2(savedFlows * ENTRIES_PER_SAVED_FLOW))
+  return config.datapath.flowTableEntries ?? Math.max(flowTableEntriesFor(), inheritedFlowEntries(interfaces), forSaved)
+}
+
 function choiceOf(
-  { config, log }: DatapathRequest,
+  { config, flowTableEntries, log }: SizedRequest,
   { classifier, maps, reason }: ClassifierChoice,
   delivery: Delivery | undefined,
 ): DatapathChoice {
@@ -74,11 +87,11 @@ function choiceOf(
     status: () => classifier.status(),
     createDatapath(settings) {
       const workers = programs ? 1 : workersOf(config)
-      return new WorkerDatapath({ ...settings, ...maps, meter: delivery?.maps.meter, workers })
+      return new WorkerDatapath({ ...settings, ...maps, flowTableEntries, meter: delivery?.maps.meter, workers })
     },
     createSetup() {
       const { runtimeDirectory, datapath } = config
-      const loopbackProgram = delivery && programs && loopbackProgramOf(programs, config)
+      const loopbackProgram = delivery && programs && loopbackProgramOf(programs, delivery, config)
       return createHostSetup({ runtimeDirectory, device: datapath.device, log, classifier, delivery, loopbackProgram })
     },
     close() {
@@ -88,18 +101,21 @@ function choiceOf(
   }
 }
 
-function loopbackProgramOf(programs: Programs, config: Config): LoopbackProgram {
+function loopbackProgramOf(programs: Programs, { table }: Delivery, config: Config): LoopbackProgram {
+  const flows = programs.isContinued ? table.localFlows().filter(({ client, vip }) => client === vip) : []
+  const sources = new Set(flows.map(({ vip, onWire }) => `${vip} ${onWire.client}`))
   return new LoopbackProgram(programs.fd('dpr_loopback')!, new LocalRouteMap(programs.localRoutes!), (plan) =>
     localRoutesOf(plan, config, {
       links: new LinkTable().read(),
       ipv6Listing: readIpv6Addresses(),
       uplink: defaultInterface(),
+      isInheritedSource: (vip, source) => sources.has(`${ipNumber(vip)} ${ipNumber(source)}`),
       ipv6GatewayOf: (name) => ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes))[0],
     }),
   )
 }
 
-function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | undefined {
+function openDelivery({ config, interfaces, flowTableEntries, log }: SizedRequest): Delivery | undefined {
   const { addressing, datapath, publishedRanges, publishNodeAddress } = config
   if (addressing === 'nat') return undefined
   const isNodeIp = publishNodeAddress === true || (publishedRanges.length === 0 && config.floatingIps === undefined)
@@ -108,7 +124,7 @@ function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | 
     const mayTranslateAll = isNodeIp || Object.keys(anchors).length > 0
     const delivery = new Delivery(
       interfaces,
-      datapath.translationEntries ?? translationEntriesFor(datapath.flowTableEntries, mayTranslateAll),
+      datapath.translationEntries ?? translationEntriesFor(flowTableEntries, mayTranslateAll),
     )
     delivery.table.setAnchors(anchors)
     if (datapath.translationEntries !== undefined && delivery.keptEntries !== undefined) {
@@ -130,10 +146,10 @@ function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | 
 }
 
 function chooseClassifier(
-  { config, interfaces, awaitsMembersMs, log }: DatapathRequest,
+  { config, interfaces, flowTableEntries, awaitsMembersMs, log }: SizedRequest,
   delivery: Delivery | undefined,
 ): ClassifierChoice {
-  const { engine: datapath, hook, flowTableEntries, maglevTables, unprovenShare } = config.datapath
+  const { engine: datapath, hook } = config.datapath
   if (datapath === 'tun') return withBypass(config, delivery, log)
   const requirement = tunRequirement(config)
   if (requirement !== undefined) {
@@ -143,8 +159,6 @@ function chooseClassifier(
   }
   const programs = new Programs({
     flowTableEntries,
-    maglevTables,
-    unprovenShare,
     hook,
     awaitsMembersMs,
     deliveryMaps: delivery?.maps,

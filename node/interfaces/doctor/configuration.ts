@@ -15,6 +15,8 @@ import { localServices } from '../../features/health/checks/service-addresses.ts
 import { linuxFiles } from '../../host/linux/files.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { resultsOfError, ok, warning, type CheckResult } from './check.ts'
+import { HostDefaults } from '../../features/configuration/host-defaults.ts'
+import { linuxFacts } from '../../host/linux/facts.ts'
 
 /** @param file the path given on the command line, if any */
 export function readConfiguration(
@@ -23,7 +25,8 @@ export function readConfiguration(
 ): { config?: ConfigFile; judgements: readonly CheckResult[] } {
   const path = file ?? (env['DPR_CONFIG'] || CONFIG_FILE_DEFAULT)
   try {
-    const config = withStoredDocument(linuxFiles, loadConfig({ file, env, flags: {} }))
+    const written = withStoredDocument(linuxFiles, loadConfig({ file, env, flags: {} }))
+    const config = new HostDefaults({ files: linuxFiles, facts: linuxFacts }, written).fill(written)
     return {
       config,
       judgements: [

@@ -288,8 +288,7 @@ function puntedWarnings({ puntedServices = 0 }: DatapathState): string[] {
   if (puntedServices === 0) return []
   return [
     `the eBPF datapath has no space for ${puntedServices} of the services' ports, so their new connections pass through ` +
-      'user space, which is slower and needs a running daemon; use fewer ports, VIPs or distinct sets of nodes, or ' +
-      'remove `datapath.maglevTables` if it is set',
+      'user space, which is slower and needs a running daemon; use fewer ports, VIPs or distinct sets of nodes',
   ]
 }
 

@@ -1,7 +1,7 @@
 import { execFileSync } from 'node:child_process'
 import { pino } from 'pino'
 import { beforeAll, expect, it } from 'vitest'
-import { flowTableEntriesFor } from '../../../cli/table-size.ts'
+import { flowTableEntriesFor } from '../../../datapath/flows/table-size.ts'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { parseConfig } from '../../../node/base/config/config.ts'
@@ -19,8 +19,8 @@ const usedMib = (): number => new MemoryUse().read(undefined)!.mapsBytes / 2 ** 
 
 beforeAll(() => enterOwnNetworkNamespace())
 
-function mapsMib(maglevTables?: number): number {
-  const datapath = { engine: 'bpf', flowTableEntries: flowTableEntriesFor(2 ** 32, 0), maglevTables }
+function mapsMib(): number {
+  const datapath = { engine: 'bpf', flowTableEntries: flowTableEntriesFor(2 ** 32, 0) }
   const config = parseConfig(JSON.stringify({ ...NODE, datapath }), 'h1')
   const before = usedMib()
   const choice = linuxForwarding.choose({ config, interfaces: [], awaitsMembersMs: 0, log: pino({ enabled: false }) })
@@ -29,16 +29,10 @@ function mapsMib(maglevTables?: number): number {
   return after - before
 }
 
-it(
-  'the eBPF maps of a host with 4 GiB take about 28 MiB, and 7 MiB more without maglevTables',
-  { tags: 'long' },
-  () => {
-    const small = mapsMib(64)
-    // Older kernels report hash maps at their maximum size, which adds 3 MiB.
-    expect(small).toSatisfy((mib: number) => mib > 24 && mib < 32)
-    expect(mapsMib() - small).toBeCloseTo(7, 0)
-  },
-)
+it('the eBPF maps of a host with 4 GiB take about 35 MiB', { tags: 'long' }, () => {
+  // Older kernels report hash maps at their maximum size, which adds 3 MiB.
+  expect(mapsMib()).toSatisfy((mib: number) => mib > 31 && mib < 39)
+})
 
 it('warns if a restart keeps a translation table of another size than the configured one', { tags: 'long' }, () => {
   execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])

@@ -224,12 +224,12 @@ export function limitRules(Kind: typeof Harness): void {
   })
 
   describe('the share of the table', () => {
-    it.each([0.05, 0.25, 0.5])('for half-open and unconfirmed entries is limited to %d', (unprovenShare) => {
-      const flows = new flow.FlowTable(1_000, KEY, { moved: () => undefined }, unprovenShare)
+    it('for half-open and unconfirmed entries is limited to a quarter', () => {
+      const flows = new flow.FlowTable(1_000, KEY, { moved: () => undefined })
       for (let n = 0; n < 5_000; n++) {
         flows.insert(flows.hashOf(n, 1, 1, 6), n, 1, 1, 6, n % 2 ? flow.YOUNG : flow.UDP_YOUNG, flow.LOCAL, 0, n)
       }
-      expect(flows.entries).toBe(1_000 * unprovenShare)
+      expect(flows.entries).toBe(250)
     })
   })
 

@@ -5,6 +5,7 @@
 import { valueAt } from '../../../base/config/tree.ts'
 import { KEYS, type ConfigFile } from '../../../base/config/keys.ts'
 import { isPrivateCheck } from '../../../base/config/named-checks.ts'
+import { defaultTunnels } from '../../../base/config/tunnels.ts'
 
 type Tree = Record<string, unknown>
 type ServiceEntry = ConfigFile['services'][number]
@@ -23,9 +24,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   addressing: true,
   encryption: true,
   tunnels: true,
-  tunnelNetwork: true,
   wireguard: ['port'],
-  datapath: ['maglevTables'],
   resetAfterMs: true,
   localClients: true,
   nopreempt: true,
@@ -41,6 +40,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   published: false,
   kubernetes: false,
   docker: false,
+  datapath: false,
   attachments: false,
   capacity: false,
   stateDirectory: false,
@@ -87,6 +87,7 @@ export function sharedSettings(config: ConfigFile, hasCaFile = (_path: string): 
   const isLoadShared = isLocalUrl(config.load.url)
   const safe: Tree = {
     ...config,
+    tunnels: config.tunnels === defaultTunnels({ ...config, reachedAt: undefined }) ? undefined : config.tunnels,
     services: config.services.map((service) => withSharedCheck(withoutDefaultName(service), config, hasCaFile)),
     load: isLoadShared ? config.load : { source: 'flows', fullAt: config.load.fullAtFlows },
   }

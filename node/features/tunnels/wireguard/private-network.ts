@@ -1,6 +1,6 @@
 /**
- * Finds the peers that share a private network with this node, so that tunnels avoid billed public traffic
- * (`tunnelNetwork: auto`). Applies to nodes behind 1:1 NAT.
+ * Finds the peers that share a private network with this node, so that tunnels avoid billed public traffic.
+ * Applies to nodes behind 1:1 NAT.
  *
  * Equal private ranges prove nothing, because every provider uses them. A peer's private address is used only after the
  * peer has authenticated there, and only while the path probes through the tunnel succeed.
@@ -22,7 +22,7 @@ const RETRY_MS = 600_000
 const FIRST_RETRY_MS = 15_000
 
 export interface PrivateNetworkState {
-  readonly config: Pick<Config, 'tunnelNetwork' | 'nodeAddress' | 'reachedAt'>
+  readonly config: Pick<Config, 'nodeAddress' | 'reachedAt'>
   readonly known: readonly Pick<KnownMember, 'member' | 'path'>[]
   readonly nowMs: number
 }
@@ -56,8 +56,8 @@ export class PrivateNetwork {
 
   /** Call it about once a second. */
   tick({ config, known, nowMs }: PrivateNetworkState): void {
-    const { tunnelNetwork, nodeAddress, reachedAt = nodeAddress } = config
-    const isOn = tunnelNetwork === 'auto' && reachedAt !== nodeAddress && isPrivateIpv4(nodeAddress)
+    const { nodeAddress, reachedAt = nodeAddress } = config
+    const isOn = reachedAt !== nodeAddress && isPrivateIpv4(nodeAddress)
     const candidates = new Map<string, Candidate>()
     for (const { member, path } of isOn ? known : []) {
       const { status, record } = member

@@ -28,7 +28,7 @@ policy: { name: ring, tolerance: 0.1, z: 0, minLoad: 0, slowStartMs: 0 }
 capacity: 2.5
 load: { source: flows, fullAt: 50 }
 datapath:
-  { engine: tun, device: dpr1, flowTableEntries: 4096, unprovenShare: 0.5, queueFrames: 512, bypass: false, workers: auto }
+  { engine: tun, device: dpr1, flowTableEntries: 4096, bypass: false, workers: auto }
 addressing: ipip
 stateDirectory: /tmp/state
 runtimeDirectory: /tmp/run

@@ -116,7 +116,7 @@ describe('the learned public IP', () => {
 
   test('is not applied if tunnels cannot cross NAT', () => {
     key('one')
-    const { reloader: one } = reloader(config({}, { ...own, encryption: 'none' }))
+    const { reloader: one } = reloader(config({}, { ...own, encryption: 'none', tunnels: 'ip' }))
     expect([one.learnReach(LEARNED), one.config.reachedAt, one.isReachLearned]).toEqual([false, undefined, false])
   })
 })

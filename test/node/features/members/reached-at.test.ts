@@ -131,8 +131,9 @@ describe('a discovered address', () => {
   ])('%s', (_, changes, reachedAt) => expect(withReach(configOf(changes), PUBLIC)?.reachedAt).toBe(reachedAt))
 
   test('is rejected if tunnels cannot cross the NAT', () => {
-    expect(withReach(configOf({ encryption: 'none' }), PUBLIC)).toBeUndefined()
-    expect(withReach(configOf({ encryption: 'none' }), PRIVATE)).toBeDefined()
+    expect(withReach(configOf({ encryption: 'none', tunnels: 'ip' }), PUBLIC)).toBeUndefined()
+    expect(withReach(configOf({ encryption: 'none' }), PUBLIC)).toBeDefined()
+    expect(withReach(configOf({ encryption: 'none', tunnels: 'ip' }), PRIVATE)).toBeDefined()
   })
 
   test('is saved for the next start with the same node IP', () => {
@@ -142,7 +143,7 @@ describe('a discovered address', () => {
     expect(readReach(linuxFiles, config)).toBe(PUBLIC)
     expect(readReach(linuxFiles, configOf({ nodeAddress: '10.0.0.3' }))).toBeUndefined()
     expect(evaluatePublicIp(config)).toEqual([{ status: 'ok', found: `peers reach this host at ${PUBLIC}` }])
-    expect(evaluatePublicIp(configOf({ encryption: 'none' }))).toMatchObject([{ status: 'warning' }])
+    expect(evaluatePublicIp(configOf({ encryption: 'none', tunnels: 'ip' }))).toMatchObject([{ status: 'warning' }])
     expect(evaluatePublicIp(configOf({ reachedAt: PUBLIC }))).toEqual([])
     writeFileSync(join(stateDirectory, 'reached-at.json'), '{}')
     expect(readReach(linuxFiles, config)).toBeUndefined()

@@ -7,7 +7,7 @@ import {
 import { peersOf } from '../../../../../node/features/tunnels/wireguard/peers.ts'
 import { HOST_ATTACHMENT, memberOf } from '../../../members.ts'
 
-const CONFIG = { tunnelNetwork: 'auto', nodeAddress: '172.31.0.7', reachedAt: '203.0.113.7' } as const
+const CONFIG = { nodeAddress: '172.31.0.7', reachedAt: '203.0.113.7' } as const
 
 function scene(config: Partial<PrivateNetworkState['config']> = {}, address = '172.31.16.8', found = 'id-h2') {
   const member = memberOf('h2', {
@@ -43,7 +43,6 @@ it.each([
   ['another node answers at the private address', scene({}, '172.31.0.8', 'id-other'), 2],
   ['the private address is in another network', scene({}, '10.0.0.8'), 0],
   ['this node has the same private address', scene({}, CONFIG.nodeAddress), 0],
-  ['the configuration predates the key', scene({ tunnelNetwork: 'public' }), 0],
   ['this node is not behind NAT', scene({ reachedAt: undefined }), 0],
 ])('a tunnel uses the public address if %s', async (_name, { endpointAfter, dialed }, dials) => {
   expect([await endpointAfter(60), dialed.length]).toEqual(['203.0.113.8:51820', dials])

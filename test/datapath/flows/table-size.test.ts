@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
-import { flowTableEntriesFor } from '../../cli/table-size.ts'
-import { translationEntriesFor } from '../../datapath/delivery/table-size.ts'
+import { flowTableEntriesFor } from '../../../datapath/flows/table-size.ts'
+import { translationEntriesFor } from '../../../datapath/delivery/table-size.ts'
 
 const GIB = 2 ** 30
 
