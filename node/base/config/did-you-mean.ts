@@ -1,8 +1,5 @@
-/**
- * "Did you mean" suggestions: finds the candidate with the smallest edit distance, if the distance is small enough for
- * a typo. The metric is optimal string alignment (Levenshtein plus transposition of adjacent characters), so
- * `tolreance` is one edit from `tolerance`.
- */
+/** "Did you mean" suggestions: finds the most similar candidate, if the difference is small enough for a typo. */
+import { diff } from 'node:util'
 
 /** Longer words are truncated before comparison, because the cost is the product of the two lengths. */
 const WORD_CHARACTERS_MAX = 64
@@ -31,23 +28,11 @@ function compared({ length }: string): number {
   return Math.min(length, WORD_CHARACTERS_MAX)
 }
 
-/** Counts the insertions, deletions, substitutions and adjacent swaps needed to turn one word into the other. */
+/**
+ * Counts the deletions or the insertions that turn one word into the other, whichever are more. A wrong letter and two
+ * swapped letters each count as one.
+ */
 export function editDistance(from: string, to: string): number {
-  const a = from.slice(0, WORD_CHARACTERS_MAX)
-  const b = to.slice(0, WORD_CHARACTERS_MAX)
-  let beforeLast: number[] = []
-  let last = Array.from({ length: b.length + 1 }, (_, column) => column)
-  for (let row = 1; row <= a.length; row++) {
-    const current = [row]
-    for (let column = 1; column <= b.length; column++) {
-      const same = a[row - 1] === b[column - 1]
-      let cost = Math.min(last[column]! + 1, current[column - 1]! + 1, last[column - 1]! + (same ? 0 : 1))
-      const swapped = row > 1 && column > 1 && a[row - 1] === b[column - 2] && a[row - 2] === b[column - 1]
-      if (swapped) cost = Math.min(cost, beforeLast[column - 2]! + 1)
-      current.push(cost)
-    }
-    beforeLast = last
-    last = current
-  }
-  return last[b.length]!
+  const edits = diff(from.slice(0, WORD_CHARACTERS_MAX), to.slice(0, WORD_CHARACTERS_MAX))
+  return Math.max(...[1, -1].map((kind) => edits.filter(([operation]) => operation === kind).length))
 }
