@@ -1,22 +1,13 @@
 /** Parsers for flag values: durations (`500ms`, `1.5min`), fractions (`2%`, `0.02`) and integers (`1000`, `1_000`). */
+import { UNITS_MS } from '../node/base/config/numbers.ts'
 import { NodeError } from '../node/base/errors.ts'
-
-const UNITS_MS: Readonly<Record<string, number>> = {
-  us: 0.001,
-  ms: 1,
-  s: 1_000,
-  m: 60_000,
-  min: 60_000,
-  h: 3_600_000,
-  d: 86_400_000,
-}
 
 /**
  * Parses a duration. Like all parsers below, throws NodeError E_USAGE with the flag, the value and the expected format.
  */
 export function milliseconds(flag: string, text: string): number {
   const [, number, unit] = /^(\d+(?:\.\d+)?)\s*([a-z]+)$/u.exec(text) ?? []
-  const scale = unit === undefined ? undefined : UNITS_MS[unit]
+  const scale = unit === undefined ? undefined : UNITS_MS.get(unit)
   if (number === undefined || scale === undefined)
     throw wrong(flag, text, 'a duration with a unit, such as 500ms, 2s or 1min')
   return Number(number) * scale

@@ -1,8 +1,9 @@
 /** Builds the configuration of a joining node from the issuer's grant, the flags and what `dpr init` detects on this host. */
 import { existsSync } from 'node:fs'
-import { isScalar, parseDocument } from 'yaml'
+import { isScalar, parseDocument, Scalar, visit } from 'yaml'
 import { loadConfig, parseConfig, valueAt, type Environment, type FlagValues } from '../../node/base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../node/base/config/keys.ts'
+import { numberText } from '../../node/base/config/numbers.ts'
 import { NodeError, problemsOf } from '../../node/base/errors.ts'
 import { runsOn } from '../../node/state/services/service.ts'
 import { serviceTableOf } from '../../node/state/services/table.ts'
@@ -127,6 +128,13 @@ export function renderJoinedConfig(config: ConfigFile): string {
   }
   const entries = (services as object[]).map((service) => document.createNode(service, { flow: true }))
   document.set('services', document.createNode(entries, { flow: entries.length === 1 }))
+  // The library would write texts and numbers that DPR reads differently, such as PING\r\n without quotes or 1.125.
+  visit(document, {
+    Scalar(_key, node) {
+      if (typeof node.value === 'string' && /[^ -~]|\\/u.test(node.value)) node.type = Scalar.QUOTE_DOUBLE
+      if (typeof node.value === 'number') node.minFractionDigits = numberText(node.value).split('.')[1]?.length ?? 0
+    },
+  })
   // The YAML library indents a comment like the comment before it, which breaks the lines that are meant to be enabled.
   const comments = new Map(template.match(COMMENT)!.map((line) => [line.trim(), line]))
   return document.toString({ lineWidth: 0 }).replaceAll(COMMENT, (line) => comments.get(line.trim()) ?? line)

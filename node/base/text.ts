@@ -1,6 +1,7 @@
 /**
  * Decodes hand-edited text files and escapes invisible characters. Files may be UTF-8, with or without a byte order
- * mark (BOM), or UTF-16, which PowerShell and some Windows editors write.
+ * mark (BOM), or UTF-16, which PowerShell and some Windows editors write. A stored configuration must open in
+ * every later release, so none of these forms can be dropped.
  */
 
 /** Decodes a file, strips the BOM and converts CR-only line endings to `\n`. Invalid bytes become U+FFFD. */

@@ -131,6 +131,13 @@ services:
     expect(renderJoinedConfig(config)).toContain('  flowTableEntries: 65536\n')
   })
 
+  test('keeps a backslash, typographic quotes and a number with three decimals', () => {
+    const check = { type: 'tcp', send: String.raw`PING\r\n`, expect: '“PONG”' }
+    const services = JSON.stringify([{ protocol: 'tcp', port: 80, check }])
+    const config = configFrom(contentOf(`${RANGES}services: ${services}\nload: { source: flows, fullAt: 1.1250 }`))
+    expect(config).toMatchObject({ services: [{ check }], load: { fullAt: 1.125 } })
+  })
+
   test('has the comments of dpr init', () => {
     const config = configFrom(contentOf(RANGES + WEB))
     const [joined, initial] = [renderJoinedConfig(config), renderConfig(config)].map((text) => text.match(/^ *#.*/gmu))

@@ -3,7 +3,6 @@
  */
 import { Args, Command, Flags } from '@oclif/core'
 import { POLICY_NAMES } from '../../../node/base/config/keys.ts'
-import { numberOrText } from '../../../node/features/members/policy-setting.ts'
 import { responseText } from '../../output.ts'
 import { terminalWidth } from '../../tables.ts'
 import { socketFlags } from '../../socket-flags.ts'
@@ -41,10 +40,8 @@ export default class PolicySet extends Command {
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(PolicySet)
     const { tolerance, z, 'min-load': minLoad, 'slow-start-ms': slowStartMs, force, json, socket } = flags
-    const numbers = Object.entries({ tolerance, z, minLoad, slowStartMs }).flatMap(([key, text]) =>
-      text === undefined ? [] : [[key, numberOrText(text)] as const],
-    )
-    const change = { name: args.name, ...Object.fromEntries(numbers) }
+    // The daemon reads the texts as it does those of a file.
+    const change = { name: args.name, tolerance, z, minLoad, slowStartMs }
     const policy = await changePolicy(socket, '/v1/policy', { change, force })
     this.log(responseText(policy, json, (answer) => renderPolicy(answer, terminalWidth())))
   }

@@ -8,7 +8,7 @@ import { NodeError, errnoOf, remedyForUnreadable, type Problem } from '../errors
 import { decodeText, escapeInvisible } from '../text.ts'
 import { describeFindings, PROBLEMS_SHOWN_MAX, shown, type Place } from './findings.ts'
 import type { KeyFlag } from './key-notes.ts'
-import { CONFIG_FILE_DEFAULT, KEYS, configSchema, kubernetesConfigSchema, type ConfigFile } from './keys.ts'
+import { CONFIG_FILE_DEFAULT, KEYS, configSchema, kubernetesConfigSchema, schemaAt, type ConfigFile } from './keys.ts'
 import { withPoolRanges } from './kubernetes-keys.ts'
 import { migrateConfig } from './migration.ts'
 import { splitReference, withNamedCheck } from './named-checks.ts'
@@ -16,12 +16,12 @@ import type { KeyPath, RuleProblem, Sections } from './rule.ts'
 import { checkRules } from './rules.ts'
 import { formatService, remedyForService } from './service-syntax.ts'
 import { deepFreeze, valueAt } from './tree.ts'
-import { withStandardSpelling } from './spellings.ts'
+import { readTexts } from './spellings.ts'
 import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
-import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
+import { withOddCharacter } from './odd-character.ts'
 import { encryptionOf } from './encryption.ts'
-import { locator, parseYaml, type At } from './yaml-file.ts'
+import { hasOnlyServices, parseYaml, type YamlFile } from './yaml-file.ts'
 
 export { valueAt }
 
@@ -59,9 +59,9 @@ const LOCATING_LINES = /^(?:name|clusterKeyFile|stateDirectory|runtimeDirectory)
 /** Reads the top-level keys that are valid by themselves. A file that cannot be read counts as empty. */
 export function loadValidSections(path: string, env: Environment, flags: FlagValues = {}): ValidSections {
   const sectionsOf = (text: string): Sections => {
-    const file = parseYaml(text, () => path)
+    const file = parseYaml(text, path)
     if ('problems' in file) {
-      const lines = [...new Set(text.match(LOCATING_LINES))].filter((line) => 'value' in parseYaml(line, () => path))
+      const lines = [...new Set(text.match(LOCATING_LINES))].filter((line) => 'value' in parseYaml(line, path))
       return sectionsOf(lines.join('\n') === text ? '{}' : lines.join('\n'))
     }
     return readSections(applyOverrides(migrateConfig(file.value).value, file.place, env, flags).value).sections
@@ -87,25 +87,21 @@ export function configFileOf(env: Environment): string {
  * @throws NodeError E_CONFIG_INVALID with all errors
  */
 export function parseConfig(text: string, name: string, env: Environment = {}, flags: FlagValues = {}): ConfigFile {
-  const at = locator(text, name)
-  const examineText = (written: RepairedText): Examined => examine(written, at, env, flags)
-  const found = examineText(asWritten(text))
-  if (found.config !== undefined) return found.config
   // A crash during a write can leave a file full of NUL bytes.
   if (/^[\s\0]*$/u.test(text)) {
     throw invalid(name, [{ message: `${name} is empty`, remedy: 'create a new configuration with dpr init --force' }])
   }
-  throw invalid(name, reportPasteArtifacts(text, found, examineText, at))
+  const file = parseYaml(text, name)
+  if ('problems' in file) throw invalid(name, withOddCharacter(file.problems, text, name, false))
+  const { config, problems } = examine(file, env, flags)
+  if (config !== undefined) return config
+  if (!hasOnlyServices(file)) throw invalid(name, withOddCharacter(problems, text, name, true))
+  const message = `${name} has none of a node's keys, such as name and nodeAddress`
+  throw invalid(name, [{ message, remedy: 'add them; a services file is for dpr config apply' }])
 }
 
-interface Examined extends Verdict {
-  /** The complete configuration, if validation found no errors. */
-  config?: ConfigFile
-}
-
-function examine({ text, origin }: RepairedText, at: At, env: Environment, flags: FlagValues): Examined {
-  const file = parseYaml(text, (offset) => at(origin(offset)))
-  if ('problems' in file) return { ...file, isYaml: false }
+/** Returns the complete configuration if validation finds no errors. */
+function examine(file: YamlFile, env: Environment, flags: FlagValues): { config?: ConfigFile; problems: Problem[] } {
   const { value: overridden, place, unread } = applyOverrides(migrateConfig(file.value).value, file.place, env, flags)
   const value = withPoolRanges(overridden)
   const { plain, sections, unresolved } = readSections(value)
@@ -120,11 +116,7 @@ function examine({ text, origin }: RepairedText, at: At, env: Environment, flags
     problems.length === 0 && whole.data !== undefined
       ? withPlaceholder({ ...whole.data, services: sections.services ?? whole.data.services })
       : undefined
-  return {
-    ...(config !== undefined && { config: deepFreeze(withAdaptedDevice(config, value)) }),
-    problems,
-    isYaml: true,
-  }
+  return { ...(config !== undefined && { config: deepFreeze(withAdaptedDevice(config, value)) }), problems }
 }
 
 /** Returns the valid sections with their named checks resolved, and the tree without references for the schema. */
@@ -214,7 +206,7 @@ export function readText(
 
 /**
  * Applies environment variables and flags to a copy of the parsed file. An empty variable is ignored, but an empty flag
- * overrides the file. Returns the new tree in standard spelling, a `Place` that reports the origin of each value, and
+ * overrides the file. Returns the new tree, a `Place` that reports the origin of each value, and
  * errors for overrides that could not be applied.
  */
 function applyOverrides(value: unknown, place: Place, env: Environment, flags: FlagValues) {
@@ -231,7 +223,8 @@ function applyOverrides(value: unknown, place: Place, env: Environment, flags: F
       unread.push(...misspelt)
       continue
     }
-    const changed = withValue(tree, path, convert[flag.kind](given))
+    const slot = { name: path.at(-1)!, schema: schemaAt(path) }
+    const changed = withValue(tree, path, readTexts(slot, textsOf[flag.kind](given)))
     if (changed === undefined) continue
     tree = changed
     origins.set(path.join('.'), `from ${flags[flag.name] === undefined ? flag.env : `--${flag.name}`}`)
@@ -246,9 +239,8 @@ function applyOverrides(value: unknown, place: Place, env: Environment, flags: F
   const combined: Place = {
     where: (path) => overridden(path) ?? place.where(path),
     whereKey: (path) => overridden(path) ?? place.whereKey(path),
-    decimal: (path) => place.decimal(path),
   }
-  return { value: withStandardSpelling(configSchema, tree), place: combined, unread }
+  return { value: tree, place: combined, unread }
 }
 
 /**
@@ -276,16 +268,16 @@ function withValue(tree: unknown, key: readonly string[], value: unknown): unkno
   return child === undefined ? undefined : { ...parent, [step]: child }
 }
 
-const convert = {
+/** Splits a flag's value into the texts of the key. */
+const textsOf = {
   text: (given: string): unknown => given,
-  // Non-numeric text stays a string, so that the schema error shows the original input.
-  number: (given: string): unknown => (/^\s*-?\d+(?:\.\d+)?\s*$/u.test(given) ? Number(given) : given),
+  number: (given: string): unknown => given,
   list: (given: string): unknown => items(given),
   pairs: (given: string): unknown => Object.fromEntries(items(given).map((item) => item.split(/=(.*)/u))),
   services: (given: string): unknown =>
     items(given).map((item) => {
       const [protocol, ...port] = item.split('/')
-      return port.length === 0 ? { protocol } : { protocol, port: convert.number(port.join('/')) }
+      return port.length === 0 ? { protocol } : { protocol, port: port.join('/') }
     }),
 } satisfies Record<KeyFlag['kind'], (given: string) => unknown>
 

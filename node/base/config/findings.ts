@@ -7,6 +7,7 @@ import { nearest } from './did-you-mean.ts'
 import { knownKeys } from './keys.ts'
 import type { KeyPath, RuleProblem } from './rule.ts'
 import { isUnquotable, quotableText, secrecyAt } from './secret-values.ts'
+import { Ambiguous } from './spellings.ts'
 import { valueAt } from './tree.ts'
 
 /** Maximum number of errors shown. More errors usually mean that the wrong file was given. */
@@ -20,11 +21,6 @@ export interface Place {
   where(at: KeyPath): string
   /** Returns the location of the key rather than its value. Used to report unknown keys. */
   whereKey(at: KeyPath): string
-  /**
-   * Detects a decimal comma that YAML parsed as a separator. For example, `{ tolerance: 0,05 }` yields an unknown key
-   * 5, for which this function returns `0.05`.
-   */
-  decimal(at: KeyPath): string | undefined
 }
 
 /** An error that the schema or a rule has found. */
@@ -69,7 +65,9 @@ function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, pl
       : path.length === 0
         ? 'this is not a YAML mapping'
         : `${key} is ${isUnquotable(path) ? 'invalid' : shown(value)}`
-  return [{ message: `${place.where(path)}: ${what}`, remedy: issue.message }]
+  return [
+    { message: `${place.where(path)}: ${what}`, remedy: value instanceof Ambiguous ? value.remedy : issue.message },
+  ]
 }
 
 function ruleProblem(found: RuleProblem, tree: unknown, place: Place): Problem {
@@ -98,12 +96,6 @@ function unknownKeyProblem(key: string, parent: KeyPath, tree: unknown, place: P
   const known = [...knownKeys(parent), ...(parent[2] === 'check' ? ['use'] : [])]
   const guess = nearest(key, known)
   const path = [...parent, key]
-  const decimal = place.decimal(path)
-  const followsSecret = Object.keys(valueAt(tree, parent) ?? {}).some((one) => secrecyAt([...parent, one]))
-  if (decimal !== undefined && !followsSecret) {
-    const message = `${place.whereKey(path)}: ${key} is parsed as a separate key because it follows a comma`
-    return { message, remedy: `use a decimal point: ${decimal}` }
-  }
   // YAML also makes a key of `send:TEXT`, and of the part of an unquoted value that follows a comma.
   if (/[\s:=]/u.test(key) || (valueAt(tree, path) === null && guess === undefined)) {
     const [word = ''] = key.split(/[\s:=]/u, 1)
@@ -137,6 +129,7 @@ export function shown(value: unknown): string {
   let count = 0
   const head = (one: unknown): unknown => {
     if (count++ > VALUE_CHARACTERS_MAX) return 0
+    if (one instanceof Ambiguous) return head(one.text)
     if (Array.isArray(one)) return one.slice(0, VALUE_CHARACTERS_MAX).map(head)
     if (typeof one === 'string') return quotableText(one.slice(0, SEARCHED_CHARACTERS_MAX))
     return typeof one === 'object' && one !== null ? {} : one

@@ -72,7 +72,7 @@ export function splitReference(
   if (isName && Object.keys(others).length === 0) return { rest, use: use.trim(), problems: [] }
   const [because, remedy] = isName
     ? ['but the check has other keys too', 'move them into the named check, or remove use']
-    : ['which is not a check name', 'use a key of checks, such as primary, in quotes if it is a number']
+    : ['which is not a check name', 'use a key of checks, such as primary']
   return { rest, problems: [{ path: ['services', index, 'check', 'use'], because, remedy }] }
 }
 

@@ -10,7 +10,7 @@ import { hasCredentials, MISSING_CHECK, splitReference, type Check } from './nam
 import type { KeyPath, RuleProblem, ServiceEntry } from './rule.ts'
 import { PREFIXES_MAX as LIST_MAX, SERVICES_MAX, servicesSchema, VIPS_MAX } from './service-keys.ts'
 import { FRONTENDS_MAX, PREFIXES_MAX } from './service-rules.ts'
-import { isMapping, itemSchemaOf, mapChildren, withStandardSpelling, type Mapping } from './spellings.ts'
+import { isMapping, itemSlot, keySlot, type Slot, type Mapping } from './spellings.ts'
 
 /** Whether a document may have a key or check type. The types force a decision for each new one. */
 // prettier-ignore
@@ -79,7 +79,7 @@ export function* readEntriesInSteps(services: readonly unknown[]): Generator<voi
     const written = migrateService(stored)
     const { rest, use, problems } = splitReference(written, index)
     const { lists, others, errors } = splitAddresses(rest, addresses)
-    const value = upToFirstErrors(schema, others)
+    const value = upToFirstErrors({ name: 'services', schema }, others)
     const { data, error } = schema.safeParse(value)
     errors.push(...(error?.issues ?? []))
     if (rest === written && data?.check !== undefined) errors.push(...unsharedParts(data.check))
@@ -119,7 +119,7 @@ function splitAddresses(written: unknown, known: Map<string, string>) {
     for (const [place, item] of items.slice(0, max).entries()) {
       const id = typeof item === 'string' ? `${key === 'vips'} ${item}` : ''
       if (!known.has(id)) {
-        const { data, error } = type.safeParse(withStandardSpelling(type, item))
+        const { data, error } = type.safeParse(item)
         if (error !== undefined) errors.push({ ...error.issues[0]!, path: [key, place] })
         else if (known.size < ADDRESSES_MAX) known.set(id, data)
         else refuse([key], 'but the services have too many addresses', `use at most ${PREFIXES_MAX} in allow and deny`)
@@ -133,17 +133,21 @@ function splitAddresses(written: unknown, known: Map<string, string>) {
   return { lists, others, errors }
 }
 
-/** Standardizes the spelling, and cuts each list after its first invalid item, because errors are expensive. */
-function upToFirstErrors(type: unknown, value: unknown): unknown {
-  if (typeof value === 'string') return withStandardSpelling(type, value)
-  const itemType = Array.isArray(value) ? itemSchemaOf(type) : undefined
-  if (itemType === undefined) return mapChildren(type, value, upToFirstErrors)
+/** Cuts each list after its first invalid item, because errors are expensive. */
+function upToFirstErrors(slot: Slot, value: unknown): unknown {
+  if (slot.schema === undefined) return value
+  if (isMapping(value))
+    return Object.fromEntries(
+      Object.entries(value).map(([key, one]) => [key, upToFirstErrors(keySlot(slot, key), one)]),
+    )
+  const itemType = Array.isArray(value) ? itemSlot(slot).schema : undefined
+  if (itemType === undefined) return value
   const items: unknown[] = []
   for (const item of value as unknown[]) {
     // No list may be longer, not even one for which the schema has no limit.
     if (items.length > LIST_MAX) return [...items, null]
-    items.push(withStandardSpelling(itemType, item))
-    if (!z.safeParse(itemType, items.at(-1)).success) break
+    items.push(item)
+    if (!z.safeParse(itemType, item).success) break
   }
   return items
 }

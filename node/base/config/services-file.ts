@@ -1,16 +1,17 @@
 /** The services file, which `dpr config apply` reads and `dpr config show` writes: `services` in YAML or JSON. */
+import type { Problem } from '../errors.ts'
 import { someOf } from '../format.ts'
 import { HIDDEN } from '../secrets.ts'
 import { invalid } from './config.ts'
 import { nearest } from './did-you-mean.ts'
-import { describeFindings, keyText, type Place } from './findings.ts'
+import { describeFindings, keyText } from './findings.ts'
 import { knownKeys } from './keys.ts'
-import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
+import { withOddCharacter } from './odd-character.ts'
 import { canonicalEntry, readEntries } from './service-entries.ts'
 import { ruleProblems } from './service-fallback.ts'
 import { SERVICES_BYTES_MAX } from './service-keys.ts'
 import { isMapping } from './spellings.ts'
-import { locator, parseYaml, type At } from './yaml-file.ts'
+import { parseYaml, type YamlFile } from './yaml-file.ts'
 
 /** Leaves space for indentation and comments. */
 export const SERVICES_FILE_BYTES_MAX = 2 * SERVICES_BYTES_MAX
@@ -29,19 +30,16 @@ export function parseServicesFile(text: string, name: string): unknown[] {
     throw invalid(name, [{ message, remedy: SIZE_REMEDY }])
   }
   if (!/[^\s\0]/u.test(text)) throw invalid(name, [{ message: `${name} is empty`, remedy: FORM_REMEDY }])
-  const at = locator(text, name)
-  const examineText = (written: RepairedText) => examine(written, name, at)
-  const found = examineText(asWritten(text))
-  if (found.services !== undefined) return found.services
-  throw invalid(name, reportPasteArtifacts(text, found, examineText, at))
+  const file = parseYaml(text, name)
+  if ('problems' in file) throw invalid(name, withOddCharacter(file.problems, text, name, false))
+  const { services, problems } = examine(file, name)
+  if (services !== undefined) return services
+  throw invalid(name, withOddCharacter(problems, text, name, true))
 }
 
-function examine({ text, origin }: RepairedText, name: string, at: At): Verdict & { services?: unknown[] } {
-  const file = parseYaml(text, (offset) => at(origin(offset)))
-  if ('problems' in file) return { ...file, isYaml: false }
-  const refusal = (message: string, remedy: string): Verdict => ({ problems: [{ message, remedy }], isYaml: true })
-  const { services: written, ...others } = isMapping(file.value) ? file.value : { services: file.value }
-  const place = isMapping(file.value) ? file.place : asBareList(file.place)
+function examine({ value, place }: YamlFile, name: string): { services?: unknown[]; problems: Problem[] } {
+  const refusal = (message: string, remedy: string) => ({ problems: [{ message, remedy }] })
+  const { services: written, ...others } = isMapping(value) ? value : { services: value }
   // JSON has no comments, so `dpr config show --json` names the version in a key.
   const keys = Object.keys(others).filter((key) => key !== 'basedOn')
   if (keys.length > 0) {
@@ -62,19 +60,9 @@ function examine({ text, origin }: RepairedText, name: string, at: At): Verdict 
   const { entries, findings } = readEntries(list)
   const whole = entries.filter(({ isPartial }) => isPartial !== true)
   const problems = describeFindings([...findings, ...ruleProblems(whole, {})], { services: list }, place)
-  if (problems.length > 0) return { problems, isYaml: true }
+  if (problems.length > 0) return { problems }
   const services = entries.map(canonicalEntry)
-  return Buffer.byteLength(JSON.stringify(services)) > SERVICES_BYTES_MAX
-    ? tooLarge
-    : { services, problems, isYaml: true }
-}
-
-function asBareList(place: Place): Place {
-  return {
-    where: (path) => place.where(path.slice(1)),
-    whereKey: (path) => place.whereKey(path.slice(1)),
-    decimal: (path) => place.decimal(path.slice(1)),
-  }
+  return Buffer.byteLength(JSON.stringify(services)) > SERVICES_BYTES_MAX ? tooLarge : { services, problems }
 }
 
 function remedyForKeys(keys: readonly string[]): string {
@@ -84,7 +72,7 @@ function remedyForKeys(keys: readonly string[]): string {
     : FORM_REMEDY
 }
 
-/** Whether the values alone exceed a size. YAML aliases can make a short text large, or circular. */
+/** Whether the values alone exceed a size. YAML aliases can make a short text large. */
 function expandsBeyond(root: unknown, bytesMax: number): boolean {
   const values = [root]
   let characters = 0

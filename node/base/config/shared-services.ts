@@ -49,7 +49,7 @@ export function resolveServices(
     const entry = entries.find(({ index }) => index === path[1])
     return entry === undefined ? 'document' : `service ${nameOfEntry(entry.service)}`
   }
-  const place = { where, whereKey: where, decimal: () => undefined }
+  const place = { where, whereKey: where }
   const problems = describeFindings([...findings, ...ruleProblems(whole, host)], { ...file, services }, place)
   const applied = problems.length === 0 ? entries.map(({ service }) => service) : applicableServices(entries, host)
   return { services: deepFreeze(applied), problems }

@@ -51,7 +51,7 @@ function text(accepted: string, right: string, test: (value: string) => boolean)
  */
 export function ascii(accepted: string, right: string, test: (value: string) => boolean) {
   const error = ({ input }: { input?: unknown }): string => {
-    const foreign = typeof input === 'string' ? /\P{ASCII}/u.exec(input)?.[0] : undefined
+    const foreign = typeof input === 'string' ? /\P{ASCII}/u.exec(input.normalize())?.[0] : undefined
     return foreign === undefined ? right : `${right} (ASCII only, so not ${escapeInvisible(foreign)})`
   }
   return z.string({ error: right }).refine(test, { error }).describe(accepted)
@@ -72,32 +72,18 @@ export function oneOf<const Names extends readonly string[]>(names: Names) {
     .describe(names.map((name) => `\`${name}\``).join(', '))
 }
 
-/**
- * Builds the error for an invalid number. Adds a hint if the spelling is ambiguous (spellings.ts), because
- * such a value looks valid to the user.
- */
-function bareError(right: string) {
-  return ({ input }: { input?: unknown }): string => {
-    if (typeof input !== 'string') return right
-    if (/^[+-]?\d+(?:\.\d+)?$/u.test(input)) return `${right}, without a plus sign, leading zeros or separators`
-    if (!/^[+-]?\d+,\d+$/u.test(input)) return right
-    const thousands = /^[+-]?[1-9]\d{0,2},\d{3}$/u.test(input) ? `${input.replace(',', '')} or ` : ''
-    return `${right}, without a comma: ${thousands}${input.replace(',', '.')}`
-  }
-}
-
 export function integer(min: number, max: number) {
-  const error = bareError(`use an integer from ${min} to ${max}`)
+  const error = `use an integer from ${min} to ${max}`
   return z.int({ error }).min(min, { error }).max(max, { error }).describe(`${min} to ${max}`)
 }
 
 export function real(min: number, max: number) {
-  const error = bareError(`use a number from ${min} to ${max}`)
+  const error = `use a number from ${min} to ${max}`
   return z.number({ error }).min(min, { error }).max(max, { error }).describe(`${min} to ${max}`)
 }
 
 export function positive(max: number) {
-  const error = bareError(`use a number above 0 and at most ${max}`)
+  const error = `use a number above 0 and at most ${max}`
   return z.number({ error }).gt(0, { error }).max(max, { error }).describe(`above 0, at most ${max}`)
 }
 
@@ -125,10 +111,10 @@ export const protocol = z
   .enum(PROTOCOLS, { error: protocolError })
   .describe(PROTOCOLS.map((name) => `\`${name}\``).join(', '))
 
-const portRight = bareError(`use an integer from 1 to ${PORT_MAX}`)
+const portRight = `use an integer from 1 to ${PORT_MAX}`
 const portError = ({ input }: { input?: unknown }): string => {
   const meant = typeof input === 'string' && !/^\d+$/u.test(input) ? guessService(input) : undefined
-  if (meant === undefined) return portRight({ input })
+  if (meant === undefined) return portRight
   return meant.last === undefined ? `write ${meant.port}` : `write ports: [${meant.port}-${meant.last}]`
 }
 export const servicePort = z
@@ -153,17 +139,11 @@ export const serviceName = ascii(
 )
 
 const LABEL_RIGHT = 'use 1 to 63 letters, digits, dots, underscores and dashes'
-const labelValueError = ({ input }: { input?: unknown }): string =>
-  typeof input === 'number' || typeof input === 'boolean' ? `put it in quotes: "${input}"` : LABEL_RIGHT
 export const labels = z
-  .record(
-    z.string().regex(LABEL_KEY),
-    z.string({ error: labelValueError }).regex(LABEL_VALUE, { error: LABEL_RIGHT }),
-    {
-      error: ({ code }) =>
-        code === 'invalid_key' ? `${LABEL_RIGHT} in the label's key` : 'use a mapping: { role: mail }',
-    },
-  )
+  .record(z.string().regex(LABEL_KEY), z.string({ error: LABEL_RIGHT }).regex(LABEL_VALUE, { error: LABEL_RIGHT }), {
+    error: ({ code }) =>
+      code === 'invalid_key' ? `${LABEL_RIGHT} in the label's key` : 'use a mapping: { role: mail }',
+  })
   .refine((all) => Object.keys(all).length <= LABELS_MAX, { error: `use at most ${LABELS_MAX} labels` })
   .describe(`mapping of at most ${LABELS_MAX} labels`)
 
@@ -180,7 +160,7 @@ export const selector = ascii(
 
 export const flag = z.boolean({ error: 'use true or false' }).describe('`true`, `false`')
 
-const workersRight = { error: bareError(`use auto or an integer from 1 to ${WORKERS_MAX}`) }
+const workersRight = { error: `use auto or an integer from 1 to ${WORKERS_MAX}` }
 export const workers = z
   .union(
     [z.literal('auto', workersRight), z.int(workersRight).min(1, workersRight).max(WORKERS_MAX, workersRight)],
@@ -365,7 +345,7 @@ export const url = text('http or https URL', 'use a URL such as http://127.0.0.1
 
 export const nodeName = ascii(
   '1 to 63 letters, digits, `.`, `-`, `_`',
-  'use 1 to 63 letters, digits, dots, dashes and underscores, in quotes if it is a number',
+  'use 1 to 63 letters, digits, dots, dashes and underscores',
   (value) => NODE_NAME.test(value),
 )
 export const peerId = text(
@@ -416,7 +396,7 @@ export const payloadText = text(
 )
 export const payloadHex = text(
   `1 to ${PAYLOAD_BYTES_MAX} bytes in hex`,
-  `use 1 to ${PAYLOAD_BYTES_MAX} pairs of hex digits in quotes and without 0x, such as "00 ff 1a"`,
+  `use 1 to ${PAYLOAD_BYTES_MAX} pairs of hex digits without 0x, such as "00 ff 1a"`,
   (value) => /^\s*(?:[\da-f]{2}\s*)+$/iu.test(value) && value.replaceAll(/\s/gu, '').length <= 2 * PAYLOAD_BYTES_MAX,
 )
 /** Path of a program. Whitespace is rejected, because it almost always means that the user wrote a command line. */
@@ -428,7 +408,7 @@ export const command = text(
 const ARGUMENT_BYTES_MAX = 4_096
 export const argument = text(
   'text',
-  `use text of at most ${ARGUMENT_BYTES_MAX} bytes without NUL, in quotes if it is a number`,
+  `use text of at most ${ARGUMENT_BYTES_MAX} bytes without NUL`,
   (value) => !value.includes('\0') && Buffer.byteLength(value) <= ARGUMENT_BYTES_MAX,
 )
 

@@ -5,7 +5,7 @@
 import { z } from 'zod'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { policySchema, type Config } from '../../base/config/keys.ts'
-import { withStandardSpelling } from '../../base/config/spellings.ts'
+import { Ambiguous, readTexts, type Mapping } from '../../base/config/spellings.ts'
 import { NodeError } from '../../base/errors.ts'
 
 export type PolicyValue = Config['policy']
@@ -74,24 +74,21 @@ export function policyDifference(before: PolicyValue, after: PolicyValue): strin
  * @throws NodeError E_USAGE with all problems
  */
 export function changedPolicy(policy: PolicyValue, change: Readonly<Record<string, unknown>>): PolicyValue {
-  const parsed = policySchema.safeParse(withStandardSpelling(policySchema, { ...policy, ...change }))
+  const read = readTexts({ name: 'policy', schema: policySchema }, { ...policy, ...change }) as Mapping
+  const parsed = policySchema.safeParse(read)
   if (parsed.success) return parsed.data
-  const problems = parsed.error.issues.map((issue) => problemOf(issue, change))
+  const problems = parsed.error.issues.map((issue) => problemOf(issue, read))
   throw new NodeError('E_USAGE', problems[0]!.message, { remedy: problems[0]!.remedy, problems })
 }
 
-function problemOf(issue: z.core.$ZodIssue, change: Readonly<Record<string, unknown>>) {
+function problemOf(issue: z.core.$ZodIssue, values: Mapping) {
   if (issue.code === 'unrecognized_keys') {
     return { message: `unknown policy setting: ${issue.keys.join(', ')}`, remedy: `use ${KEYS.join(', ')}` }
   }
   const key = String(issue.path[0])
-  return { message: `${FLAGS[key] ?? key} is ${JSON.stringify(change[key])}`, remedy: issue.message }
-}
-
-/** Converts a command-line argument to a number if possible. Otherwise returns it unchanged for schema validation. */
-export function numberOrText(text: string): number | string {
-  const number = Number(text)
-  return text.trim() === '' || Number.isNaN(number) ? text : number
+  const value = values[key]
+  const { text, remedy } = value instanceof Ambiguous ? value : { text: value, remedy: issue.message }
+  return { message: `${FLAGS[key] ?? key} is ${JSON.stringify(text)}`, remedy }
 }
 
 /** A member's policy state: the version, its writer, and whether the policy is in effect. */

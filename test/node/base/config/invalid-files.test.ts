@@ -95,7 +95,8 @@ describe('an entirely invalid file', () => {
 
   const SYNTAX = 'fix the syntax: indent with spaces, and put a colon and a space after each key'
   const BROKEN: [name: string, text: string, line: string][] = [
-    ['a list', '- name', 'c.yaml:1:1: this is not a YAML mapping; use a mapping with the keys name, labels,'],
+    ['a list', '- name', "c.yaml has none of a node's keys"],
+    ['prose', 'name', 'c.yaml:1:1: this is not a YAML mapping; use a mapping with the keys name, labels,'],
     ['a key twice', 'name: a\nname: b\n', 'c.yaml:2:1: name is a duplicate key; remove one of the two'],
     ['an unterminated quote', 'name: "h1\n', `c.yaml:2:1: this is not valid YAML (Missing closing "quote); ${SYNTAX}`],
     [
@@ -103,15 +104,10 @@ describe('an entirely invalid file', () => {
       'name: a\n---\nname: b\n',
       'c.yaml:2:1: this is not valid YAML (Source contains multiple documents); ',
     ],
-    ['an alias without an anchor', 'name: *a\n', 'c.yaml:1:7: this is not valid YAML (Unresolved alias'],
+    ['an alias without an anchor', 'name: *a\n', 'c.yaml:1:7: this alias has no anchor'],
   ]
   test.each(BROKEN)('%s', (_name, text, line) => {
     expect(refusals(text)[0]).toContain(line)
-  })
-
-  test('aliases that expand without limit are rejected', () => {
-    const levels = Array.from({ length: 20 }, (_, n) => `l${n + 1}: &l${n + 1} [${'*l' + n + ', '}*l${n}]`)
-    expect(refusals(['l0: &l0 [x, x]', ...levels].join('\n'))[0]).toContain('this is not valid YAML')
   })
 
   test('schema errors, rule errors and unknown keys are reported together', () => {

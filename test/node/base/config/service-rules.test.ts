@@ -76,7 +76,6 @@ it.each<[services: string, problem: string, more?: string]>([
   [tcp('port: 80, deny: [10.0.0.1/8]'), 'without host bits: 10.0.0.0/8'],
   [tcp('port: 80, allow: [example.org]'), 'use an address or a CIDR block'],
   [tcp('ports: [100-200], check: { type: tcp }'), 'check.port is missing'],
-  [tcp('port: 80'), 'put it in quotes: "1"', 'labels: { rack: 1 }'],
   [tcp('port: 80'), 'use a mapping: { role: mail }', 'labels: [role=mail]'],
   [tcp('port: 80'), "in the label's key", 'labels: { "a=b": c }'],
 ])('%s is refused: %s', (services, problem, more) => {

@@ -9,7 +9,6 @@ import type { NodeError } from '../../../../node/base/errors.ts'
 import { createLogger } from '../../../../node/base/log.ts'
 import {
   changedPolicy,
-  numberOrText,
   policyBytes,
   policyDifference,
   policyFrom,
@@ -78,10 +77,9 @@ describe('validation', () => {
 
   test.each([
     [{ name: 'rnig' }, 'NAME is "rnig"', 'use one of above-average, ring, hash, router, local'],
-    [{ tolerance: numberOrText('much') }, '--tolerance is "much"', 'use a number from 0 to 10'],
-    [{ tolerance: numberOrText('0,1') }, '--tolerance is "0,1"', 'use a number from 0 to 10, without a comma: 0.1'],
+    [{ tolerance: 'much' }, '--tolerance is "much"', 'use a number from 0 to 10'],
     [{ z: -1 }, '--z is -1', 'use a number from 0 to 10'],
-    [{ minLoad: numberOrText('') }, '--min-load is ""', 'use a number from 0 to 1'],
+    [{ minLoad: '' }, '--min-load is ""', 'use a number from 0 to 1'],
     [{ slowStartMs: 1.5 }, '--slow-start-ms is 1.5', 'use an integer from 0 to 600000'],
     [{ colour: 1 }, 'unknown policy setting: colour', 'use name, tolerance, z, minLoad, slowStartMs'],
   ])('%j: is rejected with the valid values', (change, message, remedy) => {
