@@ -34,6 +34,26 @@ describe('dpr config check', () => {
     expect(readdirSync(dir).toSorted()).toEqual(['cluster.key', 'config.yaml'])
   })
 
+  test.each([
+    ['the output of dpr config show', '# version 1\nservices:\n  - { protocol: tcp, port: PORT }\n'],
+    ['a bare list', '- { protocol: tcp, port: PORT }\n'],
+    ['JSON', '{ "basedOn": "x", "services": [{ "protocol": "tcp", "port": PORT }] }'],
+  ])('checks a services file: %s', async (_name, text) => {
+    writeFileSync(file, text.replace('PORT', '80'))
+    const stdout = `${file} is valid\nit is a services file; to check it against the nodes, run dpr config apply ${file} --dry-run\n`
+    expect(await runDpr(['config', 'check', file])).toEqual({ exitCode: 0, stdout, stderr: [] })
+    expect(await runDpr(['config', 'check', '--config', file])).toEqual({ exitCode: 0, stdout, stderr: [] })
+    expect(await runDpr(['config', 'check', file], { DPR_CONFIG: file })).toMatchObject({
+      exitCode: 4,
+      stderr: [expect.stringContaining('a services file is for dpr config apply')],
+    })
+    writeFileSync(file, text.replace('PORT', '0'))
+    expect(await runDpr(['config', 'check', file])).toMatchObject({
+      exitCode: 4,
+      stderr: [expect.stringContaining('services[0].port is 0')],
+    })
+  })
+
   const WRONG: [name: string, prepare: () => void, line: () => string][] = [
     [
       'a wrong value',

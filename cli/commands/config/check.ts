@@ -1,24 +1,28 @@
-/** `dpr config check`: validates a configuration file before it is deployed. */
+/** `dpr config check`: validates a configuration file or a services file before it is deployed. */
 import { Args, Command, Flags } from '@oclif/core'
-import { validateConfigFile } from '../../../node/interfaces/doctor/config-file.ts'
+import { validateNamedFile } from '../../../node/interfaces/doctor/config-file.ts'
 import { NodeError } from '../../../node/base/errors.ts'
 import { escapeInvisible } from '../../../node/base/text.ts'
 import { jsonText } from '../../output.ts'
 
 export default class ConfigCheck extends Command {
-  static override summary = 'Validate a configuration file.'
+  static override summary = 'Validate a configuration file or a services file.'
   static override description =
     'Validates the file, and the keys and certificates that it references if the current user can read them. Needs ' +
     'no daemon and changes nothing. Exits with 0 if the file is valid, otherwise with 4. To check the host, use ' +
     'dpr doctor.'
   static override examples = [
     '<%= config.bin %> config check',
+    '<%= config.bin %> config check services.yaml',
     '<%= config.bin %> config check ./h1.yaml && install -m 644 ./h1.yaml /etc/dpr/config.yaml',
   ]
   static override args = {
-    file: Args.string({ description: 'configuration file; default: DPR_CONFIG, then /etc/dpr/config.yaml' }),
+    file: Args.string({
+      description: 'configuration file or services file; default: DPR_CONFIG, then /etc/dpr/config.yaml',
+    }),
   }
   static override flags = {
+    config: Flags.string({ summary: 'the same as FILE', helpValue: 'PATH' }),
     pid: Flags.integer({
       summary: 'check whether this version would start in place of that running daemon',
       helpValue: 'PID',
@@ -29,11 +33,14 @@ export default class ConfigCheck extends Command {
 
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(ConfigCheck)
-    if (flags.pid !== undefined && args.file !== undefined)
+    if (args.file !== undefined && flags.config !== undefined)
+      throw new NodeError('E_USAGE', 'two files are given', { remedy: 'omit the argument or --config' })
+    const named = args.file ?? flags.config
+    if (flags.pid !== undefined && named !== undefined)
       throw new NodeError('E_USAGE', "--pid checks the daemon's own file", { remedy: 'omit the file or --pid' })
     const verdict =
       flags.pid === undefined
-        ? validateConfigFile(args.file, process.env)
+        ? validateNamedFile(named, process.env)
         : await (await import('../../restart-check.ts')).checkRestart(flags.pid)
     const { file, valid, problems, notes } = verdict
     if (flags.json) this.log(jsonText(verdict))

@@ -3,13 +3,16 @@
  * checks that depend on the target host.
  */
 import { accessSync, constants } from 'node:fs'
+import { resolve } from 'node:path'
 import { readCaFile } from '../../base/config/ca-file.ts'
 import { configFileOf, loadConfig, readText, type Environment } from '../../base/config/config.ts'
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import { retiredKeyNotes } from '../../base/config/retired-notes.ts'
 import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
 import { secrecyAt, withoutSecrets } from '../../base/config/secret-values.ts'
+import { parseServicesFile, SERVICES_FILE_BYTES_MAX } from '../../base/config/services-file.ts'
 import { resolveServices } from '../../base/config/shared-services.ts'
+import { hasOnlyServices, parseYaml } from '../../base/config/yaml-file.ts'
 import { SERVICES_NOT_IN_FORCE } from '../../base/constants.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
 import { readDocument } from '../../features/configuration/document-file.ts'
@@ -33,6 +36,35 @@ export interface FileVerdict {
    * environment variables.
    */
   notes: readonly string[]
+}
+
+/** Validates a configuration file or a services file, whichever it is. The node's own file is never a services file. */
+export function validateNamedFile(named: string | undefined, env: Environment): FileVerdict {
+  const text = named === undefined || resolve(named) === resolve(configFileOf(env)) ? undefined : servicesTextOf(named)
+  if (named === undefined || text === undefined) return validateConfigFile(named, env)
+  const notes = [
+    `it is a services file; to check it against the nodes, run dpr config apply ${named} --dry-run`,
+    ...retiredKeyNotes(text, named),
+  ]
+  try {
+    parseServicesFile(text, named)
+    return { file: named, valid: true, problems: [], notes }
+  } catch (error) {
+    if (!(error instanceof NodeError)) throw error
+    return { file: named, valid: false, problems: error.problems, notes }
+  }
+}
+
+/** Returns undefined for any other file. A file that cannot be read or parsed has the same errors as either kind. */
+function servicesTextOf(path: string): string | undefined {
+  try {
+    const text = readText(path, 'services', SERVICES_FILE_BYTES_MAX)
+    const file = parseYaml(text, path)
+    return 'value' in file && hasOnlyServices(file) ? text : undefined
+  } catch (error) {
+    if (!(error instanceof NodeError)) throw error
+    return undefined
+  }
 }
 
 /** @param named the path given on the command line, if any */
