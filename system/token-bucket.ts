@@ -1,4 +1,5 @@
 /** Token buckets, for all rate limits. The caller passes in the time, in ms of a monotonic clock. */
+import { setNewest } from './bounded-map.ts'
 
 /**
  * Tolerance for floating-point error. Without it, a bucket could hold only 0.9999999999 tokens at the time that
@@ -75,9 +76,7 @@ export class TokenBuckets {
   take(key: string, nowMs: number, amount = 1): boolean {
     const bucket = this.#buckets.get(key) ?? new TokenBucket(this.#perSecond, this.#burst)
     bucket.setRate(this.#perSecond, this.#burst)
-    this.#buckets.delete(key)
-    this.#buckets.set(key, bucket)
-    if (this.#buckets.size > this.#keysMax) this.#buckets.delete(this.#buckets.keys().next().value!)
+    setNewest(this.#buckets, key, bucket, this.#keysMax)
     return bucket.take(nowMs, amount)
   }
 }

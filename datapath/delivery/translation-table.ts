@@ -7,7 +7,7 @@ import { networkInterfaces } from 'node:os'
 import type { ProbedConnection } from '../flows/flow.ts'
 import { FLOATING_IPS } from '../kernel/filters-layout.generated.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
-import { boottimeMs, close, interfaceIndex } from '../../system/linux/libc.ts'
+import { boottimeMs, closing, interfaceIndex } from '../../system/linux/libc.ts'
 import { swap32 } from '../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
@@ -72,12 +72,13 @@ export class TranslationTable implements SocketTranslations {
   static attached(): TranslationTable | undefined {
     const maps = attachedMaps(Object.keys(networkInterfaces()).map((name) => interfaceIndex(name)))
     if (maps === undefined) return undefined
-    try {
-      const { delivery, translations, anchors } = maps
-      return new TranslationTable(delivery.fd, translations.fd, translations.entriesMax, anchors.fd)
-    } finally {
-      for (const { fd } of Object.values(maps)) close(fd)
-    }
+    using _maps = closing(...Object.values(maps).map(({ fd }) => fd))
+    const { delivery, translations, anchors } = maps
+    return new TranslationTable(delivery.fd, translations.fd, translations.entriesMax, anchors.fd)
+  }
+
+  [Symbol.dispose](): void {
+    this.close()
   }
 
   get addresses(): number[] {

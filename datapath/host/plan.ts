@@ -4,7 +4,7 @@
  */
 import { isIPv4 } from 'node:net'
 import { HostError } from '../../system/errors.ts'
-import { formatIpv6, parseIpv6 } from '../../system/ip/ip-text.ts'
+import { isCanonicalIpv6 } from '../../system/ip/ip-text.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 
 export type { NodePort }
@@ -183,8 +183,7 @@ export function isAddress(text: string): boolean {
 
 /** Whether a string is an IPv4 or IPv6 address in the canonical form that `ip` prints. */
 export function isPublishable(text: string): boolean {
-  const ipv6 = parseIpv6(text)
-  return ipv6 === undefined ? isIPv4(text) : formatIpv6(ipv6) === text
+  return isIPv4(text) || isCanonicalIpv6(text)
 }
 
 /** Whether a string is a MAC address: six colon-separated pairs of hex digits. */

@@ -60,10 +60,8 @@ export class HostPing {
   async ask({ address: host, port }: PingedHost, timeoutMs: number): Promise<PingResult> {
     const address = isIPv4(host) ? parseIpv4(host) : undefined
     const tcp = new AbortController()
-    let end: (result: PingResult) => void = () => undefined
-    const outcome = new Promise<PingResult>((resolve) => (end = resolve))
-    const listener: ReplyListener = (sign) => end(sign)
-    if (address !== undefined) this.#listen(address, listener)
+    const { promise: outcome, resolve: end } = Promise.withResolvers<PingResult>()
+    if (address !== undefined) this.#listen(address, end)
     const echoed = address !== undefined && this.#echo(address)
     const later = setTimeout(
       () => {
@@ -81,14 +79,12 @@ export class HostPing {
       clearTimeout(later)
       clearTimeout(timer)
       tcp.abort()
-      if (address !== undefined) this.#forget(address, listener)
+      if (address !== undefined) this.#forget(address, end)
     }
   }
 
   #listen(address: number, listener: ReplyListener): void {
-    const hearers = this.#open.get(address)
-    if (hearers === undefined) this.#open.set(address, new Set([listener]))
-    else hearers.add(listener)
+    this.#open.getOrInsertComputed(address, () => new Set()).add(listener)
     if (this.#fd >= 0) return
     this.#fd = openRawSocket(PROTOCOL_ICMP)
     if (this.#fd < 0) return

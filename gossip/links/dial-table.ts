@@ -183,7 +183,7 @@ export class DialTable {
       candidate = entry
       break
     }
-    candidate ??= [...this.#entries.values()].find((entry) => entry.origin !== 'seed')
+    candidate ??= this.#entries.values().find((entry) => entry.origin !== 'seed')
     if (candidate !== undefined) this.remove(candidate)
     return candidate
   }

@@ -7,6 +7,7 @@
  */
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import type { Connection, PrivateKey, Stream, StreamMessageEvent } from '@libp2p/interface'
+import { setNewest } from '../../system/bounded-map.ts'
 import { enableFastPath } from './direct-streams.ts'
 import { bytesOf, shortcutYamuxStream, u32 } from './small-messages.ts'
 import { hostOf, type Endpoint } from '../endpoint.ts'
@@ -246,9 +247,7 @@ export class Libp2pNetwork implements Network {
   #noteHost({ remotePeer, remoteAddr }: Connection): void {
     const [id, host] = [remotePeer.toString(), hostOf(addressOfPeer(remoteAddr))]
     const hosts = [...new Set([host, ...this.hostsOf(id)])].slice(0, HOSTS_PER_PEER_MAX)
-    this.#hosts.delete(id)
-    this.#hosts.set(id, hosts)
-    if (this.#hosts.size > PEERS_NOTED_MAX) this.#hosts.delete(this.#hosts.keys().next().value!)
+    setNewest(this.#hosts, id, hosts, PEERS_NOTED_MAX)
   }
 
   /** Closes an inbound connection that opens no probe stream in time, because it occupies a connection slot. */

@@ -10,6 +10,7 @@
  * A request is delivered at most once, and a retry is a new request. The response arrives on whichever connection is
  * active at that time.
  */
+import { setNewest } from '../../system/bounded-map.ts'
 import { TokenBucket } from '../../system/token-bucket.ts'
 import { RPC_BYTES_MAX, RPC_TIMEOUT_MS_MAX, encodeRpc, isTopic, type RpcError, type RpcMessage } from './rpc-codec.ts'
 import { zeroRpcCounters, type RpcCounters } from '../counters.ts'
@@ -329,14 +330,12 @@ export class RpcEndpoint {
   #ratesOf(from: string): Rates {
     const known = this.#rates.get(from)
     if (known !== undefined) return known
-    const oldest = this.#rates.size >= RATES_MAX ? this.#rates.keys().next().value : undefined
-    if (oldest !== undefined) this.#rates.delete(oldest)
     const rates = {
       requests: new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST),
       refusals: new TokenBucket(REFUSALS_PER_SECOND_MAX, REFUSALS_BURST),
       processor: new TokenBucket(1_000 * CPU_SHARE, CPU_MS_MAX),
     }
-    this.#rates.set(from, rates)
+    setNewest(this.#rates, from, rates, RATES_MAX)
     return rates
   }
 

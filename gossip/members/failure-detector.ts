@@ -22,6 +22,7 @@
  * target, because its intermediaries send nacks. A false suspicion requires all k + 1 paths to fail at once.
  */
 import { doubledMs } from '../../system/backoff.ts'
+import { setNewest } from '../../system/bounded-map.ts'
 import type { GossipConfig } from '../config.ts'
 import type { Message } from './messages.ts'
 import { isPresent, type MemberState } from './member-table.ts'
@@ -555,9 +556,7 @@ export class DisputedMembers {
     // The previous accusation has not been refuted yet.
     if (before?.incarnation === incarnation) return
     const refuted = before === undefined || before.atMs < heardAtMs ? 0 : before.refuted + 1
-    this.#disputes.delete(id)
-    this.#disputes.set(id, { incarnation, atMs: nowMs, refuted })
-    if (this.#disputes.size > DISPUTES_MAX) this.#disputes.delete(this.#disputes.keys().next().value!)
+    setNewest(this.#disputes, id, { incarnation, atMs: nowMs, refuted }, DISPUTES_MAX)
   }
 
   /** Whether the member refuted recently, which proves that it is alive and only the direct link is broken. */

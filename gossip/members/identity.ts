@@ -7,6 +7,7 @@ import { createPrivateKey, createPublicKey, sign, verify, type KeyObject } from 
 import { generateKeyPair, privateKeyFromProtobuf, privateKeyToProtobuf } from '@libp2p/crypto/keys'
 import type { Ed25519PrivateKey } from '@libp2p/interface'
 import { peerIdFromPrivateKey, peerIdFromString } from '@libp2p/peer-id'
+import { setNewest } from '../../system/bounded-map.ts'
 import { GossipError } from '../errors.ts'
 
 /** Signs with the private key of one peer id. */
@@ -69,10 +70,8 @@ export const verifySignature: Verifier = (id, bytes, signature) => {
 
 function publicKeyOf(id: string): KeyObject | undefined {
   if (publicKeys.has(id)) return publicKeys.get(id)
-  const oldest = publicKeys.size >= KEYS_KEPT_MAX ? publicKeys.keys().next().value : undefined
-  if (oldest !== undefined) publicKeys.delete(oldest)
   const key = parsePublicKey(id)
-  publicKeys.set(id, key)
+  setNewest(publicKeys, id, key, KEYS_KEPT_MAX)
   return key
 }
 

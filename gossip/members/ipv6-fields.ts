@@ -5,11 +5,9 @@
  *
  *     ipv6:  map { homes: 16 bytes each, announces: 16 bytes and the epoch as uint64 each, accepts: 16 bytes each }
  */
-import { formatIpv6, ipBytes, isCanonicalIpv6 } from '../../system/ip/ip-text.ts'
+import { formatIpv6, ipBytes } from '../../system/ip/ip-text.ts'
 import { isBytes, isRecord } from '../checks.ts'
 import type { Claim, MemberRecord } from '../types.ts'
-
-export { isCanonicalIpv6 }
 
 const ADDRESS_BYTES = 16
 const CLAIM_BYTES = 24

@@ -8,6 +8,7 @@
  * A node stores only its 2K neighbors. A join takes O(K). A ring is rescanned in O(N) only when a neighbor on it is
  * gone.
  */
+import { setNewest } from '../../system/bounded-map.ts'
 
 /** The member fields that the overlay needs. */
 export interface RingMember {
@@ -37,9 +38,7 @@ export function ringPositionsOf(id: string): Uint32Array {
     hash = Math.imul(hash ^ (hash >>> 13), 0xc2b2ae35)
     places[ring] = hash ^ (hash >>> 16)
   }
-  const oldest = placesKept.size >= PLACES_KEPT_MAX ? placesKept.keys().next().value : undefined
-  if (oldest !== undefined) placesKept.delete(oldest)
-  placesKept.set(id, places)
+  setNewest(placesKept, id, places, PLACES_KEPT_MAX)
   return places
 }
 

@@ -2,6 +2,7 @@
  * The member list. Merges received records and status updates, and emits membership events. Status transitions of other
  * members are in member-status.ts. This node's reaction to gossip about itself is in own-member.ts.
  */
+import { setNewest } from '../../system/bounded-map.ts'
 import { TokenBuckets } from '../../system/token-bucket.ts'
 import { isGenuine } from './accusations.ts'
 import type { GossipConfig } from '../config.ts'
@@ -156,9 +157,7 @@ export class Roster {
     if (before[0] === address) return false
     const record = this.table.get(id)?.record
     const met = [address, ...before.filter((one) => one !== address && isNamed(one, record))]
-    this.#metAt.delete(id)
-    this.#metAt.set(id, met)
-    if (this.#metAt.size > 2 * this.#config.membersMax) this.#metAt.delete(this.#metAt.keys().next().value!)
+    setNewest(this.#metAt, id, met, 2 * this.#config.membersMax)
     return selectObservedAddress(met, record) !== selectObservedAddress(before, record)
   }
 
@@ -195,9 +194,7 @@ export class Roster {
   }
 
   #note(id: string, dismissed: Dismissed): void {
-    this.#dismissed.delete(id)
-    this.#dismissed.set(id, dismissed)
-    if (this.#dismissed.size > this.#config.membersMax) this.#dismissed.delete(this.#dismissed.keys().next().value!)
+    setNewest(this.#dismissed, id, dismissed, this.#config.membersMax)
   }
 
   /** The last records of members that `forget` removed and that have not rejoined, oldest first. */

@@ -84,7 +84,7 @@ export class Settings {
 
   /** Stores a received setting if it is newer than the current one. */
   receive({ bytes, signature }: SignedSetting, nowMs: number): SettingVerdict {
-    const held = [...this.#held.values()].find(({ signed }) => Buffer.compare(signed.bytes, bytes) === 0)
+    const held = this.#held.values().find(({ signed }) => Buffer.compare(signed.bytes, bytes) === 0)
     if (held !== undefined) return 'known'
     // Copy the bytes, because they are views into a received frame.
     const signed = { bytes: new Uint8Array(bytes), signature: new Uint8Array(signature) }

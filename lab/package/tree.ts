@@ -10,7 +10,7 @@ import {
   existsSync,
   globSync,
   mkdirSync,
-  mkdtempSync,
+  mkdtempDisposableSync,
   readFileSync,
   renameSync,
   rmSync,
@@ -192,21 +192,19 @@ function npmPackage(name: string): string {
   const kept = join(homedir(), '.cache/dpr/npm', `${name.replace('/', '+')}-${version}`)
   if (existsSync(kept)) return kept
   mkdirSync(dirname(kept), { recursive: true })
-  const work = mkdtempSync(`${kept}-`)
+  using work = mkdtempDisposableSync(`${kept}-`)
   try {
-    execFileSync('npm', ['pack', '--silent', '--pack-destination', work, `${name}@${version}`], { stdio: 'pipe' })
-    const [archive] = globSync('*.tgz', { cwd: work })
-    const bytes = readFileSync(join(work, archive!))
+    execFileSync('npm', ['pack', '--silent', '--pack-destination', work.path, `${name}@${version}`], { stdio: 'pipe' })
+    const [archive] = globSync('*.tgz', { cwd: work.path })
+    const bytes = readFileSync(join(work.path, archive!))
     if (`sha512-${createHash('sha512').update(bytes).digest('base64')}` !== integrity) {
       throw new Error(`${name}@${version} from the registry does not match the checksum in package-lock.json`)
     }
-    execFileSync('tar', ['-xzf', archive!, '--no-same-owner'], { cwd: work })
-    renameSync(join(work, 'package'), kept)
+    execFileSync('tar', ['-xzf', archive!, '--no-same-owner'], { cwd: work.path })
+    renameSync(join(work.path, 'package'), kept)
   } catch (error) {
     // A concurrent build may have fetched the same package.
     if (!existsSync(kept)) throw error
-  } finally {
-    rmSync(work, { recursive: true, force: true })
   }
   return kept
 }

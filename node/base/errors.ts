@@ -64,6 +64,10 @@ export function errorJson(error: unknown): string {
   return JSON.stringify({ error: { code: codeOf(error), exitCode: exitCodeOf(error), problems } })
 }
 
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error)
+}
+
 /** Returns the `code` of a system error (ENOENT, EACCES, …), or undefined. */
 export function errnoOf(error: unknown): string | undefined {
   const code = error instanceof Error && 'code' in error ? error.code : undefined

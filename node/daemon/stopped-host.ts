@@ -87,7 +87,7 @@ export async function waitForConnections(
   const localClients = linuxSockets.localClients()
   const clients = clientResets(runtimeDirectory, log, localClients)
   const ending = await clients.ending()
-  const translations = TranslationTable.attached()
+  using translations = TranslationTable.attached()
   const sockets = new SocketReader({ translations })
   const endMs = performance.now() + (drainMs ?? clients.drainMs)
   try {
@@ -99,7 +99,6 @@ export async function waitForConnections(
     }
   } finally {
     sockets.close()
-    translations?.close()
     await localClients.close()
   }
 }

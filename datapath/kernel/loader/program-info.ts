@@ -44,14 +44,11 @@ export interface AttachedMap {
 export function mapsOf(id: number): AttachedMap[] {
   const program = byId(PROG_GET_FD_BY_ID, id)
   if (program < 0) return []
-  try {
-    return mapIds(program)
-      .map((mapId) => byId(MAP_GET_FD_BY_ID, mapId))
-      .filter((fd) => fd >= 0)
-      .map(describe)
-  } finally {
-    libc.close(program)
-  }
+  using _program = libc.closing(program)
+  return mapIds(program)
+    .map((mapId) => byId(MAP_GET_FD_BY_ID, mapId))
+    .filter((fd) => fd >= 0)
+    .map(describe)
 }
 
 /** Reads the layout number of the map `dpr.bss` or `delivery`, which is the first word in every layout. */

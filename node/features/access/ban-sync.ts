@@ -6,9 +6,9 @@
  *   neighbor that is new, has restarted or was unreachable, and from one neighbor in each call of `repair`.
  */
 import { ringNeighbours, ringPositionsOf } from '../../../gossip/members/overlay.ts'
-import { TokenBucket } from '../../../gossip/rate-limit.ts'
 import type { Member, Membership } from '../../../gossip/types.ts'
-import { doubledMs } from '../../base/backoff.ts'
+import { doubledMs } from '../../../system/backoff.ts'
+import { TokenBucket } from '../../../system/token-bucket.ts'
 import { present } from '../../state/claims.ts'
 import { BANS_MAX, keyOf, TOMBSTONES_MAX, type BanList, type Cursor } from './ban-list.ts'
 import {
@@ -86,8 +86,8 @@ export class BanSync {
 
   /** Updates the neighbors after a membership change. */
   follow(members: readonly Member[]): void {
-    const { membership, now } = this.#options
-    const rateOf = (id: string) => this.#rates.get(id) ?? new TokenBucket(ROWS_PER_SECOND_MAX, ROWS_BURST, now())
+    const { membership } = this.#options
+    const rateOf = (id: string) => this.#rates.get(id) ?? new TokenBucket(ROWS_PER_SECOND_MAX, ROWS_BURST)
     this.#rates = new Map(members.map(({ record: { id } }) => [id, rateOf(id)]))
     const onRing = (id: string) => ({ id, places: ringPositionsOf(id) })
     const peers = members.filter(present).map(({ record }) => onRing(record.id))

@@ -174,7 +174,7 @@ export class Bans {
     })
     const response = {
       lifted: lifted.map((ban) => this.#json(ban, nowMs)),
-      unmatched: [...requested].filter((block) => !liftedBlocks.has(block)),
+      unmatched: [...requested.difference(liftedBlocks)],
       stillBanned,
     }
     const tombstones = lifted.map((ban) => ({ ...ban, untilMs: nowMs }))

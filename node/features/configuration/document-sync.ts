@@ -4,12 +4,12 @@
  * that stalls delays the others by one hedge interval. No timer runs while all members have the same document.
  */
 import { ringNeighbours, ringPositionsOf } from '../../../gossip/members/overlay.ts'
-import { TokenBucket } from '../../../gossip/rate-limit.ts'
 import type { DocumentRecord, Member, Membership } from '../../../gossip/types.ts'
+import { doubledMs } from '../../../system/backoff.ts'
+import { TokenBucket } from '../../../system/token-bucket.ts'
 import type { Condition } from '../../base/conditions/condition.ts'
 import { errnoOf } from '../../base/errors.ts'
 import { someOf } from '../../base/format.ts'
-import { doubledMs } from '../../base/backoff.ts'
 import { present } from '../../state/claims.ts'
 import type { Cluster } from '../members/cluster.ts'
 import {
@@ -94,7 +94,7 @@ export class DocumentSync {
     this.#membership = membership
     this.#documents = documents
     this.#now = now
-    this.#guestPages = new TokenBucket(PAGES_PER_SECOND_MAX, PAGES_BURST, now())
+    this.#guestPages = new TokenBucket(PAGES_PER_SECOND_MAX, PAGES_BURST)
     this.#ends = [
       membership.onAsk(TOPIC_DOCUMENT_HEADER, (_from, { takesUnconfirmed }) => {
         const document = documents.isConfirmed || takesUnconfirmed ? documents.current : undefined
@@ -255,7 +255,7 @@ export class DocumentSync {
     const { id, name, hashKey, document: advertised } = member.record
     if (member.self || !present(member)) return this.#forget(id)
     const nowMs = this.#now()
-    const peer = this.#peers.get(id) ?? newPeer(id, !this.#knownBefore.has(id), nowMs)
+    const peer = this.#peers.get(id) ?? newPeer(id, !this.#knownBefore.has(id))
     const isChanged = peer.advertised?.hash !== advertised?.hash
     this.#peers.set(id, Object.assign(peer, { name, advertised, hasStarted: hashKey !== undefined }))
     const { current, isConfirmed, isUninformed } = this.#documents
@@ -344,8 +344,8 @@ export class DocumentSync {
   }
 }
 
-function newPeer(id: string, isNew: boolean, nowMs: number): Peer {
-  const pages = new TokenBucket(PAGES_PER_SECOND_MAX, PAGES_BURST, nowMs)
+function newPeer(id: string, isNew: boolean): Peer {
+  const pages = new TokenBucket(PAGES_PER_SECOND_MAX, PAGES_BURST)
   return {
     id,
     places: ringPositionsOf(id),

@@ -10,7 +10,7 @@ import type { Member, Membership, Setting } from '../../../gossip/types.ts'
 import { TokenBucket } from '../../../system/token-bucket.ts'
 import type { PolicyJson } from '../../base/schema/control-api.ts'
 import { parseJson } from '../../base/bounded-json.ts'
-import { NodeError } from '../../base/errors.ts'
+import { messageOf, NodeError } from '../../base/errors.ts'
 import type { EventLog } from '../../base/event-log.ts'
 import { Saver } from '../../host/files/saver.ts'
 import type { Logger } from '../../base/log.ts'
@@ -159,7 +159,7 @@ export class ClusterPolicy {
     try {
       await this.#saving
     } catch (error) {
-      const why = error instanceof Error ? error.message : String(error)
+      const why = messageOf(error)
       throw new NodeError('E_FILE_UNWRITABLE', `the policy is set, but could not be saved on this node: ${why}`, {
         cause: error,
       })

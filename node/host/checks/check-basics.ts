@@ -1,7 +1,7 @@
 /** Code shared by all health check types: settings, the TCP connect check, and the classification of socket errors. */
 import { connect } from 'node:net'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
-import { errnoOf } from '../../base/errors.ts'
+import { errnoOf, messageOf } from '../../base/errors.ts'
 import { keepLocal } from './local-socket.ts'
 
 /** What a `web` check has observed. Whether that is normal for the site is decided elsewhere. */
@@ -115,6 +115,6 @@ export function connectVerdict(error: unknown): CheckResult | undefined {
 }
 
 export function verdictOn(error: unknown): CheckResult {
-  const why = errnoOf(error) ?? (error instanceof Error ? error.message : String(error))
+  const why = errnoOf(error) ?? messageOf(error)
   return connectVerdict(error) ?? { outcome: 'failed', why }
 }

@@ -22,7 +22,7 @@ import { open } from 'node:fs/promises'
 import { openFile } from '../../../system/files/open-file.ts'
 import { httpGet } from './http-get.ts'
 import type { Config } from '../../base/config/keys.ts'
-import { errnoOf } from '../../base/errors.ts'
+import { errnoOf, messageOf } from '../../base/errors.ts'
 import { withoutEcho } from '../../base/secrets.ts'
 import { decodeText } from '../../base/text.ts'
 
@@ -69,7 +69,7 @@ export function sourceReader(load: Load, timeoutMs = URL_TIMEOUT_MS): ReadSource
     try {
       return await read(nowMs, signal)
     } catch (error) {
-      return { problem: errnoOf(error) ?? (error instanceof Error ? error.message : String(error)) }
+      return { problem: errnoOf(error) ?? messageOf(error) }
     }
   }
 }

@@ -14,7 +14,7 @@ import {
 } from 'fastify'
 import { listenPrivately, type PrivateSocket } from '../files/private-socket.ts'
 import { isErrorCode, type ErrorCode } from '../../base/error-codes.ts'
-import { NodeError, errnoOf, problemsOf } from '../../base/errors.ts'
+import { errnoOf, messageOf, NodeError, problemsOf } from '../../base/errors.ts'
 import type { QueryParams, Routes, HttpServer } from '../servers.ts'
 
 const REQUEST_MS_MAX = 5_000
@@ -145,7 +145,7 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
     }
     const statusCode = error instanceof Error && 'statusCode' in error ? Number(error.statusCode) : 500
     const code = statusCode >= 400 && statusCode < 500 ? statusCode : 500
-    const message = error instanceof Error ? error.message : String(error)
+    const message = messageOf(error)
     return reply.code(code).send({ error: code === 500 ? 'internal error' : 'bad request', message })
   })
   return app

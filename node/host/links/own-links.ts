@@ -95,7 +95,7 @@ export function readRouters(routes: HostRoutes, links: readonly NamedLink[]): Ro
 }
 
 function same(one: ReadonlySet<string>, other: ReadonlySet<string>): boolean {
-  return one.size === other.size && [...one].every((text) => other.has(text))
+  return one.size === other.size && one.isSubsetOf(other)
 }
 
 /** A link with the details needed to send ARP requests on it. */

@@ -47,18 +47,13 @@ async function endSockets(
   scope: SocketScope,
   isSelected: (client: number, ports: number) => boolean = () => true,
 ): Promise<EndedSockets> {
-  const diag = new SockDiag()
-  const translations = TranslationTable.attached()
-  try {
-    const direct = await diag.end(scope.with(translations), RESETS_PER_SECOND, isSelected)
-    const routed = translations?.targetPorts.length ? await endTargetedSockets(diag, scope, isSelected) : NONE
-    const inContainers = await containerConnections(scope.with(translations), isSelected)
-    const reset = await resetClients(inContainers, INJECTED_PRIORITY)
-    return { ended: direct.ended + routed.ended + reset, left: direct.left + routed.left + inContainers.length - reset }
-  } finally {
-    translations?.close()
-    diag.close()
-  }
+  using diag = new SockDiag()
+  using translations = TranslationTable.attached()
+  const direct = await diag.end(scope.with(translations), RESETS_PER_SECOND, isSelected)
+  const routed = translations?.targetPorts.length ? await endTargetedSockets(diag, scope, isSelected) : NONE
+  const inContainers = await containerConnections(scope.with(translations), isSelected)
+  const reset = await resetClients(inContainers, INJECTED_PRIORITY)
+  return { ended: direct.ended + routed.ended + reset, left: direct.left + routed.left + inContainers.length - reset }
 }
 
 /** Resets the connections of routed clients to a target port, which only conntrack assigns to their service. */

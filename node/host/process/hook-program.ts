@@ -6,7 +6,7 @@ import { spawn, type ChildProcess } from 'node:child_process'
 import { constants, readSync } from 'node:fs'
 import type { Readable } from 'node:stream'
 import { openFile } from '../../../system/files/open-file.ts'
-import { errnoOf } from '../../base/errors.ts'
+import { errnoOf, messageOf } from '../../base/errors.ts'
 import { withoutArguments } from '../../base/secrets.ts'
 
 /** Number of bytes of a shebang line that the kernel reads (BINPRM_BUF_SIZE). */
@@ -68,7 +68,7 @@ export function runProgram(program: HookProgram): Promise<ProgramFailure | undef
             })
     } catch (error) {
       // `spawn` throws for a few causes, such as lack of memory or permissions. It reports most as `error` events.
-      resolve({ why: error instanceof Error ? error.message : String(error), errno: errnoOf(error) })
+      resolve({ why: messageOf(error), errno: errnoOf(error) })
       return
     }
     const readStdout = captureOutput(child.stdout)

@@ -20,7 +20,7 @@ import type { FlowJson } from '../../base/schema/flow-api.ts'
 import type { QueryParams } from '../../host/servers.ts'
 import { flowsRequest, traceRequest, type FlowsRequest, type SortKey } from '../api/flow-request.ts'
 import { nearest } from '../../base/config/did-you-mean.ts'
-import { NodeError, errnoOf } from '../../base/errors.ts'
+import { errnoOf, messageOf, NodeError } from '../../base/errors.ts'
 import { TOO_OLD } from '../../base/format.ts'
 import { HistorySum } from './history.ts'
 import {
@@ -256,7 +256,7 @@ export function failureText(error: unknown, timeoutMs: number): string {
   if (code === 'E_ASK_NO_HANDLER') return TOO_OLD
   if (code === 'E_ASK_UNREACHABLE') return 'node is unreachable'
   // Strip the error's prefix, which only repeats the node id.
-  const text = error instanceof Error ? error.message : String(error)
+  const text = messageOf(error)
   return text.replace(/^\S+ did not answer the \S+ request: (?:\w*Error: )?/u, '')
 }
 

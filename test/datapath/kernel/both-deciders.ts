@@ -24,7 +24,6 @@ import {
 } from '../../../datapath/kernel/state/layout.ts'
 import type { KernelMemory } from '../../../datapath/kernel/state/kernel-memory.ts'
 import { KnownFlows, readKnown } from '../../../datapath/kernel/state/known.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { decrementTtl, ipv4HeaderValid, isIpv6Packet, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { writeOuterHeader } from '../../../datapath/packet/ipip.ts'
 import { replaceAddress } from '../../../datapath/packet/nat.ts'
@@ -59,6 +58,7 @@ import { B, C, Harness, member, P1, P2, vip, SELF } from '../../../lab/harness/c
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'
 import { useFamily } from '../../../lab/harness/packets.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { INNER, ALIAS_OF_C, innerOffset, OWN, RandomPackets, type RandomPacket } from './random-packets.ts'
 
 const TC_ACT_OK = 0

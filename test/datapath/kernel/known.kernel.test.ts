@@ -3,11 +3,11 @@ import { afterEach, describe, expect, it, vi } from 'vitest'
 import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
 import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/state/known.ts'
 import { KNOWN, SHARED, TAKEN } from '../../../datapath/kernel/state/layout.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { OPENED } from '../../../datapath/rules/flow-table.ts'
 import { B, C, P1 } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')

@@ -1,11 +1,11 @@
 /** Tests the migration of flows from a previous daemon's eBPF maps into new ones. */
 import { afterEach, describe, expect, it } from 'vitest'
 import type { PredecessorMaps } from '../../../datapath/kernel/state/predecessor.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, C, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { mapsOf, programId } from '../../../datapath/kernel/loader/program-info.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
 import * as now from '../../../datapath/kernel/state/layout.ts'
 

@@ -2,7 +2,8 @@ import { describe, expect, it } from 'vitest'
 import { ArpResponder } from '../../../datapath/paths/arp-responder.ts'
 import type { SnapshotRivals } from '../../../datapath/snapshot.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp } from '../../../datapath/packet/arp.ts'
-import { parseIpv4, parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
+import { parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 const MAC = parseMac('02:00:00:00:00:01')
 const CLIENT = parseMac('02:00:00:00:00:09')

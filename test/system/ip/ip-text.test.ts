@@ -1,6 +1,6 @@
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { formatIpv6, ipNumber, parseIpv6 } from '../../../system/ip/ip-text.ts'
+import { formatIpv6, ipNumber, isCanonicalIpv6, parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 
 function bytes(hex: string): Uint8Array {
@@ -29,6 +29,13 @@ describe('IPv6 as text', () => {
     },
   )
 
+  test.each(['2001:DB8::1', '2001:db8:0::1', '::ffff:1.2.3.4', '1::2::3', '10.1.0.1', 1])(
+    '%j is not canonical',
+    (value) => {
+      expect(isCanonicalIpv6(value)).toBe(false)
+    },
+  )
+
   test('round-trips any address', async () => {
     await fc.assert(
       fc.property(fc.uint8Array({ minLength: 16, maxLength: 16 }), (address) => {
@@ -37,6 +44,10 @@ describe('IPv6 as text', () => {
       { seed: 6, numRuns: 500 },
     )
   })
+})
+
+test.each(['010.1.0.1', '10.1', '0x0a.1.0.1', '167837697', '10.1.0.256'])('%j is not an IPv4 address', (text) => {
+  expect(() => parseIpv4(text)).toThrow(RangeError)
 })
 
 test('addresses of both families have numbers', () => {

@@ -92,7 +92,7 @@ export class HeldClients {
       const clients = new Map<Service, Set<number>>()
       await this.#parts.flows(({ service, client, isSession, isActive }) => {
         if (service.affinity === undefined || !isSession || (service.protocol === 'udp' && !isActive)) return
-        clients.set(service, (clients.get(service) ?? new Set<number>()).add(this.#parts.hashOf(...client)))
+        clients.getOrInsertComputed(service, () => new Set()).add(this.#parts.hashOf(...client))
       })
       return clients
     })

@@ -132,7 +132,7 @@ export class PinnedClients {
     for (const [scope, { family }] of new Map([...before, ...now])) {
       const [from, to] = [before, now].map((scopes) => (scopes.get(scope) ?? scopes.get(family))?.table)
       if (from !== undefined && to !== undefined && from !== to)
-        sources.set(to, (sources.get(to) ?? new Set()).add(from))
+        sources.getOrInsertComputed(to, () => new Set()).add(from)
     }
     for (const [to, tables] of sources) for (const from of tables) to.adopt(from)
     this.#scopes = now
@@ -179,11 +179,10 @@ function usesOf({ states }: ClusterState['services'], routing: RoutingTables): M
       ...[...tables.byVip].map(([vip, table]) => [vip, table, byVip.get(vip) ?? group] as const),
     ]
     for (const [scope, { index }, own] of [['IPv4', tables.table, group] as const, ...scopes]) {
-      const use = uses.get(index) ?? { key: `${service.name} ${scope}`, group: own, services: [], scopes: [] }
+      const use = uses.getOrInsert(index, { key: `${service.name} ${scope}`, group: own, services: [], scopes: [] })
       const version = scope === 'IPv6' || isIpv6Text(scope) ? 'IPv6' : 'IPv4'
       use.scopes.push([`${service.name} ${scope}`, `${service.name} ${version}`])
       if (!use.services.includes(hashesOf(service).id)) use.services.push(hashesOf(service).id)
-      uses.set(index, use)
     }
   }
   return uses

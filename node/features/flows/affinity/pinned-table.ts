@@ -214,10 +214,8 @@ export class PinnedTable {
 /** Returns a lookup of a member's slots, one bit each. */
 function slotsByMember(table: Uint16Array): (index: number) => Buffer {
   const bitmaps = new Map<number, Buffer>()
-  const of = (index: number): Buffer => {
-    if (!bitmaps.has(index)) bitmaps.set(index, Buffer.alloc(Math.ceil(table.length / 8)))
-    return bitmaps.get(index)!
-  }
+  const of = (index: number): Buffer =>
+    bitmaps.getOrInsertComputed(index, () => Buffer.alloc(Math.ceil(table.length / 8)))
   for (const [slot, index] of table.entries()) of(index)[slot >>> 3]! |= 1 << (slot & 7)
   return of
 }

@@ -35,6 +35,7 @@ import {
 } from '../../../../datapath/flows/transfer.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import { PROTOCOL_TCP } from '../../../../system/ip/protocols.ts'
+import { TokenBuckets } from '../../../../system/token-bucket.ts'
 import { UNDECIDED_MAX_MS } from '../../../base/constants.ts'
 import {
   type Dispute,
@@ -46,7 +47,6 @@ import {
   type WeakClaim,
 } from './flow-disputes.ts'
 import { CannotAnswer, type Asking } from './flow-messages.ts'
-import { PeerQuota } from './peer-quota.ts'
 import { ResponseBarrier } from './response-barrier.ts'
 
 const VERSION = 1
@@ -146,7 +146,7 @@ export class FlowLookup {
   #lateMs = -Infinity
   readonly #options: FlowLookupOptions
   /** Remaining per-second lookup quota of each peer, in flows. */
-  readonly #quota = new PeerQuota(() => 2 * this.#perSecond())
+  readonly #quota = new TokenBuckets(0, 0)
   readonly #waiting: Asked[] = []
   #waitingFlows = 0
   /** Lookup slots in use. Each is a function that frees its slot early if a full batch is queued. */
@@ -253,7 +253,9 @@ export class FlowLookup {
     for (let i = 0; i < tupleCount(flows); i++) {
       if (!isKnown(vipOf(flows, i))) throw new CannotAnswer('this node has not loaded the flows for that address yet')
     }
-    if (!this.#quota.take(from, tupleCount(flows), this.#options.now()))
+    const allowed = 2 * this.#perSecond()
+    this.#quota.setRate(allowed, allowed)
+    if (!this.#quota.take(from, this.#options.now(), tupleCount(flows)))
       throw new CannotAnswer('lookup rate limit exceeded')
     this.counters.heard += tupleCount(flows)
     const [words, sequences] = await Promise.all([

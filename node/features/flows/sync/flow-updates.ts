@@ -21,6 +21,7 @@ import {
   type FlowTuples,
 } from '../../../../datapath/flows/transfer.ts'
 import { PROTOCOL_TCP } from '../../../../system/ip/protocols.ts'
+import { TokenBuckets } from '../../../../system/token-bucket.ts'
 import { decodeFlowsAnswer, encodeFlows, foundFlows, LOOKUP_FLOWS_MAX, TOPIC_WHO } from './flow-lookup.ts'
 import {
   CannotAnswer,
@@ -34,7 +35,6 @@ import {
   TOPIC_LATE,
   TOPIC_OVER,
 } from './flow-messages.ts'
-import { PeerQuota } from './peer-quota.ts'
 import { ALL_ADDRESSES, Backlogs, type Peer } from './reconciler.ts'
 import type { SyncContext } from './sync-context.ts'
 
@@ -71,7 +71,7 @@ export class FlowUpdates {
   readonly #new: Backlogs<number[]>
   readonly #ended: Backlogs<number[]>
   readonly #idle: Backlogs<FlowTuples>
-  readonly #endedQuota = new PeerQuota(() => ENDED_PER_SECOND_MAX)
+  readonly #endedQuota = new TokenBuckets(ENDED_PER_SECOND_MAX, ENDED_PER_SECOND_MAX)
   readonly #subscriptions = new Map<string, { id: string; address: number; untilMs: number; limitMs: number }>()
   /** When the check of a rebooted peer's flows has ended or is abandoned. */
   readonly #checkedMs = new WeakMap<Peer, number>()
@@ -158,7 +158,7 @@ export class FlowUpdates {
     const { datapath, view, now } = this.#context
     const member = view().indexOf(from)
     if (member === undefined) throw new CannotAnswer('no flows were redirected to the sender')
-    if (!this.#endedQuota.take(from, flows.length / ENDED_WORDS, now()))
+    if (!this.#endedQuota.take(from, now(), flows.length / ENDED_WORDS))
       throw new CannotAnswer('flow rate limit exceeded')
     const ended = await datapath.transfer.end(flows, member, Infinity)
     this.counters.endsHeard += ended

@@ -195,7 +195,7 @@ export class HealthChecks {
 
   /** Whether every check has produced a result. */
   allTested(): boolean {
-    return [...this.#checks.values()].every(({ state }) => state.tested)
+    return this.#checks.values().every(({ state }) => state.tested)
   }
 
   /** The services with a check that has not run yet, or is counting toward `rise` or `fall`. */

@@ -219,7 +219,7 @@ export class OutlierDetector {
 
   /** Restrictions by node id. If no other node is left, this node serves even if it is ejected. */
   restrictions(): Map<string, Restriction> {
-    const isAnyLeft = [...this.#backends.values()].some(isServing)
+    const isAnyLeft = this.#backends.values().some(isServing)
     const restrictions = new Map<string, Restriction>()
     for (const [id, { candidate, exclusion }] of this.#backends) {
       if (exclusion === undefined || (candidate.isSelf && !isAnyLeft)) continue

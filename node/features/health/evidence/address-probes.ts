@@ -139,13 +139,13 @@ export class AddressProbes {
   #track(target: ProbeTarget): Tracked {
     const key = `${target.vip.address} ${target.port}`
     const entry = entryNodeOf(target.vip)?.record.id
-    const one = this.#tracked.get(key) ?? { ...UNPROBED, target, entry, proven: undefined }
+    const one = this.#tracked.getOrInsert(key, { ...UNPROBED, target, entry, proven: undefined })
     if (one.entry !== entry) {
       Object.assign(one, UNPROBED, { entry })
       this.#nextHops.delete(target.vip.address)
     }
     one.target = target
-    this.#tracked.set(key, one)
+
     return one
   }
 

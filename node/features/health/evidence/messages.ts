@@ -1,8 +1,8 @@
 /** The requests with which nodes compare their evidence. All are JSON. */
 import { z } from 'zod'
-import { TokenBucket } from '../../../../gossip/rate-limit.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import type { Membership } from '../../../../gossip/types.ts'
+import { TokenBucket } from '../../../../system/token-bucket.ts'
 import { parseJson, type JsonLimits } from '../../../base/bounded-json.ts'
 import { escapeInvisible } from '../../../base/text.ts'
 
@@ -99,7 +99,7 @@ export function answerPeers<Request, Response>(
   respond: (request: Request, from: string) => Promise<Response>,
   nowMs: () => number,
 ): () => void {
-  const rate = new TokenBucket(query.perSecond, query.perSecond, nowMs())
+  const rate = new TokenBucket(query.perSecond, query.perSecond)
   return membership.onAsk(topicOf(query), async (from, request) =>
     Buffer.from(JSON.stringify(rate.take(nowMs()) ? await respond(request, from) : null)),
   )

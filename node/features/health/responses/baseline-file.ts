@@ -1,6 +1,7 @@
 /** Keeps the baselines in `responses.json` in the state directory. The file is written only when one changes. */
 import { join } from 'node:path'
 import { z } from 'zod'
+import { setNewest } from '../../../../system/bounded-map.ts'
 import { readJsonFile } from '../../../host/files/json-file.ts'
 import { Saver } from '../../../host/files/saver.ts'
 import type { Files } from '../../../host/files.ts'
@@ -62,9 +63,7 @@ export class BaselineFile {
     const isNew = this.get(key) !== baseline
     if (this.#services.get(service)?.page !== page) this.#services.set(service, { page, places: new Map() })
     const { places } = this.#services.get(service)!
-    places.delete(place)
-    places.set(place, baseline)
-    if (places.size > BASELINES_MAX) places.delete(places.keys().next().value!)
+    setNewest(places, place, baseline, BASELINES_MAX)
     if (isNew) void this.#saver.save()
   }
 

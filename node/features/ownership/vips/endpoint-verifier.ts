@@ -7,6 +7,7 @@
 import { GossipError } from '../../../../gossip/errors.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import type { Member, Membership } from '../../../../gossip/types.ts'
+import { setNewest } from '../../../../system/bounded-map.ts'
 import { memberEndpoint } from '../../../state/claims.ts'
 
 /** A request type that has no handler. Its only purpose is to open a connection. */
@@ -61,9 +62,7 @@ export class EndpointVerifier {
 
   #missed(place: string): void {
     const failures = (this.#failures.get(place) ?? 0) + 1
-    this.#failures.delete(place)
-    this.#failures.set(place, failures)
-    if (this.#failures.size > PLACES_MAX) this.#failures.delete(this.#failures.keys().next().value!)
+    setNewest(this.#failures, place, failures, PLACES_MAX)
     if (failures !== TRIES) return
     this.#absent = new Set([...this.#failures].flatMap(([one, count]) => (count >= TRIES ? [one] : [])))
   }

@@ -116,7 +116,7 @@ export class OwnClaims {
 
   /** Whether all claims are stable: none is paused or has a pending timer. */
   get areAtRest(): boolean {
-    return [...this.#held.values()].every((claim) => isSteady(claim) && claim.epoch < VERSION_MAX)
+    return this.#held.values().every((claim) => isSteady(claim) && claim.epoch < VERSION_MAX)
   }
 
   /** The VIPs whose claims are about to be resumed, announced again or released. */
