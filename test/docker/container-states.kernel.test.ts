@@ -33,7 +33,7 @@ describe('a service with containers', { tags: 'long', timeout: HANG_MS }, () => 
   afterAll(() => site.down(), HANG_MS)
 
   test.each([
-    ['port probe', undefined],
+    ['port probe', 'none'],
     ['health check', { type: 'web', fall: 100 }],
   ])('a restarted container gets no client before a new %s passes', async (_title, check) => {
     await site.reload({ services: [{ ...WEB, check }] })

@@ -56,7 +56,7 @@ describe.each([
     const reject = (match: string) =>
       run(
         victim,
-        `nft 'table inet fault { chain c { type filter hook input priority 0; tcp dport 80 ${match} reject; }; }'`,
+        `nft 'table inet fault { chain c { type filter hook input priority 0; iif != lo tcp dport 80 ${match} reject; }; }'`,
       )
     onTestFinished(() => run(victim, `nft 'table inet fault; delete table inet fault'`))
     const ejected = async () => (await lab.status('h1')).ejections!.filter((one) => one.family === `ipv${family}`)

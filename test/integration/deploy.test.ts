@@ -81,7 +81,7 @@ beforeAll(async () => {
   const check = { type: 'http', intervalMs: 1_000, timeoutMs: 10_000, rise: 1, fall: 100 }
   const services = [
     { name: 'web', protocol: 'tcp', port: 80, check },
-    { name: 'unchecked', protocol: 'tcp', port: 8080 },
+    { name: 'unchecked', protocol: 'tcp', port: 8080, check: 'none' },
   ]
   const config = { services, policy: { name: 'ring', slowStartMs: 0 } }
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, config]))

@@ -23,7 +23,7 @@ const SERVICES = [
   { protocol: 'tcp', port: 80, check: CHECK },
   { protocol: 'tcp', port: 8443, check: { type: 'https', insecure: true, intervalMs: 1_000, timeoutMs: 30_000 } },
   // Without a check, no socket scan sees a connection on this port.
-  { protocol: 'tcp', port: 8081 },
+  { protocol: 'tcp', port: 8081, check: 'none' },
 ]
 const HOSTS = ['h1', 'h2', 'h3']
 const RAMP_MS = 20_000

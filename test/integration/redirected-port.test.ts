@@ -16,7 +16,7 @@ const BY_SOURCE =
   'ip saddr 10.9.0.0/24 tcp dport 80 redirect to :8080; ip6 saddr 2001:db8:0:9::/64 tcp dport 80 redirect to :8080'
 
 describe.each([
-  { name: 'REDIRECT for some source networks', rules: BY_SOURCE },
+  { name: 'REDIRECT for some source networks, without a health check', rules: BY_SOURCE, check: 'none' },
   { name: 'REDIRECT for some source networks, with a health check', rules: BY_SOURCE, check: { type: 'web' } },
   {
     name: 'DNAT for one interface',

@@ -20,7 +20,7 @@ import {
 
 it('an upgrade keeps the delivery method that the firewall needs', async () => {
   const lab = await startLab({ family: '4' })
-  const chain = 'type filter hook input priority filter; iifname dpr0 accept; tcp dport 80 tcp flags syn drop'
+  const chain = 'type filter hook input priority filter; iifname { lo, dpr0 } accept; tcp dport 80 tcp flags syn drop'
   await sh(lab, 'h2', `nft 'table inet site { chain in { ${chain}; }; }'`)
   await run(HOSTS, PREVIOUS_RELEASE)
   const flows = await openEveryKind()

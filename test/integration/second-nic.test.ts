@@ -126,7 +126,7 @@ describe.each([
     test("redirected packets reach the firewall on their VIP's NIC", async () => {
       const chain = `chain input { type filter hook input priority filter
       tcp dport 80 iifname eth0 ip daddr ${ON_FIRST} accept
-      tcp dport 80 iifname != br1 counter drop
+      tcp dport 80 iifname != { lo, br1 } counter drop
     }`
       await loadChains(lab, 'h2', chain)
       await expectBalanced(VIPS)
@@ -147,7 +147,7 @@ describe.each([
         await loadChains(
           lab,
           'h2',
-          'chain input { type filter hook input priority filter; tcp dport 80 iifname != br1 drop; }',
+          'chain input { type filter hook input priority filter; tcp dport 80 iifname != { lo, br1 } drop; }',
         )
         await sendTo('h2')
         expect(await sh(lab, 'router', `curl -s -m 2 -Z --parallel-immediate '${urlOf(vip)}?[1-6]' || true`)).toBe('')

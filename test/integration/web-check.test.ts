@@ -1,5 +1,5 @@
 /**
- * The health checks that `dpr init` writes, in node-IP mode, with an application behind real nginx and Caddy. Port 80 redirects,
+ * The implied checks of a file from `dpr init`, in node-IP mode, with an application behind real nginx and Caddy. Port 80 redirects,
  * port 443 is nginx with a default site beside the application's, and port 8443 is Caddy, which needs a server name.
  */
 import type { ChildProcess } from 'node:child_process'

@@ -61,7 +61,7 @@ export async function bench(context: RunContext): Promise<BenchResult> {
 /** Reloads the daemon with one kind of checks, or with none, and measures its CPU time. */
 async function measure(context: RunContext, lab: Lab, kind: Kind | undefined) {
   const file = lab.paths('h1').config
-  const services = PORTS.map((port) => ({ protocol: 'tcp', port, ...(kind && { check: { ...kind, timeoutMs: 200 } }) }))
+  const services = PORTS.map((port) => ({ protocol: 'tcp', port, check: kind ? { ...kind, timeoutMs: 200 } : 'none' }))
   writeFileSync(file, stringify({ ...(parse(readFileSync(file, 'utf8')) as object), services }))
   await runOn(lab, 'h1', ['dpr', 'node', 'reload'])
   await pauseRun(context, RELOADED_MS)
