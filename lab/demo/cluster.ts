@@ -37,7 +37,7 @@ export interface DemoCluster {
   readonly isRented: boolean
   readonly clientAddress: string
   readonly hosts: readonly DemoHost[]
-  /** Reloads every daemon with the sections of `dpr init`, of which `changed` replaces some. */
+  /** Reloads every daemon with the default policy and load source, or those in `changed`. */
   reconfigure(changed: Readonly<Record<string, unknown>>): Promise<void>
   /** Sends requests that occupy the servers' workers, each on a new connection. */
   measure(plan: PoissonPlan): Promise<PoissonSummary>

@@ -1,7 +1,7 @@
 /** The demo's cluster in network namespaces, with real servers and load generators. */
 import { raisePriority } from '../../node/host/process/priority.ts'
 import { LabError } from '../errors.ts'
-import { INIT_SECTIONS, onEveryHost, reconfigure } from '../init-config.ts'
+import { onEveryHost, reconfigure } from '../overrides.ts'
 import type { Lab } from '../lab.ts'
 import { measurePoisson, startLoad, SteadyClient } from '../load/clients.ts'
 import { CLIENT_ADDRESS, hasIpv6, serviceAddressesOf, urlOf } from '../spec.ts'
@@ -28,7 +28,7 @@ export async function runReal(options: RealOptions): Promise<DemoFacts> {
     name: options.name,
     ...shape,
     capacity: CAPACITY,
-    overrides: onEveryHost(shape, { ...INIT_SECTIONS, ...WITHOUT_DPR }),
+    overrides: onEveryHost(shape, WITHOUT_DPR),
     datapath: options.datapath,
     family: hasIpv6() ? 'both' : '4',
     network: options.isRented ? 'provider' : 'own',

@@ -55,7 +55,7 @@ export const CAPACITY: { workers: number; speeds: Record<string, number> } = {
   workers: WORKERS,
   speeds: { [SLOW_HOST]: 1 / SLOWDOWN },
 }
-/** The cluster starts with this change to the configuration of `dpr init`. */
+/** The cluster starts with this change to the default configuration. */
 export const WITHOUT_DPR = { policy: { name: 'local' } }
 
 export class DemoScript {

@@ -1,6 +1,5 @@
 /** The demo's cluster in the simulator: whole daemons in virtual time, without privileges. */
 import { formatIpv4 } from '../../system/ip/ip-text.ts'
-import { INIT_SECTIONS } from '../init-config.ts'
 import { segmentName } from '../spec.ts'
 import { simulate, type Site } from '../world/site.ts'
 import { DEFAULT_SITE, type NodeSpec, type SiteSpec } from '../world/spec.ts'
@@ -27,7 +26,7 @@ export function runSimulated(
   }
   return simulate(spec, SEED, async (site) => {
     for (const node of site.nodes) {
-      Object.assign(node.config, INIT_SECTIONS, WITHOUT_DPR, {
+      Object.assign(node.config, WITHOUT_DPR, {
         datapath: { engine: spec.datapath, flowTableEntries: FLOW_TABLE_ENTRIES },
         ...(!isRented && { publishedRanges: ['10.1.0.96/28', '10.2.0.96/28'], published: [vipOf(node.spec)] }),
       })
@@ -65,7 +64,7 @@ function clusterOf(site: Site, isRented: boolean): DemoCluster {
       serves: [isRented ? spec.publicAddress : vipOf(spec)],
     })),
     async reconfigure(changed) {
-      for (const { config } of site.nodes) Object.assign(config, INIT_SECTIONS, changed)
+      for (const { config } of site.nodes) Object.assign(config, { policy: {}, load: {} }, changed)
       await Promise.all(site.nodes.map(({ daemon }) => daemon!.post('/v1/reload')))
     },
     measure: (plan) => clients.measure(plan),

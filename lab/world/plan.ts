@@ -32,7 +32,7 @@ const DURATIONS_MS = [
   [20_000, 45_000],
 ] as const
 
-/** The first is what `dpr init` writes. */
+/** The first is the default. */
 const BALANCING = [
   { policy: 'above-average', load: 'requests' },
   { policy: 'above-average', load: 'flows' },

@@ -1,5 +1,4 @@
 /** Describes a simulated site as plain data, and derives its addresses and its nodes' configuration files. */
-import { INIT_SECTIONS } from '../init-config.ts'
 import type { MoveBehavior } from '../cloud/network.ts'
 import type { Delivery } from '../cloud/rules.ts'
 import { GOSSIP_PORT } from '../simulate/identities.ts'
@@ -17,7 +16,6 @@ export interface SiteSpec {
   nodes: number
   datapath: 'bpf' | 'tun'
   policy: 'above-average' | 'ring'
-  /** `requests` is what `dpr init` writes, and `flows` is the default without that key. */
   load: 'requests' | 'flows' | 'cpu'
   /** `two-segments` puts the last node behind the router. With `two-nics`, nodes gossip on a private network. */
   layout: 'one-segment' | 'two-segments' | 'two-nics'
@@ -97,12 +95,11 @@ export function addressesOf(site: SiteSpec): string[] {
   return Array.from({ length: site.vips }, (_, i) => `${isRented(site) ? '203.0.113' : '10.1.0'}.${101 + i}`)
 }
 
-/** Returns the content of a node's config.yaml: what `dpr init` writes, with a small flow table. */
+/** Returns the content of a node's config.yaml: the defaults, with a small flow table. */
 export function configOf(site: SiteSpec, node: NodeSpec): Record<string, unknown> {
   const peers = nodesOf(site).filter(({ name }) => name !== node.name)
   const names = { records: [DNS_NAME], server: '198.51.100.1', zone: 'example.org', keyFile: '/etc/dpr/dns.key' }
   return {
-    ...INIT_SECTIONS,
     name: node.name,
     nodeAddress: node.nodeAddress,
     gossip: { mdns: false, seeds: peers.map(({ nodeAddress }) => `${nodeAddress}:${GOSSIP_PORT}`) },

@@ -11,7 +11,6 @@ import type { Lab } from '../../lab/lab.ts'
 import { powerOff } from '../../lab/power.ts'
 import { anycastOf, GOSSIP_PORT, labHosts, labSpec, serviceAddressesOf, SERVICE_PORT } from '../../lab/spec.ts'
 import type { LabSpecOptions } from '../../lab/spec.ts'
-import { initSections } from '../cli/init-sections.ts'
 import { FLOATING_IP, FLOATING_IPV6, floatingIpOf } from '../integration/cloud-cluster.ts'
 import { ALL, type Step } from './chaos-plan.ts'
 import { FaultCluster, type Mode } from './cluster.ts'
@@ -64,7 +63,6 @@ export async function chaosCluster(
   // The server starts before the daemon has added the VIPs.
   const bindAny = mode === 'node-ip' ? '' : 'sysctl -qew net.ipv4.ip_nonlocal_bind=1 net.ipv6.ip_nonlocal_bind=1; '
   const hook = join(labDirectory(name), 'assign')
-  const written = await initSections(`tcp/${SERVICE_PORT},udp/${SERVICE_PORT}`)
   return await FaultCluster.up(
     name,
     { ...options, server: `${bindAny}exec ${server.join(' ')}`, signal },
@@ -73,9 +71,7 @@ export async function chaosCluster(
       networkAnswersArp: hooks,
       cloud,
       config: (host) => ({
-        ...written,
-        policy: { ...written.policy, name: policy },
-        datapath: { ...written.datapath, engine: spec.datapath },
+        services: ['tcp', 'udp'].map((protocol) => ({ protocol, port: SERVICE_PORT })),
         gossip: {
           port: GOSSIP_PORT,
           seeds: members.filter((other) => other.name !== host).map(({ address }) => `${address}:${GOSSIP_PORT}`),

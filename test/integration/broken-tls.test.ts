@@ -3,7 +3,7 @@ import type { ChildProcess } from 'node:child_process'
 import { X509Certificate } from 'node:crypto'
 import { once } from 'node:events'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { issue, type Issued } from '../certificates.ts'
@@ -34,7 +34,7 @@ beforeAll(async () => {
     check: { host: SITE, timeoutMs: 10_000 },
   }))
   const options = { name, network: 'provider', segments: 1, hostsPerSegment: 2, servers: false } as const
-  lab = await labUp({ ...options, overrides: onEveryHost(options, { ...INIT_SECTIONS, services }) })
+  lab = await labUp({ ...options, overrides: onEveryHost(options, { services }) })
   for (const host of HOSTS) await serve(host, using(withDaysLeft(60)))
   for (const host of HOSTS)
     await untilStatus(lab, host, ({ checks }) => checks.every(({ health, normal }) => health === 'healthy' && normal))

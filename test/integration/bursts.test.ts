@@ -1,6 +1,6 @@
 /** With the settings of `dpr init`, real nodes split a burst like a central least-connections balancer. */
 import { expect, it, onTestFinished } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import { HOST_HEADER } from '../../lab/server/streams.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
@@ -25,7 +25,7 @@ it('bursts through two of three nodes are split evenly', { tags: 'long' }, async
   const name = uniqueName()
   onTestFinished(() => labDown(name))
   const shape = { network: 'provider', segments: 1, hostsPerSegment: 3, encryption: 'none' } as const
-  const overrides = onEveryHost(shape, { ...INIT_SECTIONS, policy: { slowStartMs: 0 } })
+  const overrides = onEveryHost(shape, { policy: { slowStartMs: 0 } })
   const lab = await labUp({ name, ...shape, overrides })
   await untilEligible(lab)
   for (const host of ['h1', 'h2']) await untilPeersAreNear(lab, host)

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { readFileSync, truncateSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { issue } from '../certificates.ts'
@@ -26,7 +26,7 @@ beforeAll(async () => {
   const check = { type: 'web', timeoutMs: 10_000 }
   const services = [{ protocol: 'tcp', port: 443, check }]
   const options = { name, network: 'provider', segments: 1, hostsPerSegment: 1, servers: false } as const
-  lab = await labUp({ ...options, overrides: onEveryHost(options, { ...INIT_SECTIONS, services }) })
+  lab = await labUp({ ...options, overrides: onEveryHost(options, { services }) })
   serve(60)
 })
 afterAll(() => labDown(name))

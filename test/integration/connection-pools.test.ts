@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
@@ -12,7 +12,7 @@ import { temporaryDirectory } from '../temporary.ts'
 import { untilConverged, untilPeersAreNear, writeConfig } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
-const SECTIONS = { ...INIT_SECTIONS, policy: { slowStartMs: 0 } }
+const SECTIONS = { policy: { slowStartMs: 0 } }
 const name = uniqueName()
 const directory = temporaryDirectory('pools')
 let lab: Lab

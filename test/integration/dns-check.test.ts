@@ -1,6 +1,5 @@
 /** dnsmasq with the checks that `dpr init` writes. test/world/hung-servers.test.ts checks the delays. */
 import { expect, onTestFinished, test } from 'vitest'
-import { INIT_SECTIONS } from '../../lab/init-config.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually } from '../patience.ts'
@@ -18,7 +17,7 @@ test(
     const name = uniqueName()
     onTestFinished(() => labDown(name))
     const services = ['udp', 'tcp'].map((protocol) => ({ protocol, port: 53, check: { type: 'dns' } }))
-    const sections = { ...INIT_SECTIONS, services }
+    const sections = { services }
     const overrides = { h1: sections, h2: sections }
     const lab = await labUp({
       name,

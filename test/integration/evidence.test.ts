@@ -5,7 +5,6 @@
 import { existsSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { INIT_SECTIONS } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { Condition } from '../../node/base/conditions/condition.ts'
@@ -98,7 +97,6 @@ describe('floating-VIP mode, with gossip on a private interface', () => {
 
   beforeAll(async () => {
     const sections = (n: number) => ({
-      ...INIT_SECTIONS,
       services,
       nodeAddress: `10.2.0.${n}`,
       gossip: { seeds: [`10.2.0.${3 - n}`], preset: 'wan' },

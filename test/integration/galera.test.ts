@@ -7,7 +7,7 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -123,7 +123,7 @@ async function expectReset(host: string, pool: readonly Session[]): Promise<void
 beforeAll(async () => {
   const shape = { segments: 1, hostsPerSegment: 3 } as const
   // A slow restart must not use up the lease.
-  const overrides = onEveryHost(shape, { ...INIT_SECTIONS, services: [SERVICE], exits: { restartLeaseMs: 60_000 } })
+  const overrides = onEveryHost(shape, { services: [SERVICE], exits: { restartLeaseMs: 60_000 } })
   lab = await labUp({ name, ...shape, servers: false, daemons: false, overrides })
   for (const host of HOSTS) configure(host)
   execFileSync('chown', ['-R', 'mysql:', directory])

@@ -2,7 +2,6 @@
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { INIT_SECTIONS } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
@@ -28,8 +27,7 @@ async function untilChecks(host: string, wanted: string): Promise<void> {
 }
 
 beforeAll(async () => {
-  const overrides = Object.fromEntries(HOSTS.map((host) => [host, INIT_SECTIONS]))
-  lab = await labUp({ name, network: 'provider', segments: 1, hostsPerSegment: 2, servers: false, overrides })
+  lab = await labUp({ name, network: 'provider', segments: 1, hostsPerSegment: 2, servers: false })
   for (const host of HOSTS) {
     const switches = [401, 444].map((status) => `if (-f ${switchOf(host, status)}) { return ${status}; }`).join(' ')
     const site = `server { listen 80; ${switches} return 200 "${host}\\n"; }`

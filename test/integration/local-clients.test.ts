@@ -5,7 +5,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { controlPost } from '../../node/interfaces/api/control-client.ts'
@@ -102,7 +102,7 @@ function testMode([mode, shape, others]: (typeof MODES)[number]): void {
 
   beforeAll(async () => {
     const options = { ...shape, family: 'both', gossipPreset: 'wan' } as const
-    const sections = { ...INIT_SECTIONS, services, exits: { restartLeaseMs: 300_000 } }
+    const sections = { services, exits: { restartLeaseMs: 300_000 } }
     lab = await labUp({ name, ...options, servers: false, daemons: false, overrides: onEveryHost(options, sections) })
     clients = new LineClients(lab)
     for (const host of hosts) {

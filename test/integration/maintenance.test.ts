@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
@@ -140,7 +140,7 @@ describe.each([
     chmodSync(directory, 0o755)
     const options = { ...shape, family: 'both' } as const
     // A slow restart must not become a failover.
-    const sections = { ...INIT_SECTIONS, services: SERVICES, exits: { restartLeaseMs: 300_000 } }
+    const sections = { services: SERVICES, exits: { restartLeaseMs: 300_000 } }
     lab = await labUp({ name, ...options, servers: false, daemons: false, overrides: onEveryHost(options, sections) })
     await sh(lab, 'client', 'ip route add local 198.18.0.0/16 dev lo; sysctl -qw net.ipv6.ip_nonlocal_bind=1')
     await sh(lab, 'client', 'ip -6 route add local 2001:db8:c::/48 dev lo')

@@ -11,7 +11,6 @@ import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { parse } from 'yaml'
-import { INIT_SECTIONS } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { EventJson } from '../../node/base/schema/control-api.ts'
@@ -162,7 +161,7 @@ async function switchOver(from: string, to: string): Promise<void> {
 
 beforeAll(async () => {
   execFileSync('sh', [join(import.meta.dirname, '../fetch-debian.sh'), ROOT, PACKAGES, 'trixie', 'minbase'])
-  const sections = { ...INIT_SECTIONS, services: EXAMPLE['services'], exits: { restartLeaseMs: 120_000 } }
+  const sections = { services: EXAMPLE['services'], exits: { restartLeaseMs: 120_000 } }
   const overrides = Object.fromEntries(
     HOSTS.map((host) => [host, { ...sections, published: host === 'h1' ? [VIP] : [] }]),
   )

@@ -6,7 +6,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
@@ -26,7 +26,7 @@ const PRIMARY = {
   mode: 'single-primary',
   check: { type: 'http', port: 8008, path: '/', timeoutMs: 10_000 },
 }
-const SECTIONS = { ...INIT_SECTIONS, exits: { restartLeaseMs: 120_000 } }
+const SECTIONS = { exits: { restartLeaseMs: 120_000 } }
 const WRITE_GAP_MS = 100
 const HALF_OPEN_PORT = 1_000
 const directory = temporaryDirectory('peer-clients')

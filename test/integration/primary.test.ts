@@ -6,7 +6,7 @@ import { existsSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -147,7 +147,7 @@ function testMode([mode, shape, services]: (typeof MODES)[number]): void {
   beforeAll(async () => {
     const options = { ...shape, family: 'both' } as const
     // A slow restart must not use up the lease.
-    const sections = { ...INIT_SECTIONS, services, exits: { restartLeaseMs: 300_000 } }
+    const sections = { services, exits: { restartLeaseMs: 300_000 } }
     lab = await labUp({ name, ...options, servers: false, daemons: false, overrides: onEveryHost(options, sections) })
     clients = new LineClients(lab)
     setRole('primary', 'h2')

@@ -1,6 +1,5 @@
 /** A VIP owner's public switch port fails and keeps its carrier. test/world/vip-fitness.test.ts checks the delays. */
 import { afterAll, beforeAll, expect, test } from 'vitest'
-import { INIT_SECTIONS } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
@@ -14,7 +13,6 @@ const name = uniqueName()
 let lab: Lab
 
 const sections = (n: number) => ({
-  ...INIT_SECTIONS,
   services: [{ protocol: 'tcp', port: 80 }],
   nodeAddress: `10.2.0.${n}`,
   gossip: { seeds: [`10.2.0.${3 - n}`], preset: 'wan' },

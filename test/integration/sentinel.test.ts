@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest'
 import { parse } from 'yaml'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
+import { onEveryHost } from '../../lab/overrides.ts'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -73,7 +73,7 @@ async function openPool() {
 beforeAll(async () => {
   REDIS.fetch()
   const shape = { network: 'provider', segments: 1, hostsPerSegment: 3 } as const
-  const overrides = onEveryHost(shape, { ...INIT_SECTIONS, services })
+  const overrides = onEveryHost(shape, { services })
   lab = await labUp({ name, ...shape, servers: false, daemons: false, overrides })
   clients = new LineClients(lab)
   const first = `${lab.host('h1').address} ${REDIS_PORT}`

@@ -6,7 +6,6 @@ import { expect, it, onTestFinished } from 'vitest'
 import { stringify } from 'yaml'
 import { ensureOperatorKey } from '../../cli/operator-key.ts'
 import { clusterKeyFile } from '../../lab/files.ts'
-import { INIT_SECTIONS } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -25,7 +24,7 @@ const SERVER = `exec ${process.execPath} -e '
       response.statusCode = url === "/primary" && host !== "h5" ? 503 : 200
       setTimeout(() => response.end(host), 20)
     }).listen(port)'`
-const [WEB] = INIT_SECTIONS['services'] as [object]
+const WEB = { protocol: 'tcp', port: 80 }
 const PRIMARY = { mode: 'single-primary', targetPort: 7001, check: { type: 'http', path: '/primary' } }
 const directory = temporaryDirectory('shared')
 const KEY = join(directory, 'operator.key')
@@ -39,7 +38,7 @@ async function startCluster(network: 'own' | 'provider'): Promise<Lab> {
   for (const host of HOSTS) {
     const ownKey = join(directory, `${name}-${host}.key`)
     copyFileSync(clusterKeyFile(name), ownKey)
-    writeConfig(lab, host, lab.paths(host).config, { ...INIT_SECTIONS, operatorKeys, clusterKeyFile: ownKey })
+    writeConfig(lab, host, lab.paths(host).config, { operatorKeys, clusterKeyFile: ownKey })
     await lab.startDaemon(host)
   }
   await sh(lab, 'client', `ip address add ${EXCLUDED}/24 dev eth0`)

@@ -2,7 +2,6 @@
  * Runs the scenarios on four hosts in network namespaces. DPR, HAProxy and DNS round robin get the same clients at the same
  * time, so other work on the machine affects all three alike. Each balancer has its own server process on every host.
  */
-import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { type Extent, NORMAL_HOST, type Scenario, SCENARIOS, TIMEOUT_MS, WORK_MS } from './plan.ts'
 import { clusterCounts, openLab, runOn, startService } from '../labs.ts'
 import { redirectedShare } from '../packet-path.ts'
@@ -35,7 +34,6 @@ export const BALANCE_LAB = {
   ...SHAPE,
   server: `exec ${SERVER.map((word) => `'${word.replaceAll("'", `'\\''`)}'`).join(' ')}`,
   capacity: NORMAL_HOST,
-  overrides: onEveryHost(SHAPE, INIT_SECTIONS),
 }
 
 export interface RealRun {

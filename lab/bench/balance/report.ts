@@ -105,8 +105,8 @@ function realSection(real: readonly RealRun[], { measuredMs }: Extent): Section 
   return {
     title: 'Four real hosts: p99 response time',
     text: [
-      'DPR runs in floating-VIP mode without encryption, with the sections services, policy, capacity and load as dpr init ' +
-        'writes them. HAProxy runs in TCP mode with balance leastconn and equal weights, in the client’s network namespace. ' +
+      'DPR runs in floating-VIP mode without encryption, with the default settings. ' +
+        'HAProxy runs in TCP mode with balance leastconn and equal weights, in the client’s network namespace. ' +
         'With DNS round robin, each host serves the clients that arrive at its address.',
       `All balancers get the same Poisson arrivals at the same time, for ${measuredMs / 1_000} s after a warm-up, and each has ` +
         `its own servers. A server has ${WORKERS} workers, which wait for ${WORK_MS} ms ± 33 % per request instead of ` +

@@ -2,9 +2,9 @@
  * Measures the CPU time of daemons, divided by that of an earlier release. Two clusters of four nodes with the settings
  * of `dpr init` run at the same time, first idle and then with light traffic.
  */
-import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
+import { onEveryHost } from '../../overrides.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
-import { OWN_DPR, unpack, WITHOUT_LATER_KEYS } from '../datapath/path-labs.ts'
+import { OWN_DPR, unpack, RELEASE_SERVICES } from '../datapath/path-labs.ts'
 import { percentOfCore } from '../format.ts'
 import { ADDRESS_MODES, type AddressMode, NODE_IP, startDaemons } from '../hosts/init-labs.ts'
 import { processSeconds, programSeconds } from '../kernel-counts.ts'
@@ -60,8 +60,7 @@ async function start(context: RunContext, mode: AddressMode, name: string, dpr: 
     name: `${context.options.lab}-${name}`,
     ...(isNodeIp && { encryption: 'all' }),
     overrides: onEveryHost(SHAPE, {
-      ...INIT_SECTIONS,
-      ...(dpr !== OWN_DPR && WITHOUT_LATER_KEYS),
+      ...(dpr !== OWN_DPR && RELEASE_SERVICES),
       ...(isNodeIp && NODE_IP),
     }),
   })

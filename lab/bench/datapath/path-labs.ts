@@ -18,11 +18,9 @@ export const BATCH = 40
 /** Four million client addresses. */
 const CLIENTS = { first: '10.64.0.0', bits: 22 }
 
-/** The release refuses the keys that `dpr init` has gained since. */
-export const WITHOUT_LATER_KEYS = {
+/** The check that the release's `dpr init` writes. */
+export const RELEASE_SERVICES = {
   services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', timeoutMs: 2_000 } }],
-  load: { source: 'requests' },
-  localClients: false,
 }
 
 export interface PathLab {
@@ -56,7 +54,7 @@ export async function pathLab(context: RunContext, { name, mode, client, dpr }: 
   const lab = await benchLab(context, {
     ...TWO_NODES,
     name: `${context.options.lab}-${name}`,
-    overrides: initSettings(mode, { policy: { name: 'router' }, ...(dpr !== OWN_DPR && WITHOUT_LATER_KEYS) }),
+    overrides: initSettings(mode, { policy: { name: 'router' }, ...(dpr !== OWN_DPR && RELEASE_SERVICES) }),
     daemons: false,
     servers: false,
   })

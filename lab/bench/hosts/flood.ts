@@ -5,7 +5,7 @@
  * reflects the datapath alone.
  */
 import type { FloodSender } from './flood-sender-main.ts'
-import { onEveryHost } from '../../init-config.ts'
+import { onEveryHost } from '../../overrides.ts'
 import { Child } from '../child.ts'
 import { collectedHeapMiB, INSPECTED } from '../collected-heap.ts'
 import { pauseRun, type RunContext, type Scope, scoped } from '../context.ts'

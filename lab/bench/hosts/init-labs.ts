@@ -1,5 +1,5 @@
-/** Two-node labs with the settings that `dpr init` writes, and the same hosts without DPR. */
-import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
+/** Two-node labs with the default settings, and the same hosts without DPR. */
+import { onEveryHost } from '../../overrides.ts'
 import { TWO_NODES } from '../compare.ts'
 import type { Abortable, RunContext } from '../context.ts'
 import { benchLab, untilConverged } from '../labs.ts'
@@ -15,9 +15,9 @@ export type AddressMode = (typeof ADDRESS_MODES)[number]
 /** Node-IP mode as in `dpr init`, except that the lab's `encryption` applies. */
 export const NODE_IP = { publishNodeAddress: true, tunnels: 'udp', published: [], publishedRanges: [] }
 
-/** Returns a lab's overrides. @param changed sections that differ from those of `dpr init` */
+/** Returns a lab's overrides. @param changed sections that differ from the defaults */
 export function initSettings(mode: AddressMode, changed: object = {}): LabSpec['overrides'] {
-  return onEveryHost(TWO_NODES, { ...INIT_SECTIONS, ...(mode === 'node-ip' && NODE_IP), ...changed })
+  return onEveryHost(TWO_NODES, { ...(mode === 'node-ip' && NODE_IP), ...changed })
 }
 
 /** Creates a second lab, whose hosts run the web server but no DPR. */

@@ -5,7 +5,7 @@
  */
 import { Crowd, CROWD_LAB } from './crowd.ts'
 import { flood, prepareFloods } from './flood.ts'
-import { onEveryHost } from '../../init-config.ts'
+import { onEveryHost } from '../../overrides.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { count, fixed } from '../format.ts'
 import { residentMiB } from '../kernel-counts.ts'

@@ -4,7 +4,7 @@
  * the router.
  */
 import type { GossipOnlyMembers } from './gossip-only-members-main.ts'
-import { onEveryHost } from '../../init-config.ts'
+import { onEveryHost } from '../../overrides.ts'
 import { Child, untilReported } from '../child.ts'
 import type { RunContext } from '../context.ts'
 import { runOn } from '../labs.ts'

@@ -5,7 +5,6 @@
  */
 import { startGossipOnlyMembers, withGossipOnlyMembers } from './gossip-only-members.ts'
 import { nodeCostTable } from './node-cost.ts'
-import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { count, percentOfCore, ratio } from '../format.ts'
 import { processSeconds, programSeconds, residentMiB } from '../kernel-counts.ts'
@@ -65,11 +64,7 @@ export async function bench(context: RunContext): Promise<BenchResult> {
 
 async function start(context: RunContext, { members, far = 0 }: Cluster, other?: string): Promise<Lab> {
   const shape = { segments: 2, hostsPerSegment: (members - far) / 2, family: 'both', daemons: false } as const
-  const spec = {
-    ...shape,
-    name: context.options.lab + (other ? 'b' : ''),
-    overrides: onEveryHost(shape, INIT_SECTIONS),
-  }
+  const spec = { ...shape, name: context.options.lab + (other ? 'b' : '') }
   const lab = await benchLab(context, far === 0 ? spec : withGossipOnlyMembers(spec))
   const untilOthersConverged = far === 0 ? undefined : await startGossipOnlyMembers(context, lab, far)
   // Daemons that start at the same time would compete for the CPU, and some would give up.

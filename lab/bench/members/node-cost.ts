@@ -15,7 +15,7 @@ import { sum } from '../statistics.ts'
 import { failedChecks, type ResultTable, tableOf } from '../tables.ts'
 import { isInstalled } from '../../command.ts'
 import { hostConfig } from '../../files.ts'
-import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
+import { onEveryHost } from '../../overrides.ts'
 import type { Lab } from '../../lab.ts'
 import { isAlive, processesInNamespaces, processWords } from '../../processes.ts'
 import { NGINX_TLS_SERVER } from '../../server/nginx.ts'
@@ -88,9 +88,13 @@ async function initSections(lab: Lab, dpr = 'dpr'): Promise<Record<string, unkno
   const node = ['--name', 'h1', '--node-address', lab.host('h1').address]
   await runOn(lab, 'h1', [dpr, 'init', '--dir', directory, ...node, '--services', 'tcp/80,tcp/443'])
   const written = parse(readFileSync(join(directory, 'config.yaml'), 'utf8')) as Record<string, object>
+  const { services, load, datapath, operatorKeys: _unused, ...others } = written
+  const ofLab = parse(hostConfig(lab.spec, lab.host('h1'))) as object
   return {
-    ...Object.fromEntries(Object.keys(INIT_SECTIONS).map((key) => [key, written[key]])),
-    datapath: { ...written['datapath'], engine: lab.spec.datapath },
+    ...Object.fromEntries(Object.entries(others).filter(([key]) => !(key in ofLab))),
+    services,
+    load,
+    datapath: { ...datapath, engine: lab.spec.datapath },
   }
 }
 

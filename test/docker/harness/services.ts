@@ -1,6 +1,6 @@
 /** Configures and observes a service that names its containers. */
-import { INIT_SECTIONS } from '../../../lab/init-config.ts'
 import type { Lab } from '../../../lab/lab.ts'
+import { SERVICE_PORT } from '../../../lab/spec.ts'
 import { logLines, untilStatus } from '../../integration/hosts.ts'
 import { eventually } from '../../patience.ts'
 import { type UntilServedBy, withoutLoss } from './load.ts'
@@ -9,9 +9,9 @@ export const COMPOSE_LABEL = 'com.docker.compose.service=web'
 /** The number of each daemon's log lines that a failure prints. */
 const LOG_LINES = 20
 
-/** The services that `dpr init` writes, with the key `containers`. */
+/** The lab's service, with the key `containers`. */
 export function servicesWith(label: string): { services: object[] } {
-  return { services: (INIT_SECTIONS['services'] as object[]).map((service) => ({ ...service, containers: [label] })) }
+  return { services: [{ protocol: 'tcp', port: SERVICE_PORT, containers: [label] }] }
 }
 
 /** Waits until every check has learned that status 200 is normal. */

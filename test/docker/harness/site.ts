@@ -9,7 +9,6 @@ import { copyFileSync, mkdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { stringify } from 'yaml'
 import { runOk } from '../../../lab/command.ts'
-import { INIT_SECTIONS } from '../../../lab/init-config.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { labUp, type LabUpOptions } from '../../../lab/up.ts'
 import { controlPost } from '../../../node/interfaces/api/control-client.ts'
@@ -70,10 +69,10 @@ export class DockerSite {
     await engine.sh(`tar -cC '${this.#serverFiles}' . | docker import ${flags.join(' ')} - ${image}`)
   }
 
-  /** Writes every host's configuration: the sections of `dpr init`, of which `changed` replaces some. */
+  /** Writes every host's configuration, of which `changed` replaces some sections. */
   configure(changed: Sections = {}): void {
     for (const { host, socket } of this.#engines) {
-      const sections = { ...INIT_SECTIONS, ...this.lab.spec.overrides[host], ...changed, docker: { socket } }
+      const sections = { ...this.lab.spec.overrides[host], ...changed, docker: { socket } }
       writeConfig(this.lab, host, this.lab.paths(host).config, sections)
     }
   }
