@@ -26,7 +26,10 @@ export default class PolicySet extends Command {
       summary: 'additional tolerance for random arrivals, in standard deviations',
       helpValue: 'NUMBER',
     }),
-    'min-load': Flags.string({ summary: 'load below which nothing is redirected', helpValue: 'NUMBER' }),
+    'min-load': Flags.string({
+      summary: 'load below which nothing is redirected; ignored with the default load source',
+      helpValue: 'NUMBER',
+    }),
     'slow-start-ms': Flags.string({
       summary: 'ramp-up time for a node that joined or recovered, in ms',
       helpValue: 'NUMBER',
