@@ -184,21 +184,3 @@ function networkTable(name: string): string {
     return ''
   }
 }
-
-/** Firmware texts of the clouds that put servers behind 1:1 NAT. The number is Azure's asset tag. */
-const NAT_CLOUDS = /Amazon EC2|^Google$|7783-7084-3265-9085-8269-3286-77|OracleCloud|Alibaba Cloud|Tencent Cloud/u
-
-export function guessPrivateAddress(): 'withhold' | 'auto' {
-  return isInNatCloud() ? 'withhold' : 'auto'
-}
-
-/** Whether this host runs in a cloud where a private node IP usually has a public counterpart. */
-export function isInNatCloud(directory = '/sys/class/dmi/id'): boolean {
-  return ['sys_vendor', 'chassis_asset_tag'].some((name) => {
-    try {
-      return NAT_CLOUDS.test(readFileSync(`${directory}/${name}`, 'utf8').trim())
-    } catch {
-      return false
-    }
-  })
-}

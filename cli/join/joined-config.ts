@@ -15,9 +15,8 @@ import {
   refuseUnusedKeyFile,
   type WantedFloatingIps,
 } from '../floating-ip-setup.ts'
-import { guessLocalAddress, guessPrivateAddress, guessRoutedAddress, readHostNetwork } from '../host-guesses.ts'
+import { guessLocalAddress, guessRoutedAddress, readHostNetwork } from '../host-guesses.ts'
 import { hostKeys } from '../node-config.ts'
-import { flowTableEntriesFor } from '../table-size.ts'
 import { additionText, sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import type { Grant } from '../../node/features/members/join/messages.ts'
 
@@ -46,15 +45,13 @@ export function joinedConfig(
   const own = {
     ...hostKeys(nodeAddress, { isNodeIpMode, needsIpv4 }, network),
     clusterKeyFile: keyFile,
-    privateAddress: guessPrivateAddress(),
   }
   const ranges = [publishedRanges ?? []].flat().map(String)
   const detected = floating && floatingIpHostKeys(floating, { ...own, publishedRanges: ranges }, flags, network)
   const parse = (settings: Record<string, unknown>): ConfigFile => {
     const gossip = { ...(settings['gossip'] as object | undefined), seeds: grant.seeds }
     const floatingIps = detected && { ...(settings['floatingIps'] as object), ...detected.keys.floatingIps }
-    const datapath = { ...(settings['datapath'] as object | undefined), flowTableEntries: flowTableEntriesFor() }
-    const whole = { ...settings, ...own, ...detected?.keys, floatingIps, gossip, datapath }
+    const whole = { ...settings, ...own, ...detected?.keys, floatingIps, gossip }
     return parseConfig(JSON.stringify(whole), 'token', env, detected?.flags ?? flags)
   }
   try {

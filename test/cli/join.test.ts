@@ -3,9 +3,8 @@ import { hash } from 'node:crypto'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import type { NetworkInterfaceInfo } from 'node:os'
 import { join } from 'node:path'
-import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
-import { flowTableEntriesFor } from '../../cli/table-size.ts'
 import { guessLocalAddress } from '../../cli/host-guesses.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
 import { obstaclesOf, servedServices, type NodeView } from '../../cli/join/serving.ts'
@@ -85,9 +84,8 @@ addressing: ipip
 encryption: cross-segment
 tunnels: udp
 wireguard: { port: 51821 }
-datapath: { maglevTables: 100 }
 resetAfterMs: 9000
-localClients: true
+localClients: false
 exits: { drainTimeoutMs: 0 }
 services:
   - { name: ftp, protocol: tcp, ports: [21, 30000-30100], affinity: client, check: { type: tcp, rise: 5 } }
@@ -95,7 +93,8 @@ services:
   - { protocol: tcp, port: 443, nodes: [role=web], check: { type: https, host: example.org, statuses: [204] } }
   - { protocol: udp, port: 7000, check: { type: udp, send: "PING: #\\n", expectHex: "1000" } }`,
     ],
-    ['node-IP mode', `${WEB}publishedRanges: []\npublishNodeAddress: true\nencryption: all\ntunnelNetwork: auto`],
+    ['node-IP mode', `${WEB}publishedRanges: []\npublishNodeAddress: true\nencryption: all`],
+    ['IPIP in node-IP mode', `${WEB}publishedRanges: []\npublishNodeAddress: true\nencryption: none\ntunnels: ip`],
     ['requests beside fullAt', `${RANGES + WEB}load: { source: requests, fullAt: 9 }`],
     ['requests beside minLoad', `${RANGES + WEB}load: { source: requests }\npolicy: { minLoad: 0 }`],
     ['the flow count', `${RANGES + WEB}load: { source: flows }`],
@@ -104,31 +103,15 @@ services:
     ['a load URL on loopback', `${RANGES + WEB}load: { source: http, url: "http://127.0.0.1:81/load", fullAt: 9 }`],
   ])('differs only in the keys of the host: %s', (_name, text) => {
     const [peer, own] = [parseConfig(HOST + text, 'h1'), configFrom(contentOf(text))]
-    const { privateAddress, nodeAddressIpv6 } = own
+    const { nodeAddressIpv6 } = own
     const gossip = { ...peer.gossip, seeds: ['10.1.0.1:7600'] }
-    const datapath = { ...peer.datapath, flowTableEntries: flowTableEntriesFor() }
-    expect(own).toEqual({
-      ...peer,
-      name: 'h2',
-      nodeAddress: '10.1.0.2',
-      privateAddress,
-      nodeAddressIpv6,
-      gossip,
-      datapath,
-    })
+    expect(own).toEqual({ ...peer, name: 'h2', nodeAddress: '10.1.0.2', nodeAddressIpv6, gossip })
   })
 
   test('counts flows in place of a load URL, also if the issuer omits that source', () => {
     const content = contentOf(`${RANGES + WEB}load: { source: http, url: "http://10.1.0.1/", fullAt: 9 }`)
     expect(content.settings['load']).toEqual({ source: 'flows' })
     expect(configFrom({ ...content, settings: { ...content.settings, load: undefined } }).load.source).toBe('flows')
-  })
-
-  test('has a flow table for the memory of this host', () => {
-    const limit = vi.spyOn(process, 'constrainedMemory').mockReturnValue(2 ** 30)
-    onTestFinished(() => limit.mockRestore())
-    const config = configFrom(contentOf(`${RANGES + WEB}datapath: { flowTableEntries: 4096 }`))
-    expect(renderJoinedConfig(config)).toContain('  flowTableEntries: 65536\n')
   })
 
   test('keeps a backslash, typographic quotes and a number with three decimals', () => {

@@ -55,7 +55,7 @@ export const LIMITS: readonly (readonly [what: string, maximum: string])[] = [
   ['ports and ranges with their own request statistics and delivery method', n(OWN_SLOTS)],
   [
     'distinct sets of backend nodes in the eBPF datapath',
-    `${n(TABLES)}, or ${MAGLEV_TABLES} with policy \`hash\`, affinity or anycast; \`dpr init\` [lowers the latter to 64](memory.md#table-sizes)`,
+    `${n(TABLES)}, or ${MAGLEV_TABLES} with policy \`hash\`, affinity or anycast`,
   ],
   ['`allow` and `deny` entries', `${n(LIST_MAX)} per list, ${n(PREFIXES_MAX)} in total`],
   ['bans', n(BANS_MAX)],

@@ -14,7 +14,7 @@ import { uniqueName } from '../lab/labs.ts'
 import { olderDaemon, PREVIOUS_RELEASE } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { sh, SUPERVISED, untilConverged } from './hosts.ts'
+import { sh, SUPERVISED, untilConverged, untilStatus, writeConfig } from './hosts.ts'
 import { LineClients } from './line-clients.ts'
 
 const HOSTS = ['h1', 'h2']
@@ -159,5 +159,37 @@ describe.each(MODES)('%s', { tags: 'long' }, (mode, keys) => {
     await lab.terminateDaemon('h2')
     await lab.startDaemon('h2', [...SUPERVISED, ...SMALL_HOST])
     await eventually('the table size', tableSize, (entries) => entries === 65_536)
+  })
+})
+
+describe('a host that lacks a feature', { tags: 'long' }, () => {
+  const name = uniqueName()
+  let lab: Lab
+
+  beforeAll(async () => {
+    lab = await labUp({ name, segments: 1, hostsPerSegment: 1, datapath: 'bpf', daemons: false })
+    const check = { type: 'program', command: '/bin/true', timeoutMs: 30_000 }
+    writeConfig(lab, 'h1', lab.paths('h1').config, { services: [{ protocol: 'tcp', port: 80, check }] })
+  })
+  afterAll(() => labDown(name))
+
+  test.each([
+    ['a cgroup for its check program', 'true', ['setpriv', '--bounding-set', '-sys_admin'], /cgroup/u],
+    [
+      'a free tc priority on lo',
+      'tc qdisc add dev lo clsact; tc filter add dev lo ingress prio 48100 protocol ip u32 match u8 0 0',
+      [],
+      /tc filter on lo/u,
+    ],
+  ])('serves without %s, and says once that local clients stay', async (_, script, wrapper, reason) => {
+    await sh(lab, 'h1', script)
+    await lab.startDaemon('h1', wrapper)
+    await untilConverged(lab, ['h1'])
+    const { conditions, checks } = await untilStatus(lab, 'h1', (status) => status.checks[0]?.tested === true)
+    expect(conditions?.filter(({ text }) => text.includes('local clients'))).toMatchObject([
+      { code: 'local-clients-stay', text: expect.stringMatching(reason) as string },
+    ])
+    expect(checks).toMatchObject([{ health: 'healthy', why: null }])
+    await lab.terminateDaemon('h1')
   })
 })

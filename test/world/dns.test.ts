@@ -38,7 +38,12 @@ function goOffline(c: Cluster, name: string, reach: 'missing' | 'unrouted', isCu
 }
 
 const using = (kind: 'api' | 'hook') => (setup: Setup, script: (c: Cluster) => Promise<unknown>) => {
-  const config = { ...(kind === 'hook' && { hooks: { names: NAMES_HOOK } }), ...setup.config }
+  // The clients are on the nodes' private network.
+  const config = {
+    privateAddress: 'publish',
+    ...(kind === 'hook' && { hooks: { names: NAMES_HOOK } }),
+    ...setup.config,
+  }
   return inCluster({ mode: 'node-ip', dns: kind === 'api', ...setup, config }, async (c) => {
     await c.pass(12_000)
     await script(c)

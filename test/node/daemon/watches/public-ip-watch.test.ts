@@ -167,7 +167,7 @@ test.each([
 })
 
 test('a node whose tunnels cannot cross NAT warns with a remedy', async () => {
-  const { watch, reloader } = watchOf({ encryption: 'none' })
+  const { watch, reloader } = watchOf({ encryption: 'none', tunnels: 'ip' })
   others({ h2: PUBLIC })
   await pass(watch, 3)
   expect(reloader.config.reachedAt).toBeUndefined()
