@@ -146,8 +146,14 @@ describe('configuration reference', () => {
     expect(stated).toEqual([['flows', flowsFullAt(minimal('load: { source: cpu }').load)]])
   })
 
+  test('has a valid example of a merge key', () => {
+    const [, example] = /```yaml\n(x-[^`]*)```/u.exec(configDoc)!
+    const { services } = parseConfig(`name: h1\nnodeAddress: 10.1.0.1\npublishNodeAddress: true\n${example}`, 'c.yaml')
+    expect(services).toMatchObject([80, 443].map((port) => ({ port, allow: ['198.51.100.0/24'] })))
+  })
+
   test('has a valid example with every section that can be combined with services', () => {
-    const [, example] = /```yaml\n([^`]*)```/u.exec(configDoc)!
+    const [, example] = /```yaml\n(name:[^`]*)```/u.exec(configDoc)!
     const keys = Object.keys(configSchema.shape).filter((key) => key !== 'kubernetes')
     expect(Object.keys(parseConfig(example!, 'config.md'))).toHaveLength(keys.length)
     for (const key of keys) expect(example).toMatch(new RegExp(`^${key}:`, 'mu'))
