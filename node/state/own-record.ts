@@ -22,7 +22,7 @@ import type {
 } from '../../gossip/types.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import { hasGate } from '../base/config/gates.ts'
-import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ip.ts'
 import { type Config, flowsFullAt, NODE_VIPS_MAX } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { advertise, type Serving } from './services/advertised.ts'

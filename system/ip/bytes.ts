@@ -32,18 +32,6 @@ export function swap32(word: number): number {
   return (word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)
 }
 
-/** "10.1.0.1" → unsigned number. Throws RangeError on anything else. */
-export function parseIpv4(text: string): number {
-  const match = /^(\d{1,3})\.(\d{1,3})\.(\d{1,3})\.(\d{1,3})$/.exec(text)
-  const parts = match?.slice(1).map(Number) ?? []
-  if (parts.length !== 4 || parts.some((part) => part > 255)) throw new RangeError(`"${text}" is not an IPv4 address`)
-  return ((parts[0]! << 24) | (parts[1]! << 16) | (parts[2]! << 8) | parts[3]!) >>> 0
-}
-
-export function formatIpv4(address: number): string {
-  return `${address >>> 24}.${(address >>> 16) & 255}.${(address >>> 8) & 255}.${address & 255}`
-}
-
 /** A MAC as text: lower case, colons. */
 export function formatMac(mac: Uint8Array): string {
   return [...mac].map((byte) => byte.toString(16).padStart(2, '0')).join(':')

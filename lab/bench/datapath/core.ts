@@ -4,8 +4,9 @@
  * would. The flow table does not fit in the cache, so the results include its cache misses.
  */
 import { COUNTER } from '../../../datapath/counters.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { threadCpuMs } from '../../../system/linux/libc.ts'
-import { formatIpv4, parseIpv4, put16 } from '../../../system/ip/bytes.ts'
+import { put16 } from '../../../system/ip/bytes.ts'
 import { VERDICT_IPIP, VERDICT_LOCAL, VERDICT_MAC } from '../../../datapath/rules/core.ts'
 import { FLOW_TIMEOUT_MS, HALF_OPEN } from '../../../datapath/rules/flow-table.ts'
 import { pauseRun, type RunContext } from '../context.ts'

@@ -3,9 +3,9 @@
  * table with the lists. Started by sockets.ts.
  */
 import { execFileSync } from 'node:child_process'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { threadCpuMs } from '../../../system/linux/libc.ts'
 import { SocketReader } from '../../../system/sockets/socket-reader.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
 import { LocalFlows } from '../../../datapath/rules/local-flows.ts'

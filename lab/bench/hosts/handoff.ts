@@ -8,7 +8,7 @@
 import { readFileSync } from 'node:fs'
 import { COUNTER } from '../../../datapath/counters.ts'
 import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { B, Harness, P1 } from '../../harness/core-harness.ts'
 import { WorkerFlowTransfer } from '../../../datapath/tun/flow-transfer.ts'
 import { Crowd, CROWD_LAB, type Proof } from './crowd.ts'

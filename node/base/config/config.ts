@@ -3,7 +3,8 @@
  * both. The result is validated once and frozen. All errors are reported together, each with its location
  * (file:line:column, variable or flag), key, value and a suggested fix. keys.ts defines the keys.
  */
-import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
+import { constants, fstatSync, readFileSync } from 'node:fs'
+import { openFile } from '../../../system/files/open-file.ts'
 import { NodeError, errnoOf, remedyForUnreadable, type Problem } from '../errors.ts'
 import { decodeText, escapeInvisible } from '../text.ts'
 import { describeFindings, PROBLEMS_SHOWN_MAX, shown, type Place } from './findings.ts'
@@ -174,11 +175,10 @@ export function readText(
   bytesMax = CONFIG_BYTES_MAX,
 ): string {
   const remedy = `give the path of the ${kind} file`
-  let descriptor: number | undefined
   try {
     // Without O_NONBLOCK, opening a named pipe blocks until a writer opens it, which would hang a start or reload.
-    descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
-    const stats = fstatSync(descriptor)
+    using file = openFile(path, constants.O_RDONLY | constants.O_NONBLOCK)
+    const stats = fstatSync(file.fd)
     if (!stats.isFile() && !stats.isDirectory()) {
       throw new NodeError('E_CONFIG_MISSING', `${path} is not a regular file`, { remedy })
     }
@@ -187,7 +187,7 @@ export function readText(
         remedy: kind === 'services' ? `shorten it, or ${remedy}` : remedy,
       })
     }
-    return decodeText(readFileSync(descriptor))
+    return decodeText(readFileSync(file.fd))
   } catch (error) {
     if (error instanceof NodeError) throw error
     const errno = errnoOf(error) ?? 'error'
@@ -197,8 +197,6 @@ export function readText(
       ...(kind === 'services' && { remedy }),
       ...remedyForUnreadable(errno),
     })
-  } finally {
-    if (descriptor !== undefined) closeSync(descriptor)
   }
 }
 

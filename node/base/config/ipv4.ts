@@ -3,7 +3,7 @@
  * 010 as octal 8), no shorthand, and no host bits in a block.
  */
 import { isIPv4 } from 'node:net'
-import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 
 export interface Block {
   /** First address, unsigned 32-bit. */

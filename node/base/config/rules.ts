@@ -3,10 +3,10 @@
  * that passed schema validation, so one typo does not hide errors in other keys.
  */
 import { ALIAS_RANGE } from '../../../system/ip/alias-address.ts'
+import { parseIpv4Block } from './ip.ts'
 import { NODE_VIPS_MAX } from './keys.ts'
 import { endpointText, hostOf, readEndpoint } from '../../../gossip/endpoint.ts'
 import { FLOATING_IP_RULES } from './floating-ip-rules.ts'
-import { parseBlock } from './ipv4.ts'
 import { kubernetesFits } from './kubernetes-rules.ts'
 import { isPlaceholder } from './placeholder.ts'
 import {
@@ -419,7 +419,7 @@ const natHasOneAddress: Rule = ({ addressing, publishedRanges }) => {
     ]
   }
   const [range, another] = publishedRanges
-  if (another === undefined && parseBlock(range ?? '')?.prefixLength === 32) return []
+  if (another === undefined && parseIpv4Block(range ?? '')?.prefixLength === 32) return []
   const [path, because] =
     another === undefined
       ? [['publishedRanges', 0], 'more than one address, but addressing nat supports only one VIP']

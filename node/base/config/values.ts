@@ -5,17 +5,19 @@
 import { z } from 'zod'
 import { escapeInvisible } from '../text.ts'
 import {
-  type Ip,
   canonicalIp,
   formatIp,
   formatIpBlock,
   ipBlockOf,
+  isUnicast,
   mappedIpv4,
   parseIp,
   parseIpPrefix,
+  parseIpv4Address,
+  parseIpv4Block,
   specialIpv6,
+  type Ip,
 } from './ip.ts'
-import { isUnicast, parseAddress, parseBlock } from './ipv4.ts'
 import { formatPortRange, parsePortRange } from './ports.ts'
 import { asMapping, guessService, PORT_MAX, remedyForService } from './service-syntax.ts'
 import { LABEL_KEY, LABEL_VALUE, LABELS_MAX, NODE_NAME } from '../../../gossip/checks.ts'
@@ -225,7 +227,7 @@ const IPV6_PREFIX_MIN = 16
  * a mistyped VIP from taking over another address, such as the gateway's.
  */
 export const block = ip('CIDR block', BLOCK_RIGHT, (text) => {
-  if (!text.includes(':')) return (parseBlock(text)?.prefixLength ?? 0) > 0 ? undefined : BLOCK_RIGHT
+  if (!text.includes(':')) return (parseIpv4Block(text)?.prefixLength ?? 0) > 0 ? undefined : BLOCK_RIGHT
   const bare = text.replace(/^\[([^\]]+)\]/u, '$1')
   const prefix = parseIpPrefix(bare)
   if (prefix !== undefined && bare !== text) return `write it without brackets: ${canonicalIp(bare)}`
@@ -463,7 +465,7 @@ export function parseNameServer(text: string): { address: string; port: number }
 }
 
 function isUnicastText(value: string): boolean {
-  const address = parseAddress(value)
+  const address = parseIpv4Address(value)
   return address !== undefined && isUnicast(address)
 }
 

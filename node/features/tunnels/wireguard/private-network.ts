@@ -7,7 +7,7 @@
  */
 import { endpointText } from '../../../../gossip/endpoint.ts'
 import type { Member, Membership } from '../../../../gossip/types.ts'
-import { isPrivateIpv4 } from '../../../base/config/ipv4.ts'
+import { isPrivateIpv4 } from '../../../base/config/ip.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import type { KnownMember } from '../../../state/cluster-state.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
