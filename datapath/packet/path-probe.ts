@@ -38,7 +38,7 @@ export const PROBE_SIZE = 8
 export const PROBE_NAT = 16
 /**
  * Flag: this is a test probe of `dpr doctor --cluster`. The receiver records it and does not reply. The nonce identifies
- * the run, and the sequence number is the probe's position in the sender's list. Versions up to 0.2.0 reject the flag.
+ * the run, and the sequence number is the probe's position in the sender's list.
  */
 export const PROBE_TEST = 32
 const FLAGS = PROBE_REPLY | PROBE_IPIP | PROBE_ALL_PATHS | PROBE_SIZE | PROBE_NAT | PROBE_TEST

@@ -88,7 +88,7 @@ export class AccessFollower {
     const plan = this.#plan
     try {
       const state = await table.state(plan ?? undefined)
-      // The lists were lifted before a downgrade to a version that could not remove the table.
+      // `dpr node boot --undo --lift-access-lists` has removed the table.
       if (state === 'removed' && this.#installed) return
       if (!plan) await table.remove()
       else if (plan !== this.#installed || state === 'lost') await table.install(plan, false)
