@@ -153,7 +153,8 @@ sweep() {
     case $directory in "$unpacked" | "$library/current" | "$(readlink -f "$library/current")") continue ;; esac
     case $programs in
       *" $directory/"*) say "a daemon still runs from $directory: restart it" ;;
-      *) rm -rf "$directory" ;;
+      # The unit's last command may still write its compile cache there.
+      *) rm -rf "$directory" || say "$directory stays until the next upgrade" ;;
     esac
   done
 }
