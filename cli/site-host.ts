@@ -1,6 +1,6 @@
 /** The site's host name, which the web checks of `dpr init` request: from `--host`, or from the operator if needed. */
 import { createInterface } from 'node:readline/promises'
-import { impliedType } from '../node/base/config/implied-check.ts'
+import { CHECK_DEFAULTS, impliedType } from '../node/base/config/implied-check.ts'
 import type { ConfigFile } from '../node/base/config/keys.ts'
 import { WEB_PORTS } from '../node/base/config/ports.ts'
 import { hostName } from '../node/base/config/values.ts'
@@ -9,6 +9,14 @@ import { NodeError } from '../node/base/errors.ts'
 /** Whether the port of one of these services implies a web check. */
 export function hasWebCheck({ services }: ConfigFile): boolean {
   return services.some(({ protocol, port = 0 }) => impliedType(protocol, port) === 'web')
+}
+
+/** Makes the web checks request the site's name. */
+export function withSiteHost(config: ConfigFile, host: string | undefined): ConfigFile {
+  if (host === undefined) return config
+  const check = { type: 'web', host, ...CHECK_DEFAULTS } as const
+  const services = config.services.map((one) => (impliedType(one.protocol, one.port ?? 0) === 'web' ? { ...one, check } : one))
+  return { ...config, services }
 }
 
 /** @throws NodeError E_USAGE unless `host` is a host name, and one of the services gets a web check */

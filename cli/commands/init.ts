@@ -26,7 +26,7 @@ import { readHostNetwork, remoteSeeds, startCommand, vpnWith, type HostNetwork }
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { ensureOperatorKey, operatorKeyFileBeside } from '../operator-key.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
-import { hasWebCheck, requireSiteHost, routedSiteHost, validateSiteHost } from '../site-host.ts'
+import { hasWebCheck, requireSiteHost, routedSiteHost, validateSiteHost, withSiteHost } from '../site-host.ts'
 import { isInOwnContainer, START_CONTAINER } from '../own-container.ts'
 import { coveringRanges, refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
@@ -76,13 +76,10 @@ export default class Init extends Command {
       given.publishedRanges.length > 0 && given.published.length === 0 && flags['published-ranges'] === undefined
     const remote = remoteSeeds(given.gossip.seeds)
     const vpn = given.publishNodeAddress === true ? vpnWith(given.nodeAddress, network) : undefined
-    const isAsked = flags['encryption'] !== undefined
-    const encryption = isAsked || vpn ? encryptionOf(given) : encryptionFor(given, remote)
-    const newKeys = {} as const
-    const config: ConfigFile = { ...given, encryption, ...newKeys }
+    const config = flags['encryption'] === undefined ? withEncryption(given, remote) : given
     if (flags.host !== undefined) validateSiteHost(flags.host, config)
     // Validate the text with the daemon's parser before writing it.
-    parseConfig(renderConfig(config, hasPlaceholder, flags.host), configFile)
+    parseConfig(renderConfig(withSiteHost(config, flags.host), hasPlaceholder), configFile)
 
     if (!flags.force && existsSync(configFile)) {
       const present = sameAnswers(configFile, answers, given)
@@ -103,7 +100,7 @@ export default class Init extends Command {
       this.log(`deleted the services, members, policy and bans of an earlier cluster from ${stateDirectory}`)
     }
     const isNew = ensureKey(dir, keyFile)
-    const text = renderConfig({ ...config, operatorKeys }, hasPlaceholder, host)
+    const text = renderConfig(withSiteHost({ ...config, operatorKeys }, host), hasPlaceholder)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
     const start = isInOwnContainer() ? START_CONTAINER : `run ${startCommand(configFile)}`
@@ -122,7 +119,7 @@ export default class Init extends Command {
     if (config.publishNodeAddress === true || config.floatingIps !== undefined) {
       const how = vpn ? `through ${vpn.interface}, which must encrypt it,` : 'unencrypted'
       const passedOn =
-        config.encryption === 'none'
+        encryptionOf(config) === 'none'
           ? `is sent ${how} over ${(config.tunnels ?? defaultTunnels(config)) === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
           : `is encrypted with WireGuard, which needs wireguard-tools and UDP port ${config.wireguard.port}`
       const nodeIps = config.publishNodeAddress === true ? [config.reachedAt ?? hostAddress(config)] : []
@@ -265,9 +262,9 @@ function rangesOf(published: string | undefined, nodeAddress: string, seeds: rea
   return [PLACEHOLDER_RANGES.find((range) => own === undefined || !isIn(parseIpBlock(range)!, own))!]
 }
 
-/** Chooses the value of `encryption`, which is always written, so that a new cluster never starts without WireGuard. */
-function encryptionFor(config: ConfigFile, remote: readonly string[]): ConfigFile['encryption'] {
-  if (encryptionOf(config) === 'all' || config.reachedAt !== undefined || isPlaceholder(config.nodeAddress))
-    return 'all'
-  return remote.length > 0 ? 'cross-segment' : 'none'
+/** Sets `encryption` if the host's network calls for another value than the default. */
+function withEncryption(config: ConfigFile, remote: readonly string[]): ConfigFile {
+  const { encryption: guessed, ...others } = config
+  const encryption = guessed ?? (remote.length === 0 ? 'none' : 'cross-segment')
+  return encryption === encryptionOf(others) ? others : { ...others, encryption }
 }

@@ -3,11 +3,11 @@
  * one host stay behind. Both the issuer and `dpr join` apply this selection, so no issuer can install a program. Pure.
  */
 import { valueAt } from '../../../base/config/tree.ts'
-import { KEYS, type ConfigFile } from '../../../base/config/keys.ts'
+import type { ConfigFile } from '../../../base/config/keys.ts'
 import { isPrivateCheck } from '../../../base/config/named-checks.ts'
 import { defaultTunnels } from '../../../base/config/tunnels.ts'
+import { withoutDefaults, writtenKeys, type Tree } from '../../../base/config/written-keys.ts'
 
-type Tree = Record<string, unknown>
 type ServiceEntry = ConfigFile['services'][number]
 
 /** Whether each top-level key is shared, or which of its nested keys are. */
@@ -72,7 +72,6 @@ const TO_ADD: Readonly<Record<string, string>> = {
   'metrics.listen': 'set it if Prometheus should scrape this node',
 }
 
-const DEFAULTS = new Map(KEYS.map((key) => [key.path.join('.'), JSON.stringify(key.default)]))
 const LOOPBACK = /^(?:localhost|127(?:\.\d+){3}|\[::1\])$/u
 
 export interface SharedSettings {
@@ -97,12 +96,8 @@ export function sharedSettings(config: ConfigFile, hasCaFile = (_path: string): 
   })
   const isOmitted = (key: string): boolean =>
     key === 'load.url' ? !isLoadShared : withoutDefaults(valueAt(config, key.split('.')), key) !== undefined
-  const settings = withoutDefaults(Object.fromEntries(picked), '') as Tree
-  // Beside these keys, an omitted source can mean `flows`.
-  if (settings['load'] !== undefined || valueAt(settings, ['policy', 'minLoad']) !== undefined)
-    settings['load'] = { source: config.load.source, ...(settings['load'] as Tree | undefined) }
   return {
-    settings,
+    settings: writtenKeys(Object.fromEntries(picked)),
     omitted: Object.keys(TO_ADD).filter(isOmitted),
   }
 }
@@ -133,15 +128,4 @@ function withSharedCheck(service: ServiceEntry, config: ConfigFile, hasCaFile: (
   // A web check takes its default host name from `names`, which is not shared.
   const siteName = check.type === 'web' ? config.names?.records.find((name) => !name.startsWith('*')) : undefined
   return { ...service, check: { ...check, host: check.host ?? siteName } }
-}
-
-/** @param key dotted path of the value, with `[]` for the items of a list @returns undefined if nothing remains */
-function withoutDefaults(value: unknown, key: string): unknown {
-  if (value === undefined || JSON.stringify(value) === DEFAULTS.get(key)) return undefined
-  if (Array.isArray(value)) return value.map((item) => withoutDefaults(item, `${key}.[]`))
-  if (typeof value !== 'object' || value === null) return value
-  const entries = Object.entries(value)
-    .map(([name, child]) => [name, withoutDefaults(child, key === '' ? name : `${key}.${name}`)])
-    .filter(([, child]) => child !== undefined)
-  return entries.length === 0 ? undefined : Object.fromEntries(entries)
 }
