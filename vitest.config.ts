@@ -39,6 +39,8 @@ const SLOW_UNIT = [
   'test/lab/**/*.test.ts',
   // This needs the compiler's tools.
   'test/datapath/kernel/stack.test.ts',
+  // This needs Helm.
+  'test/effective-config.test.ts',
   // A repeat of rules.test.ts for IPv6.
   'test/datapath/rules/rules-ipv6.test.ts',
   // These simulate many members or clients, or generate many random inputs.
@@ -84,7 +86,7 @@ const CI_KERNEL = [
   'test/docker/compose.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
   'test/lab/package/three-hosts.kernel.test.ts',
-  'test/integration/{bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,handoff,node-ip,older-version,port-ranges,primary,services}.test.ts',
+  'test/integration/{bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,handoff,node-ip,older-version,port-ranges,primary,services,stored-state}.test.ts',
 ]
 const NOT_IN_CI = [
   'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',

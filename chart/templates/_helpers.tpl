@@ -26,7 +26,6 @@ may send a connection to a pod on any node, and because the weights of pods yiel
   "clusterKeyFile" "/var/lib/dpr/cluster.key"
   "publishedRanges" $pool
   "gossip" (dict "mdns" false)
-  "tunnels" "udp"
   "load" (dict "source" "cpu")
   "exits" (dict "restartLeaseMs" 120000 "drainTimeoutMs" 5000)
   "kubernetes" (set $kubernetes "resourceName" .Release.Name)

@@ -2,11 +2,8 @@
 name: web1
 nodeAddress: 198.51.100.1
 gossip: { seeds: ['198.51.100.2:7600'] }
-encryption: all
-# Programs and containers on this node reach a peer while this node cannot serve them.
-localClients: true
 services:
-  - { protocol: tcp, port: 443, check: { type: tcp } }
+  - { protocol: tcp, port: 443 }
 floatingIps:
   provider: hook
   hook: /etc/dpr/floating-ip

@@ -4,8 +4,6 @@ nodeAddress: 10.1.0.1
 gossip: { seeds: ['10.1.0.1:7600', '10.1.0.2:7600', '10.1.0.3:7600'] }
 publishedRanges: [10.1.0.96/28]
 published: [10.1.0.101]
-# Programs and containers on this node reach the primary too, with the node IP as their source.
-localClients: true
 services:
   # Writes: 10.1.0.101:5000 reaches only the primary. Connections to a former primary are reset.
   - name: primary

@@ -4,8 +4,6 @@ nodeAddress: 10.1.0.1
 gossip: { seeds: ['10.1.0.2:7600', '10.1.0.3:7600'] }
 publishedRanges: [10.1.0.96/28]
 published: [10.1.0.101]
-# Programs and containers on this node reach a peer while this node cannot serve them.
-localClients: true
 services:
-  # A node whose container fails this health check gets no new connections.
-  - { protocol: tcp, port: 80, check: { type: http, path: / } }
+  # A node whose container stops answering requests for / gets no new connections.
+  - { protocol: tcp, port: 80 }

@@ -2,50 +2,14 @@
  * Checks that the example configurations are valid for every node in the inventory, and that the commands they use
  * exist.
  */
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { parse } from 'yaml'
 import { COMMANDS } from '../../cli/commands.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
+import { configOf, hosts, nodeIpHosts, seeds, textOf } from './example-files.ts'
 import { Page } from './page.ts'
 
-const EXAMPLES = join(import.meta.dirname, '../../examples')
-const textOf = (name: string): string => readFileSync(join(EXAMPLES, name), 'utf8')
-
-interface Inventory {
-  dpr: { hosts: Record<string, { ansible_host: string; published?: string[] }> }
-}
-const { hosts } = (parse(textOf('ansible/hosts.yaml')) as Inventory).dpr
-const nodeIpHosts = (parse(textOf('ansible/hosts-node-ip.yaml')) as Inventory).dpr.hosts
-const seeds = Object.values(hosts).map((host) => `${host.ansible_host}:7600`)
 const ID = '12D3KooWHhZf133APDaXsjUW9zzcYizPNFj3CyboQfYKfqu95eW1'
-
-/**
- * Renders the Ansible template. Supports only plain variables, the conditions and an empty list of additional keys.
- */
-function configOf(name: string, allow?: string[], inventory = hosts): string {
-  const { ansible_host: node_address, published } = inventory[name]!
-  const values: Record<string, unknown> = {
-    ansible_managed: '',
-    inventory_hostname: name,
-    node_address,
-    published,
-    seeds,
-    allow,
-    flow_table_entries: 131_072,
-    operator_keys: [`ed25519:${'A'.repeat(43)}`],
-  }
-  const text = textOf('ansible/config.yaml.j2')
-    .replaceAll(/\{% if (?:operator_keys|flow_table_entries) is defined %\}\n([^%]*)\{% endif %\}\n/gu, '$1')
-    .replace(/\{% if allow is defined %\}\n([^%]*)\{% endif %\}\n/u, allow === undefined ? '' : '$1')
-    .replace(/\{% if published is defined %\}\n([^%]*)\{% else %\}\n([^%]*)\{% endif %\}\n/u, published ? '$1' : '$2')
-    .replace(/\{\{ other_keys\.files .*? \}\}/u, '[]')
-  return text.replaceAll(/\{\{ (\w+)( \| to_json)? \}\}/gu, (_, variable: string, json) => {
-    const value = values[variable]
-    return json === undefined ? String(value) : JSON.stringify(value)
-  })
-}
 
 test.each(['patroni', 'redis'])('%s: the configuration is valid', (name) => {
   expect(parseConfig(textOf(`${name}/config.yaml`), 'config.yaml').services[0]).toMatchObject({

@@ -33,7 +33,7 @@ beforeAll(async () => {
   await host.runAside(`cp /mnt/nginx.conf /etc/nginx/
     dpr init --node-address 10.1.0.1 --published ${VIP},${VIP6} --services tcp/80,udp/5300 \
       --published-ranges 10.1.0.96/28,2001:db8::100/120
-    sed -i 's/"web"/"tcp"/' /etc/dpr/config.yaml`)
+    sed -i 's/port: 80 /port: 80, check: { type: tcp } /' /etc/dpr/config.yaml`)
 })
 afterAll(async () => {
   await host.stop()
