@@ -24,7 +24,8 @@ const COMMENTS: Partial<Record<keyof ConfigFile, string>> = {
   nodeAddressIpv6: 'Also serve clients on this IPv6 address of the host.',
   reachedAt: 'Public address of this host, whose node IP is behind NAT.',
   publishNodeAddress: 'Node-IP mode: clients connect to the services on the node IP (docs/node-ip.md).',
-  publishedRanges: 'Prefixes that contain all VIPs of the cluster and no other addresses. Must be the same on every node.',
+  publishedRanges:
+    'Prefixes that contain all VIPs of the cluster and no other addresses. Must be the same on every node.',
   published: 'Virtual IPs (VIPs) with this node as their preferred owner.',
   floatingIps: "Addresses that the provider's API moves to a working node (docs/floating-ips.md).",
   attachments: 'Interfaces that face clients and peers.',

@@ -15,7 +15,9 @@ export function hasWebCheck({ services }: ConfigFile): boolean {
 export function withSiteHost(config: ConfigFile, host: string | undefined): ConfigFile {
   if (host === undefined) return config
   const check = { type: 'web', host, ...CHECK_DEFAULTS } as const
-  const services = config.services.map((one) => (impliedType(one.protocol, one.port ?? 0) === 'web' ? { ...one, check } : one))
+  const services = config.services.map((one) =>
+    impliedType(one.protocol, one.port ?? 0) === 'web' ? { ...one, check } : one,
+  )
   return { ...config, services }
 }
 

@@ -31,7 +31,8 @@ services: [{ protocol: tcp, port: 443 }]
 `
 
 /** Facts about a host or its cluster, which no default can know. */
-const FACTS = /^(?:name|nodeAddress(?:Ipv6)?|clusterKeyFile|operatorKeys|gossip\.seeds|services\.(?:name|protocol|ports?))$/u
+const FACTS =
+  /^(?:name|nodeAddress(?:Ipv6)?|clusterKeyFile|operatorKeys|gossip\.seeds|services\.(?:name|protocol|ports?))$/u
 
 /** The reason for each differing key. A section stands for all of its keys. */
 type Reasons = Record<string, string>
@@ -133,17 +134,24 @@ const EXAMPLES: Record<string, Reasons> = {
   'redis/config.yaml': PRIMARY,
 }
 
-test.each(globSync('*/{config,services}.yaml', { cwd: join(import.meta.dirname, '../examples') }))('examples/%s', (name) => {
-  const others = name.endsWith('services.yaml') ? MINIMAL.replace(/^services: .*$/mu, '') : ''
-  expectDifferences(others + textOf(name), EXAMPLES[name] ?? {})
-})
+test.each(globSync('*/{config,services}.yaml', { cwd: join(import.meta.dirname, '../examples') }))(
+  'examples/%s',
+  (name) => {
+    const others = name.endsWith('services.yaml') ? MINIMAL.replace(/^services: .*$/mu, '') : ''
+    expectDifferences(others + textOf(name), EXAMPLES[name] ?? {})
+  },
+)
 
 test('examples/ansible', () => {
   expectDifferences(configOf(Object.keys(hosts)[0]!), VIPS)
   expectDifferences(configOf(Object.keys(nodeIpHosts)[0]!, undefined, nodeIpHosts), {})
 })
 
-const MODES: Record<string, Reasons> = { 'node-ip.yaml': {}, 'floating-vip.yaml': VIPS, 'floating-ip.yaml': FLOATING_IPS }
+const MODES: Record<string, Reasons> = {
+  'node-ip.yaml': {},
+  'floating-vip.yaml': VIPS,
+  'floating-ip.yaml': FLOATING_IPS,
+}
 const RELEASED_FILES = RELEASES.flatMap(({ release, stated }) =>
   globSync('*.yaml', { cwd: fileOf(release, '') }).map((name) => ({ release, name, stated })),
 )

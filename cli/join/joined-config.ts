@@ -1,9 +1,7 @@
 /** Builds the configuration of a joining node from the issuer's grant, the flags and what `dpr init` detects on this host. */
 import { existsSync } from 'node:fs'
-import { isScalar, parseDocument, Scalar, visit } from 'yaml'
 import { loadConfig, parseConfig, valueAt, type Environment, type FlagValues } from '../../node/base/config/config.ts'
-import { KEYS, type ConfigFile } from '../../node/base/config/keys.ts'
-import { numberText } from '../../node/base/config/numbers.ts'
+import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { NodeError, problemsOf } from '../../node/base/errors.ts'
 import { runsOn } from '../../node/state/services/service.ts'
 import { serviceTableOf } from '../../node/state/services/table.ts'
@@ -19,8 +17,6 @@ import { guessLocalAddress, guessRoutedAddress, readHostNetwork } from '../host-
 import { hostKeys } from '../node-config.ts'
 import { additionText, sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import type { Grant } from '../../node/features/members/join/messages.ts'
-
-const COMMENT = /^ *#.*$/gmu
 
 /** @throws NodeError E_CONFIG_INVALID if the cluster's settings do not fit this host, its flags or this version */
 export function joinedConfig(
@@ -109,33 +105,7 @@ export function withFlags(file: string, present: ConfigFile, flags: FlagValues, 
   })
 }
 
-/** Renders the commented file of `dpr init`, with the cluster's services and the keys that the template lacks. */
-export function renderJoinedConfig(config: ConfigFile): string {
-  const template = renderConfig(config)
-  const document = parseDocument(template)
-  const { services, ...settings } = sharedSettings(config).settings
-  const set = (path: readonly string[], value: unknown): void => {
-    const present: unknown = document.getIn(path, true)
-    if (isScalar(present)) present.value = value
-    else document.setIn(path, document.createNode(value, { flow: true }))
-  }
-  for (const [key, value] of Object.entries(settings)) {
-    if (KEYS.some(({ path }) => path.join() === key)) set([key], value)
-    else for (const [inner, child] of Object.entries(value as object)) set([key, inner], child)
-  }
-  const entries = (services as object[]).map((service) => document.createNode(service, { flow: true }))
-  document.set('services', document.createNode(entries, { flow: entries.length === 1 }))
-  // The library would write texts and numbers that DPR reads differently, such as PING\r\n without quotes or 1.125.
-  visit(document, {
-    Scalar(_key, node) {
-      if (typeof node.value === 'string' && /[^ -~]|\\/u.test(node.value)) node.type = Scalar.QUOTE_DOUBLE
-      if (typeof node.value === 'number') node.minFractionDigits = numberText(node.value).split('.')[1]?.length ?? 0
-    },
-  })
-  // The YAML library indents a comment like the comment before it, which breaks the lines that are meant to be enabled.
-  const comments = new Map(template.match(COMMENT)!.map((line) => [line.trim(), line]))
-  return document.toString({ lineWidth: 0 }).replaceAll(COMMENT, (line) => comments.get(line.trim()) ?? line)
-}
+export const renderJoinedConfig = renderConfig
 
 /** Lists what the user must still add to a node's configuration. */
 export function additionsFor(config: ConfigFile, { from, omitted }: Pick<Grant, 'from' | 'omitted'>): string[] {

@@ -5,10 +5,12 @@ import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { floatingIpNotes } from '../../cli/floating-ip-setup.ts'
 import { guessRoutedAddress, type HostNetwork } from '../../cli/host-guesses.ts'
-import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
+import { renderConfig } from '../../cli/config-template.ts'
+import { additionsFor, joinedConfig } from '../../cli/join/joined-config.ts'
 import { sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import type { Grant } from '../../node/features/members/join/messages.ts'
 import { loadConfig, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
+import { encryptionOf } from '../../node/base/config/encryption.ts'
 import { errorLines } from '../../node/base/errors.ts'
 import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
@@ -32,8 +34,8 @@ describe('dpr init', () => {
     expect(config()).toMatchObject({
       floatingIps: { addresses: [IP], keyFile },
       publishedRanges: [],
-      encryption: 'all',
     })
+    expect(encryptionOf(config())).toBe('all')
     expect(config().publishNodeAddress).toBeUndefined()
     expect((await init(HETZNER, dir)).stdout).toContain('nothing to do')
     expect((await init(HETZNER.replace(IP, '203.0.113.11'), dir)).stderr.join()).toContain('floatingIps.addresses is')
@@ -93,7 +95,7 @@ describe('dpr join', () => {
     return { from: 'h1', key: '', seeds: ['10.1.0.1:7600'], ...sharedSettings(parseConfig(text, 'h1')) }
   }
   const joined = (token: Grant, host: Record<string, string[]>, flags: FlagValues = {}) =>
-    parseConfig(renderJoinedConfig(joinedConfig(token, '/srv/dpr/cluster.key', flags, {}, hostWith(host))), 'h2')
+    parseConfig(renderConfig(joinedConfig(token, '/srv/dpr/cluster.key', flags, {}, hostWith(host))), 'h2')
   const HETZNER = `provider: hetzner, addresses: [${IP}]`
   const OCEAN = `provider: digitalocean, addresses: [${IP}], anchors: { ${IP}: 10.19.0.5 }`
   const AWS = `provider: aws, region: eu-central-1, addresses: [${IP}, 10.1.0.9], anchors: { ${IP}: 10.1.0.1 }`

@@ -2,8 +2,10 @@ import { existsSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:
 import { type NetworkInterfaceInfo } from 'node:os'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { parse } from 'yaml'
 import { renderConfig } from '../../cli/config-template.ts'
 import { loadConfig, parseConfig } from '../../node/base/config/config.ts'
+import { encryptionOf } from '../../node/base/config/encryption.ts'
 import { linuxFiles } from '../../node/host/linux/files.ts'
 import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
@@ -51,7 +53,7 @@ describe('dpr init', () => {
     expect(stdout).toContain('clients connect to 10.1.0.1')
     const loaded = loadConfig({ file: config, env: {}, flags: {} })
     expect(loaded).toMatchObject({ nodeAddress: '10.1.0.1', clusterKeyFile: key, published: [], publishedRanges: [] })
-    expect(loaded).toMatchObject({ publishNodeAddress: true, encryption: 'all' })
+    expect([loaded.publishNodeAddress, encryptionOf(loaded)]).toEqual([true, 'all'])
     expect(readClusterKeyFile(linuxFiles, key).secret).toHaveLength(32)
     expect(statSync(key).mode & 0o777).toBe(0o600)
     expect(statSync(config).mode & 0o777).toBe(0o644)
@@ -67,7 +69,7 @@ describe('dpr init', () => {
     expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: warnings.map((text) => expect.stringContaining(text)) })
     expect(stdout).toContain('publishedRanges is a placeholder')
     const loaded = loadConfig({ file: config, env: {}, flags: {} })
-    expect(loaded).toMatchObject({ publishedRanges: ['192.0.2.0/24'], encryption: 'none' })
+    expect([loaded.publishedRanges, encryptionOf(loaded)]).toEqual([['192.0.2.0/24'], 'none'])
     expect(loaded.publishNodeAddress).not.toBe(true)
     expect((await init(...ADDRESS, ...flags.split(' '))).stdout).toContain('nothing to do')
   })
@@ -142,9 +144,24 @@ describe('dpr init', () => {
     })
   })
 
+  test("writes only facts about the host and the operator's choices", async () => {
+    await init(...ADDRESS, '--name', 'h1', '--seeds', '10.1.0.2')
+    expect(parse(readFileSync(config, 'utf8'))).toEqual({
+      name: 'h1',
+      nodeAddress: '10.1.0.1',
+      publishNodeAddress: true,
+      gossip: { seeds: ['10.1.0.2:7600'] },
+      services: [{ protocol: 'tcp', port: 80 }],
+      clusterKeyFile: key,
+      operatorKeys: [expect.any(String)],
+      // The machine that runs the test may have one.
+      nodeAddressIpv6: loadConfig({ file: config, env: {}, flags: {} }).nodeAddressIpv6,
+    })
+  })
+
   test('no check is written without --host', async () => {
     await init(...ADDRESS, '--services', 'tcp/443,udp/53')
-    expect(readFileSync(config, 'utf8')).toContain('[{ protocol: "tcp", port: 443 }, { protocol: "udp", port: 53 }]\n')
+    expect(readFileSync(config, 'utf8')).toContain('[{ protocol: tcp, port: 443 }, { protocol: udp, port: 53 }]\n')
   })
 
   test('--host names the site in the web checks, and is compared in a second run', async () => {
@@ -203,7 +220,7 @@ describe('dpr init', () => {
       ['--published-ranges', '10.1.0.96/28'],
     ]) {
       expect(await init(...ADDRESS, '--force', ...flags)).toMatchObject({ exitCode: 0, stderr: [] })
-      expect(loadConfig({ file: config, env: {}, flags: {} })).toMatchObject({ encryption: 'none' })
+      expect(encryptionOf(loadConfig({ file: config, env: {}, flags: {} }))).toBe('none')
       expect(loadConfig({ file: config, env: {}, flags: {} }).publishNodeAddress).toBeUndefined()
     }
   })
@@ -222,7 +239,7 @@ describe('dpr init', () => {
     const answers = [...ADDRESS, '--published', '10.1.0.101,10.1.0.102']
     await init(...answers)
     const edited = readFileSync(config, 'utf8').replace('seeds: []', 'seeds: ["10.1.0.2:7600"]')
-    const before = edited.replace('"10.1.0.101", "10.1.0.102"', '"10.1.0.102", "10.1.0.101"')
+    const before = edited.replace('10.1.0.101, 10.1.0.102', '10.1.0.102, 10.1.0.101')
     writeFileSync(config, before)
     expect(await init(...answers)).toMatchObject({
       exitCode: 0,
@@ -269,7 +286,7 @@ describe('dpr init', () => {
     })
     expect([readFileSync(config, 'utf8'), readFileSync(key, 'utf8')]).toEqual(before)
     expect(await init(...ADDRESS, '--name', 'other', '--force')).toMatchObject({ exitCode: 0 })
-    expect(readFileSync(config, 'utf8')).toContain('name: "other"')
+    expect(readFileSync(config, 'utf8')).toContain('name: other')
     expect(readFileSync(key, 'utf8')).toBe(before[1])
   })
 

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
 import { guessLocalAddress } from '../../cli/host-guesses.ts'
-import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
+import { additionsFor, joinedConfig } from '../../cli/join/joined-config.ts'
 import { obstaclesOf, servedServices, type NodeView } from '../../cli/join/serving.ts'
 import { sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import { readGrant, type Grant } from '../../node/features/members/join/messages.ts'
@@ -32,7 +32,7 @@ function contentOf(text: string): Grant {
 /** Passes the content through the wire format and a configuration file. */
 function configFrom(content: Grant): ConfigFile {
   const wanted = joinedConfig(readGrant(Buffer.from(JSON.stringify(content)))!, '/etc/dpr/cluster.key', FLAGS, {})
-  return parseConfig(renderJoinedConfig(wanted), 'h2')
+  return parseConfig(renderConfig(wanted), 'h2')
 }
 
 const CONTENT: Token = {
@@ -119,12 +119,6 @@ services:
     const services = JSON.stringify([{ protocol: 'tcp', port: 80, check }])
     const config = configFrom(contentOf(`${RANGES}services: ${services}\nload: { source: flows, fullAt: 1.1250 }`))
     expect(config).toMatchObject({ services: [{ check }], load: { fullAt: 1.125 } })
-  })
-
-  test('has the comments of dpr init', () => {
-    const config = configFrom(contentOf(RANGES + WEB))
-    const [joined, initial] = [renderJoinedConfig(config), renderConfig(config)].map((text) => text.match(/^ *#.*/gmu))
-    expect(joined).toEqual(initial)
   })
 
   const PRIVATE = `${RANGES}published: [10.1.0.101]

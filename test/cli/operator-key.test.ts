@@ -2,7 +2,8 @@
 import { chmodSync, copyFileSync, existsSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import { joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
+import { renderConfig } from '../../cli/config-template.ts'
+import { joinedConfig } from '../../cli/join/joined-config.ts'
 import { sharedSettings } from '../../node/features/members/join/shared-settings.ts'
 import { ensureOperatorKey, readOperatorKey } from '../../cli/operator-key.ts'
 import { loadConfig, parseConfig } from '../../node/base/config/config.ts'
@@ -78,7 +79,7 @@ test('a joining node gets the public key, and not the private one', async () => 
   const shared = sharedSettings(parseConfig(readFileSync(file, 'utf8'), file))
   const grant = { from: 'h1', key: '', seeds: ['10.1.0.1:7600'], ...shared }
   const joined = joinedConfig(grant, '/etc/dpr/cluster.key', { name: 'h2', 'node-address': '10.1.0.2' }, {})
-  expect(parseConfig(renderJoinedConfig(joined), 'h2').operatorKeys).toEqual(trusted)
+  expect(parseConfig(renderConfig(joined), 'h2').operatorKeys).toEqual(trusted)
   expect(JSON.stringify(grant)).not.toContain(readFileSync(key, 'utf8').split('\n')[1])
 })
 

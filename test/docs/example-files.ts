@@ -37,4 +37,3 @@ export function configOf(name: string, allow?: string[], inventory = hosts): str
     return json === undefined ? String(value) : JSON.stringify(value)
   })
 }
-

@@ -19,10 +19,30 @@ const FLOWS = ['load.source', 'load.fullAt']
 export const RELEASES = [
   { release: '0.1.0-1', id: '12D3KooWAKFwBpJWYAxp6Eav6nfrDg1rFxNHS8ok8RtsfpFj76v3', stated: FLOWS },
   { release: '0.1.0-2', id: '12D3KooWE2Eva2NBwvD7vqCDdBhSyJkSR2PqpYnue2oNeQo7tQMi', stated: FLOWS },
-  { release: '0.1.0-3', id: '12D3KooWC4Hmw8Tomzdsd17TzZspSi1mrAYocyMYSkBjoubafCEL', stated: [...FLOWS, 'services.check'] },
-  { release: '0.2.0', id: '12D3KooWMQz9jZFFEU3VkVNqWypoNynrKJAa78GQaDnH8DNfWWft', stated: ['privateAddress'], hasBans: true },
-  { release: '0.3.0', id: '12D3KooWJv5cEp78yUsZeTJr1b2iRVSY73XX29qdWRnFegYVasbo', stated: ['privateAddress'], hasBans: true },
-  { release: '0.4.0', id: '12D3KooWQkXQs826M4iq8LmeKYwQEhLiYrC7VvSfKz1pAdrMdai4', stated: ['privateAddress', 'datapath.flowTableEntries'], hasBans: true, hasDocument: true },
+  {
+    release: '0.1.0-3',
+    id: '12D3KooWC4Hmw8Tomzdsd17TzZspSi1mrAYocyMYSkBjoubafCEL',
+    stated: [...FLOWS, 'services.check'],
+  },
+  {
+    release: '0.2.0',
+    id: '12D3KooWMQz9jZFFEU3VkVNqWypoNynrKJAa78GQaDnH8DNfWWft',
+    stated: ['privateAddress'],
+    hasBans: true,
+  },
+  {
+    release: '0.3.0',
+    id: '12D3KooWJv5cEp78yUsZeTJr1b2iRVSY73XX29qdWRnFegYVasbo',
+    stated: ['privateAddress'],
+    hasBans: true,
+  },
+  {
+    release: '0.4.0',
+    id: '12D3KooWQkXQs826M4iq8LmeKYwQEhLiYrC7VvSfKz1pAdrMdai4',
+    stated: ['privateAddress', 'datapath.flowTableEntries'],
+    hasBans: true,
+    hasDocument: true,
+  },
 ]
 
 /** The time at which the last of the files was written. */

@@ -1,5 +1,6 @@
 /** Writes services in the form that services-file.ts reads. Pure. */
 import { escapeInvisible } from '../text.ts'
+import { numberText } from './numbers.ts'
 import { isMapping } from './spellings.ts'
 
 const LINE_CHARACTERS_MAX = 120
@@ -28,5 +29,6 @@ export function inlineYaml(value: unknown): string {
     const pairs = Object.entries(value).map((pair) => pair.map(inlineYaml).join(': '))
     return `{ ${pairs.join(', ')} }`
   }
+  if (typeof value === 'number') return numberText(value)
   return typeof value === 'string' && PLAIN.test(value) ? value : escapeInvisible(JSON.stringify(value))
 }

@@ -26,7 +26,9 @@ test.each(RETIRED_KEYS.map(({ key }) => key))('%s has no effect, and is listed',
       ? fileWith('', `type: web, ${name}: 7`)
       : fileWith(name === undefined ? `${key}: 7` : `${section}: { ${name}: 7 }`)
   expect(parseConfig(text, 'c.yaml')).toEqual(parseConfig(fileWith(''), 'c.yaml'))
-  expect(retiredKeyNotes(text, 'c.yaml')).toEqual([expect.stringContaining(`${key} is 7, which no longer has any effect: `)])
+  expect(retiredKeyNotes(text, 'c.yaml')).toEqual([
+    expect.stringContaining(`${key} is 7, which no longer has any effect: `),
+  ])
 })
 
 test('named checks and services files may have retired keys', () => {
@@ -46,7 +48,9 @@ test.each([
   ['off', true],
 ])('probeAddresses: %s has lost its effect: %s', (value, isLost) => {
   const [note] = retiredKeyNotes(fileWith(`probeAddresses: ${value}`), 'c.yaml')
-  expect(note).toMatch(isLost ? /no longer has any effect/u : /^c\.yaml:5:1: probeAddresses is retired and can be deleted$/u)
+  expect(note).toMatch(
+    isLost ? /no longer has any effect/u : /^c\.yaml:5:1: probeAddresses is retired and can be deleted$/u,
+  )
 })
 
 test('a retired key in another place is still unknown', () => {
