@@ -1,5 +1,4 @@
 /** Decides which health check a service has: the written one, the one that its port implies, or none. Pure. */
-import type { Check, FrozenCheck } from './named-checks.ts'
 import { WEB_PORTS, type PortRange } from './ports.ts'
 
 const DNS_PORT = 53
@@ -8,10 +7,10 @@ const DNS_PORT = 53
 export const CHECK_DEFAULTS = { intervalMs: 1_000, rise: 2, fall: 2 } as const
 
 /** `check: none` */
-export const NO_CHECK: Check = Object.freeze({ type: 'none', ...CHECK_DEFAULTS })
+export const NO_CHECK = Object.freeze({ type: 'none', ...CHECK_DEFAULTS } as const)
 
 /** A `web` check requests the front page, which may be slower than a page for health checks. */
-export function timeoutMsOf({ type, timeoutMs }: Pick<Check, 'type' | 'timeoutMs'>): number {
+export function timeoutMsOf({ type, timeoutMs }: { type: string; timeoutMs?: number | undefined }): number {
   return timeoutMs ?? (type === 'web' ? 2_000 : 1_000)
 }
 
@@ -21,11 +20,11 @@ export function impliedType(protocol: 'tcp' | 'udp', port: number): 'dns' | 'web
   return protocol === 'tcp' && WEB_PORTS.has(port) ? 'web' : protocol
 }
 
-interface CheckedKeys {
+interface CheckedKeys<Check> {
   readonly protocol: 'tcp' | 'udp'
   readonly ports: readonly PortRange[]
   readonly targetPort?: number | undefined
-  readonly check?: FrozenCheck | undefined
+  readonly check?: Check | undefined
   readonly hasBackends?: true
 }
 
@@ -37,9 +36,12 @@ interface CheckedKeys {
  *   - a service that begins with a port range, because a server opens those ports on demand,
  *   - a Kubernetes Service, whose pods have readiness probes.
  */
-export function checkOf({ protocol, ports, targetPort, check, hasBackends }: CheckedKeys): FrozenCheck | undefined {
+export function checkOf<Check extends { readonly type: string }>(service: CheckedKeys<Check>): Check | undefined {
+  const { protocol, ports, targetPort, check, hasBackends } = service
   if (check !== undefined) return check.type === 'none' ? undefined : check
   const { first, last } = ports[0]!
   const type = impliedType(protocol, targetPort ?? first)
-  return type === 'udp' || first < last || hasBackends ? undefined : { type, ...CHECK_DEFAULTS }
+  return type === 'udp' || first < last || hasBackends
+    ? undefined
+    : ({ type, ...CHECK_DEFAULTS } as { type: string } as Check)
 }

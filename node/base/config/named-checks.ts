@@ -10,7 +10,7 @@ import { CHECK_NAME, checkSchema } from './service-keys.ts'
 import { isMapping } from './spellings.ts'
 
 export type Check = NonNullable<ServiceEntry['check']>
-export type FrozenCheck = NonNullable<ConfigFile['services'][number]['check']>
+type FrozenCheck = NonNullable<ConfigFile['services'][number]['check']>
 
 /** A node does not serve a service with this check, and redirects its connections. */
 export const MISSING_CHECK: Check = Object.freeze(checkSchema.parse({ type: 'missing' }))

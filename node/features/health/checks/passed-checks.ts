@@ -7,10 +7,11 @@ import { z } from 'zod'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { Warnings } from '../../../base/warnings.ts'
+import type { CheckSpec } from '../../../host/checks/check-basics.ts'
 import type { Files } from '../../../host/files.ts'
 import { readJsonFile } from '../../../host/files/json-file.ts'
 import { Saver } from '../../../host/files/saver.ts'
-import type { CheckedService } from './health-checks.ts'
+import type { OwnService } from '../../../state/services/service.ts'
 
 const FILE = 'passed-checks.json'
 const BYTES_MAX = 1_048_576
@@ -18,6 +19,8 @@ const BYTES_MAX = 1_048_576
 const ADDRESSES_MAX = 256
 
 const fileSchema = z.object({ version: z.literal(1), ports: z.array(z.tuple([z.string(), z.array(z.string())])) })
+
+type CheckedService = OwnService & { readonly check?: CheckSpec | undefined; readonly isAtNodeIp?: true }
 
 export interface PassedChecksParts {
   files: Files
