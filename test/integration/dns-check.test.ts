@@ -1,4 +1,4 @@
-/** dnsmasq with the checks that `dpr init` writes. test/world/hung-servers.test.ts checks the delays. */
+/** dnsmasq with the implied checks. test/world/hung-servers.test.ts checks the delays. */
 import { expect, onTestFinished, test } from 'vitest'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
@@ -16,7 +16,7 @@ test(
   async () => {
     const name = uniqueName()
     onTestFinished(() => labDown(name))
-    const services = ['udp', 'tcp'].map((protocol) => ({ protocol, port: 53, check: { type: 'dns' } }))
+    const services = ['udp', 'tcp'].map((protocol) => ({ protocol, port: 53 }))
     const sections = { services }
     const overrides = { h1: sections, h2: sections }
     const lab = await labUp({

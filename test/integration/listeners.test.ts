@@ -1,5 +1,5 @@
 /**
- * Services without a health check whose server is not listening, on one VIP or on any. The servers on the three nodes
+ * Services without a written check whose server is not listening, on one VIP or on any. The servers on the three nodes
  * bind a separate socket to each VIP. Clients must see no errors.
  */
 import { rmSync, writeFileSync } from 'node:fs'

@@ -210,7 +210,7 @@ it('two services on port 443 of one node have their own request statistics and d
 
   // No single delivery method passes this firewall for both services.
   const events = await followHealthEvents(lab, 'h2')
-  const accepted = `iifname dpr0 ip daddr ${SHOP} accept; iifname eth0 ip daddr ${MAIL} accept`
+  const accepted = `iif lo accept; iifname dpr0 ip daddr ${SHOP} accept; iifname eth0 ip daddr ${MAIL} accept`
   const chain = `type filter hook input priority filter; ${accepted}; tcp dport 443 drop`
   await sh(lab, 'h2', `nft 'table inet site { chain in { ${chain}; }; }'`)
   await requestBoth(1, 1)

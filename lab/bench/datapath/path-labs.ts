@@ -20,7 +20,7 @@ const CLIENTS = { first: '10.64.0.0', bits: 22 }
 
 /** The check that the release's `dpr init` writes. */
 export const RELEASE_SERVICES = {
-  services: [{ protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', timeoutMs: 2_000 } }],
+  services: [{ protocol: 'tcp', port: SERVICE_PORT }],
 }
 
 export interface PathLab {
