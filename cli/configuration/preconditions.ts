@@ -35,7 +35,7 @@ export function refuse(found: readonly NodeProblem[], code: ErrorCode = 'E_APPLY
 }
 
 export function requireSupport(nodes: ConfigNodesJson['nodes']): void {
-  const remedy = 'upgrade the node, or run dpr peers forget if it is gone'
+  const remedy = 'stop the node, install this version, and start it'
   refuse(nodes.flatMap((node) => (node.state === 'too-old' ? { name: node.name, message: node.why, remedy } : [])))
 }
 

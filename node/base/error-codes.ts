@@ -328,6 +328,11 @@ export const ERROR_GROUPS = {
       meaning: 'All reachable seed nodes rejected this cluster key.',
       remedy: 'copy the cluster key file from a node of the cluster, or correct gossip.seeds',
     },
+    E_PEER_TOO_OLD: {
+      exitCode: 114,
+      meaning: 'The node does not start, because a live peer runs release 0.3.0 or older.',
+      remedy: 'stop all nodes with dpr node stop, install this version on each, and start them',
+    },
     E_OPERATOR_KEY: {
       exitCode: 94,
       meaning: 'The operator key is missing, invalid or readable by other users, or a node does not trust it.',
@@ -559,7 +564,7 @@ export const ERROR_GROUPS = {
     },
     E_ASK_NO_HANDLER: {
       exitCode: 71,
-      meaning: 'A peer does not support this request type, probably because it runs an older version.',
+      meaning: 'A peer does not handle this request type, because it is starting or runs an older version.',
       remedy: 'bring all nodes to the same version',
     },
     E_ASK_TOO_LATE: {

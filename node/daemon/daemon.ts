@@ -50,6 +50,8 @@ const UNDO_MS = 30_000
  * then.
  */
 const SETTLED_MS = 10_000
+/** Start errors after which the node leaves the cluster, because the next start would fail too. */
+const REFUSALS: ReadonlySet<unknown> = new Set(['E_DOCUMENT_UNTRUSTED', 'E_PEER_TOO_OLD'])
 
 /**
  * Runs the daemon until shutdown, and resolves with the exit code. A signal during startup aborts the startup after the
@@ -131,7 +133,7 @@ class Daemon {
     } catch (error) {
       const { request } = this.#context.exits
       // Under a supervisor, roll back as for a restart: the host keeps serving, and the next start may succeed.
-      const mayReturn = this.#supervised && errnoOf(error) !== 'E_DOCUMENT_UNTRUSTED'
+      const mayReturn = this.#supervised && !REFUSALS.has(errnoOf(error))
       await this.#undoAll(request?.exit ?? (mayReturn ? 'restart' : 'stop'))
       if (request === undefined) throw error
     }

@@ -7,6 +7,7 @@ import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
 import type { Addressing, Config } from '../base/config/keys.ts'
 import { someOf } from '../base/format.ts'
 import { escapeInvisible, stripInvisible } from '../base/text.ts'
+import { oldPeersText } from './old-peers.ts'
 import { lacksIpv6Tunnel } from './path-choice.ts'
 import { mtuWarnings } from './segment-mtus.ts'
 import { withCode, type Condition } from '../base/conditions/condition.ts'
@@ -23,7 +24,9 @@ interface Warned {
 }
 
 export function memberConditions({ members, addresses, config, narrow, isIpv6 }: Warned): Condition[] {
+  const oldPeers = oldPeersText(members)
   return [
+    ...withCode('peer-too-old', oldPeers === undefined ? [] : [oldPeers]),
     ...addresses.flatMap((row) => withCode('address-duplicated', preferredOwnersWarning(row), shownAddress(row))),
     ...withCode('nopreempt-differs', nopreemptWarnings(members, addresses)),
     ...withCode('duplicate-node-name', nameWarnings(withoutReplaced(members))),
@@ -127,10 +130,7 @@ function ipv6Warnings(members: readonly Member[]): string[] {
     .filter(({ status, record }) => status === 'alive' && !record.draining && record.routesIpv6 !== true)
     .map(({ record }) => record.name)
   if (names.length === 0) return []
-  const [have, run] = names.length === 1 ? ['has', 'runs'] : ['have', 'run']
-  return [
-    `${someOf(names)} ${have} no route to IPv6 clients, or ${run} an older version: other nodes serve IPv6 clients`,
-  ]
+  return [`${someOf(names)} ${names.length === 1 ? 'has' : 'have'} no route to IPv6 clients: other nodes serve them`]
 }
 
 function narrowWarnings(members: readonly Member[], narrow: ReadonlySet<string>): string[] {

@@ -164,7 +164,7 @@ describe('the verdict', LONG, () => {
       expect([await after(c, 200, 'h2', 'h3'), await c.warnings()]).toEqual(['', ''])
     }))
 
-  it('has no witness in an older peer, which an acceptance does not reach', () =>
+  it('has no witness in a peer that does not respond, which an acceptance does not reach', () =>
     withScriptedPeer(site([200, 200, 200]), async (c) => {
       expect([await after(c, 401, 'h1'), await after(c, 401, 'h2')]).toEqual(['h1', ''])
       expect(await accept(c, 'h1')).toMatchObject({ accepted: [{ nodes: ['h1', 'h2'] }], unreached: ['h3'] })

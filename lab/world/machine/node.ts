@@ -60,7 +60,7 @@ export class SimulatedNode {
     const identity = identityOf(`${spec.name} ${world.seed}`)
     this.disk.set('/var/lib/dpr/identity.key', identity)
     // The site has served before, so no daemon waits for peers as at a first start.
-    const past = { clusterKeys: [], hasServed: true, source: 'unknown', hasLists: false }
+    const past = { clusterKeys: [], hasServed: true, isUpgraded: true, source: 'unknown', hasLists: false }
     this.disk.set('/var/lib/dpr/cluster.json', Buffer.from(JSON.stringify({ version: 1, value: past })))
     world.names.set(parseIdentity(identity).id, spec.name)
     this.#boot()

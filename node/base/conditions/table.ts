@@ -571,7 +571,6 @@ export const RAISED_CONDITIONS = {
     'run `dpr status` on that peer',
     { delayMs: 5_000 },
   ),
-  'document-unsupported': warning('cluster', 'A member is too old for the shared document', 'upgrade DPR on that node'),
   'document-untrusted': warning(
     'node',
     "A peer's shared document is signed with a key that the node does not trust",
@@ -598,11 +597,10 @@ export const RAISED_CONDITIONS = {
     textAdvises: true,
     hasEvent: true,
   }),
-  'older-node-warning': warning(
-    'node',
-    'A node with an older version reports a warning without a code',
-    'run `dpr doctor` on that node',
-    { textAdvises: true },
+  'peer-too-old': critical(
+    'cluster',
+    'A live peer runs release 0.3.0 or older',
+    'stop the old nodes with `dpr node stop`, install this version, and start them',
   ),
   'version-differs': warning(
     'cluster',

@@ -1,8 +1,10 @@
 /** Wires the distribution of the shared document. */
+import { NodeError } from '../../base/errors.ts'
 import { catchUp } from '../../features/configuration/catch-up.ts'
 import { DocumentSync } from '../../features/configuration/document-sync.ts'
 import { requireTrustedDocument, watchFirstContact } from '../../features/configuration/first-start.ts'
 import type { Forgetting } from '../../features/members/forgetting.ts'
+import { oldPeersText } from '../../state/old-peers.ts'
 import { waitForPropagation } from '../graceful-stop.ts'
 import { otherSeeds } from '../start/cluster-past.ts'
 import type { Core } from './core.ts'
@@ -13,6 +15,8 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
   const now = host.clock.boottimeMs
   const hasFiles = config.kubernetes === undefined
   const isFirstStart = hasFiles && !clusterFile.facts.hasServed
+  // A member must not keep an established node down, and a host that is set up has clients.
+  const refusesOldPeers = !clusterFile.facts.isUpgraded && !wiring.isRestart
   const sync = new DocumentSync(cluster, documents, isFirstStart, now)
   const follow = (): void => {
     sync.follow()
@@ -38,16 +42,18 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
     documents,
     documentSync: sync,
     /**
-     * Call it once all RPC handlers exist, because peers take a missing handler for an older version.
-     * @throws NodeError E_DOCUMENT_UNTRUSTED, after which the node must leave the cluster
+     * Call it once all RPC handlers exist, because peers send requests during the wait.
+     * @throws NodeError E_DOCUMENT_UNTRUSTED or E_PEER_TOO_OLD, after which the node must leave the cluster
      */
     async awaitDocument(): Promise<void> {
       if (!hasFiles) return
       const hasKeys = Boolean(config.operatorKeys?.length)
       const mayHavePeers = isFirstStart || wiring.isNewId || (documents.current !== undefined && !documents.isConfirmed)
       const options = { cluster, sync, hasSeed, isFirstStart, mayHavePeers, now, signal: exits.asked }
-      if ((hasKeys || isFirstStart) && !(await catchUp(options)))
+      if ((hasKeys || isFirstStart || refusesOldPeers) && !(await catchUp(options)))
         log.warn({ event: 'document' }, "timed out waiting for the peers' shared document; starting without it")
+      const oldPeers = refusesOldPeers ? oldPeersText(membership.members()) : undefined
+      if (oldPeers !== undefined) throw new NodeError('E_PEER_TOO_OLD', oldPeers)
       const requireTrust = () =>
         requireTrustedDocument(membership, documents, Boolean(reloader.config.operatorKeys?.length))
       if (isFirstStart) undo.add('first contact', watchFirstContact(membership, requireTrust, refuseLate))
@@ -62,7 +68,7 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
     },
     noteServing(): void {
       if (hasFiles && exits.request?.error === undefined)
-        clusterFile.update({ hasServed: true, clusterKeys: [...cluster.keys.fingerprints] })
+        clusterFile.update({ hasServed: true, isUpgraded: true, clusterKeys: [...cluster.keys.fingerprints] })
     },
   }
 }

@@ -15,6 +15,8 @@ const schema = z.object({
   /** Fingerprints of the cluster keys with which the node has last served. Empty if they are unknown. */
   clusterKeys: z.array(z.string()),
   hasServed: z.boolean(),
+  /** Whether it has served with a release after 0.4.0. */
+  isUpgraded: z.boolean().optional(),
   /** `files` if the node has seen that the cluster has no document, and `document` if it has held one. */
   source: z.enum(['unknown', 'files', 'document']),
   /** Whether the node's document has access lists. */

@@ -51,8 +51,8 @@ export class Transition implements Stage {
 function havePeersReached(members: readonly Member[], step: number): boolean {
   const hash = members.find(({ self }) => self)!.record.document?.hash
   return members.every(({ self, status, record: { document, transitionStep = Infinity, restartLeaseMs } }) => {
-    if (self || document === undefined) return true
-    if (document.hash !== hash) return status === 'dead' || status === 'left'
+    if (self) return true
+    if (document?.hash !== hash) return status === 'dead' || status === 'left'
     // A daemon that has exited in mid-transition may be back in a moment.
     return transitionStep >= step && restartLeaseMs === 0
   })

@@ -94,13 +94,11 @@ describe('the cluster state', () => {
       services: [{ ...web, health: 'refused' }],
       unserved: [{ ...web, health: 'healthy', addresses }],
     })
-    const older = { accepts: [P, P2] }
     const rows: [name: string, records: Partial<MemberRecord>[], atP: number[], atP2: number[]][] = [
       ['a peer', [all, lacks(P2), all], [0, 1, 2], [0, 2]],
       ['this node', [lacks(P2), all, all], [0, 1, 2], [1, 2]],
       ['all nodes, as when web and mail have separate VIPs', [lacks(P2), lacks(P2), lacks(P2)], [0, 1, 2], []],
       ['each VIP has its own servers, and one node owns both VIPs', [lacks(P2), lacks(P), lacks(P)], [0], [1, 2]],
-      ['older versions do not advertise per-address listeners', [lacks(P2), lacks(P2), older], [0, 1, 2], [2]],
     ]
     it.each(rows)('%s', (_name, records, atP, atP2) => {
       const cluster = new Cluster()
@@ -142,7 +140,6 @@ describe('the cluster state', () => {
       ['all nodes qualify: one table', both, both, undefined],
       ['one node does not accept the VIP yet', both, { accepts: [P], routesIpv6: true }, [0, 1]],
       ['one node has no route to clients', both, { accepts: [P, P6] }, [0, 1]],
-      ['an older version', both, {}, [0, 1]],
       [
         'one node listens only on IPv4',
         both,
@@ -188,12 +185,10 @@ describe('the cluster state', () => {
       const homes = [P, P6]
       cluster.replace(0, { record: { ...cluster.members[0]!.record, homes } })
       expect(textsOf(cluster.look().conditions)).toEqual([
-        'h1, h2, h3 have no route to IPv6 clients, or run an older version: other nodes serve IPv6 clients',
+        'h1, h2, h3 have no route to IPv6 clients: other nodes serve them',
       ])
       for (const i of [0, 1]) cluster.replace(i, { record: { ...cluster.members[i]!.record, ...both, homes } })
-      expect(textsOf(cluster.look().conditions).at(-1)).toBe(
-        'h3 has no route to IPv6 clients, or runs an older version: other nodes serve IPv6 clients',
-      )
+      expect(textsOf(cluster.look().conditions).at(-1)).toBe('h3 has no route to IPv6 clients: other nodes serve them')
     })
 
     it('there is no separate IPv6 table without IPv6 service addresses', () => {
