@@ -52,13 +52,8 @@ function withoutDaemon(error: unknown): WaitResult {
   return { settled: false, nodes: [], unverified: [], pending, problems: null }
 }
 
-export function settledText({ nodes, unverified, problems: found }: WaitResult): string {
-  const verified = nodes.filter((name) => !unverified.includes(name))
-  return [
-    `settled on ${someOf(verified)}`,
-    ...(unverified.length > 0 ? [`not verified on ${someOf(unverified)}: the version is too old to report`] : []),
-    ...limited((found ?? []).map((text) => `problem: ${text}`)),
-  ].join('\n')
+export function settledText({ nodes, problems: found }: WaitResult): string {
+  return [`settled on ${someOf(nodes)}`, ...limited((found ?? []).map((text) => `problem: ${text}`))].join('\n')
 }
 
 /** Returns an error with one line for each cause, which names the nodes that report it. */

@@ -1,7 +1,7 @@
 /** Lets the daemon probe the clients' path, for `dpr join` and `dpr doctor --cluster`. */
 import { NodeError } from '../node/base/errors.ts'
 import { PROBES_MS_MAX, type EvidenceJson } from '../node/base/schema/evidence-api.ts'
-import { controlPost, isMissingRoute } from '../node/interfaces/api/control-client.ts'
+import { controlPost } from '../node/interfaces/api/control-client.ts'
 
 /** @returns the evidence, or why there is none */
 export async function requestProbes(socket: string): Promise<EvidenceJson | string> {
@@ -9,6 +9,6 @@ export async function requestProbes(socket: string): Promise<EvidenceJson | stri
     return await controlPost<EvidenceJson>(socket, '/v1/evidence', {}, PROBES_MS_MAX)
   } catch (error) {
     if (!(error instanceof NodeError)) throw error
-    return isMissingRoute(error) ? 'the running daemon is too old to send probes' : error.message
+    return error.message
   }
 }

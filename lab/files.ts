@@ -194,13 +194,11 @@ export function hostConfig(spec: LabSpec, host: LabHostPlan): string {
     gossip: { port: GOSSIP_PORT, seeds: seedsOf(spec, host), preset: spec.gossipPreset },
     publishedRanges: publishedRanges(spec),
     published: isRented ? [] : [...host.published, ...host.published6],
-    // Daemons of older versions know none of these keys.
     ...(isRented && {
       publishNodeAddress: true,
       ...(!areIpv6Alone(spec) && { nodeAddressIpv6: host.published6[0] }),
       ...(spec.encryption === 'none' && { tunnels: 'udp' }),
     }),
-    // Daemons of older versions do not know `anycast`.
     ...(spec.arrivals === 'anycast' && { anycast: anycastOf(spec) }),
     services: [{ protocol: 'tcp', port: SERVICE_PORT }],
     attachments: [{ interface: 'eth0', ...(!isRented && { segment: host.segment }) }],

@@ -132,8 +132,7 @@ export function renderClusterFlows(answer: ClusterFlowsJson, paint: Paint, width
   const rows = flows.map((flow) => [flow.host, ...cells(flow, paint)])
   const table = textTable([{ title: 'NODE' }, ...COLUMNS], rows, width)
   const found = flows.length === 0 ? matchText(tail.matched) : `${table}${moreText(tail)}`
-  const active = activeConnectionsText(answer.active)
-  return `${found}${active === undefined ? '' : `\n${active}`}${unresponsiveText(silent, paint)}`
+  return `${found}\n${activeConnectionsText(answer.active)}${unresponsiveText(silent, paint)}`
 }
 
 function cells(flow: FlowJson, paint: Paint): string[] {
@@ -159,9 +158,9 @@ function moreText({ matched, shown }: Pick<FlowsJson, 'matched' | 'shown'>): str
  * of 262144 unverified`.
  */
 export function renderCount({ matched, active, entries, unproven }: Omit<FlowsJson, 'flows'>): string {
-  const open = active && `; ${activeConnectionsText(active.here + active.elsewhere)}, ${active.here} local`
+  const open = `; ${activeConnectionsText(active.here + active.elsewhere)}, ${active.here} local`
   return (
-    `${matchText(matched)}${open ?? ''}; ` +
+    `${matchText(matched)}${open}; ` +
     `flow table: ${entries.used} of ${entries.max} entries, ${unproven.used} of ${unproven.max} unverified`
   )
 }

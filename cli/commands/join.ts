@@ -276,7 +276,7 @@ export default class Join extends Command {
   async #conclude(socket: string, view: View | undefined, obstacles: readonly Obstacle[]): Promise<void> {
     if (view !== undefined && !obstacles.includes(STARTING)) {
       const { status, peers } = view
-      const { source, document } = status.configuration ?? {}
+      const { source, document } = status.configuration
       if (source === 'document') this.log(`the services come from version ${document!.version} of the shared document`)
       for (const warning of status.warnings) this.logToStderr(escapeInvisible(`warning: ${warning}`))
       const others = peers.flatMap(({ self, status, name }) => (!self && status === 'alive' ? name : []))

@@ -1,14 +1,12 @@
 /** `dpr services`: lists the services with their settings, and their health on each node. */
 import { Args, Command } from '@oclif/core'
 import type { ClusterJson, ServiceStatusJson } from '../../node/base/schema/cluster-api.ts'
-import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
-import { controlGet } from '../../node/interfaces/api/control-client.ts'
+import { controlStatus } from '../../node/interfaces/api/control-client.ts'
 import { nearest } from '../../node/base/config/did-you-mean.ts'
 import { NodeError } from '../../node/base/errors.ts'
 import { someOf, type Paint } from '../../node/base/format.ts'
 import { serviceCountsText } from '../../node/interfaces/display/service-texts.ts'
 import { serviceStatuses } from '../../node/interfaces/display/services.ts'
-import type { ServiceSources } from '../../node/interfaces/display/cluster-evidence.ts'
 import { paint, responseText } from '../output.ts'
 import { serviceDetails, serviceTable } from '../service-table.ts'
 import { socketFlags } from '../socket-flags.ts'
@@ -27,7 +25,7 @@ export default class Services extends Command {
 
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(Services)
-    const cluster = await clusterOf(flags.socket)
+    const cluster = await controlStatus<ClusterJson>(flags.socket, '/v1/cluster/status')
     const { policy } = cluster
     const services = serviceStatuses(cluster)
     const width = terminalWidth()
@@ -38,17 +36,6 @@ export default class Services extends Command {
             serviceDetails(one, { policy, paint, width }),
           ),
     )
-  }
-}
-
-/** Queries the cluster. Version 0.1.0 has no cluster queries, but knows the health of its peers from gossip. */
-async function clusterOf(socket: string): Promise<ServiceSources & Pick<ClusterJson, 'policy'>> {
-  try {
-    return await controlGet<ClusterJson>(socket, '/v1/cluster/status')
-  } catch (error) {
-    if (!(error instanceof NodeError) || !error.message.includes('returned status 404')) throw error
-    const { policy } = await controlGet<StatusJson>(socket, '/v1/status')
-    return { policy, addresses: [], hosts: await controlGet<PeerJson[]>(socket, '/v1/peers') }
   }
 }
 

@@ -10,7 +10,7 @@ import type {
   KeyJson,
   PathJson,
 } from '../../node/base/schema/control-api.ts'
-import { controlGet } from '../../node/interfaces/api/control-client.ts'
+import { controlStatus } from '../../node/interfaces/api/control-client.ts'
 import { pathText } from '../../node/interfaces/status/path-report.ts'
 import { announcing, announcingText } from '../../node/interfaces/display/announcing.ts'
 import { serviceGroups } from '../../node/interfaces/display/node-services.ts'
@@ -27,7 +27,6 @@ import { countUpTo, milliseconds } from '../quantities.ts'
 import { clusterTable, dnsRows } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
-import { reportedConditions } from '../../node/base/conditions/older-nodes.ts'
 import { isWarning, withRemedy, type ConditionJson } from '../../node/base/conditions/condition.ts'
 import { notes } from '../../node/interfaces/display/problems.ts'
 import { isOutageReport } from '../../node/interfaces/display/cluster-evidence.ts'
@@ -79,11 +78,11 @@ export default class Status extends Command {
       return
     }
     if (flags.cluster) {
-      const cluster = await controlGet<ClusterJson>(flags.socket, '/v1/cluster/status')
+      const cluster = await controlStatus<ClusterJson>(flags.socket, '/v1/cluster/status')
       this.log(responseText(cluster, flags.json, (answer) => clusterTable(answer, paint, terminalWidth())))
       return
     }
-    const status = await controlGet<StatusJson>(flags.socket, '/v1/status')
+    const status = await controlStatus<StatusJson>(flags.socket, '/v1/status')
     this.log(responseText(status, flags.json, (answer) => renderStatus(answer, paint, terminalWidth())))
   }
 }
@@ -112,7 +111,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ['announces', someOf(status.announces, ADDRESSES_MAX) || 'nothing'],
     ['preferred owner of', someOf(status.homes, ADDRESSES_MAX) || 'none'],
     ...(status.reachedAt === undefined ? [] : [['public address', reached(status.reachedAt)] as [string, string]]),
-    ...(status.services ? [['services', servicesText(status, paint)] as [string, string]] : []),
+    ['services', servicesText(status, paint)],
     ...sourceRows(status),
     ...selectionRows(status, paint),
     ...addressRows(status.addresses, paint),
@@ -125,7 +124,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...pathRows(status.paths, paint),
     ...counted('dropped', status.drops),
     ...counted('counter', status.events),
-    ...conditionRows(reportedConditions(status, status), paint),
+    ...conditionRows(status.conditions, paint),
   ]
   return factTable(facts, width)
 }
@@ -201,14 +200,14 @@ function others(name: string, like: number, fine: number, how: string): [string,
 /**
  * Groups the services by health, for example `tcp/80, tcp/443 healthy; udp/53 not checked; tcp/25 refused for 12.0 s`.
  */
-function servicesText({ services = [], serviceSettings, conditions = [], evidence }: StatusJson, paint: Paint): string {
+function servicesText({ services, serviceSettings, conditions, evidence }: StatusJson, paint: Paint): string {
   if (services.length === 0) return 'none'
   // The readiness probes of their pods are the health checks of Kubernetes Services.
   const probed = kubernetesNames(serviceSettings)
   const outages = conditions.filter(isOutageReport)
   const shown = services.map((one, place) => {
-    const settings = serviceSettings?.[place]
-    const unanswered = settings && unansweredOf(settings, outages, evidence?.services[place]?.state === 'failing')
+    const settings = serviceSettings[place]
+    const unanswered = settings && unansweredOf(settings, outages, evidence.services[place]?.state === 'failing')
     return { ...one, ...(probed.has(one.service) && { checked: true }), ...(unanswered && { unanswered }) }
   })
   return serviceGroups(shown)
@@ -224,7 +223,7 @@ function sourceRows({ configuration }: StatusJson): [string, string][] {
 }
 
 /** Returns a row for each service that selects among its nodes: `primary: db2 (single-primary, fail closed)`. */
-function selectionRows({ services = [], serviceSettings = [] }: StatusJson, paint: Paint): [string, string][] {
+function selectionRows({ services, serviceSettings }: StatusJson, paint: Paint): [string, string][] {
   return services.flatMap(({ service, activeNodes }, place): [string, string][] => {
     const settings = serviceSettings[place]
     if (activeNodes === undefined || settings === undefined) return []
@@ -239,7 +238,7 @@ function selectionRows({ services = [], serviceSettings = [] }: StatusJson, pain
 /** Maximum number of health check rows. With more checks, only those that fail are listed. */
 const CHECKS_MAX = 32
 
-function checkRows({ checks, ignoredChecks = [], services = [] }: StatusJson, paint: Paint): [string, string][] {
+function checkRows({ checks, ignoredChecks = [], services }: StatusJson, paint: Paint): [string, string][] {
   const passive = new Set(services.filter(isPassive).map(({ service }) => service))
   const odd =
     checks.length <= CHECKS_MAX ? checks : checks.filter(({ health, why }) => health !== 'healthy' || why !== null)
@@ -321,7 +320,7 @@ function pathRows(paths: readonly PathJson[], paint: Paint): [string, string][] 
  * when they are zero.
  */
 function packetCounts({ packets, counters }: StatusJson): string {
-  const { tunnelBytes = 0 } = packets
+  const { tunnelBytes } = packets
   const facts = [
     `${packets.local} local`,
     `${packets.mac} by mac`,

@@ -33,7 +33,7 @@ export function obstaclesOf({ status, peers }: NodeView, { hasSeeds, unchecked }
     if (excluded === true) return []
     if (unchecked.includes(service)) {
       const edit =
-        status.configuration?.source === 'document'
+        status.configuration.source === 'document'
           ? 'add the check that dpr config show names to checks'
           : 'replace check: { type: missing }'
       const remedy = `${edit} in the configuration, then run dpr node reload`

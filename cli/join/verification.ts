@@ -20,7 +20,7 @@ export interface Verification {
  * @param evidence or why there is none
  */
 export function verification(
-  { name, addresses, serviceSettings = [] }: Pick<StatusJson, 'name' | 'addresses' | 'serviceSettings'>,
+  { name, addresses, serviceSettings }: Pick<StatusJson, 'name' | 'addresses' | 'serviceSettings'>,
   healthy: readonly string[],
   evidence: EvidenceJson | string,
 ): Verification {

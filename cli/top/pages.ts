@@ -196,7 +196,7 @@ function flowsSheet({ told, sort, isReversed }: FlowsPageState, filter: string, 
   const order = `by ${sort}${isReversed ? ', reversed' : ''}`
   const entries =
     matched > flows.length ? `the first ${flows.length} of ${matched} entries ${order}` : `${matched} entries ${order}`
-  const more = [activeConnectionsText(active), entries].filter((one) => one !== undefined).join('; ')
+  const more = `${activeConnectionsText(active)}; ${entries}`
   const missing = silent.length === 0 ? '' : `; no response from ${silent.map(({ name }) => name).join(', ')}`
   return {
     head: [[{ text: `as of ${timeText(told.at, told.at)}: ${more}${missing}`, style: 'quiet' }], head],

@@ -9,12 +9,6 @@ export type Paint = (tone: Severity, text: string) => string
 /** Flow states that can be used as a filter. */
 export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirmed', 'confirmed'] as const
 
-/**
- * Reason shown for a node whose version is too old to support cluster queries. Such a node may be healthy. This text
- * must stay the same across versions, because the CLI and the console look for it in the daemon's responses.
- */
-export const TOO_OLD = 'its version cannot be asked for this'
-
 export const SEVERITY_LABELS: Readonly<Record<Severity, string>> = { good: 'ok', warning: 'warning', bad: 'critical' }
 
 export const plain: Paint = (_tone, text) => text
@@ -74,8 +68,7 @@ export function mostImportant<Item>(items: readonly Item[], most: number, import
   return items.filter((item) => kept.has(item))
 }
 
-/** Formats `12 active connections`. Returns undefined if an older node did not report the count. */
-export function activeConnectionsText(active: number | null | undefined): string | undefined {
-  if (active === undefined || active === null) return undefined
+/** Formats `12 active connections`. */
+export function activeConnectionsText(active: number): string {
   return active === 1 ? '1 active connection' : `${active} active connections`
 }

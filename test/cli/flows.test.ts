@@ -27,13 +27,14 @@ function flow(changes: Partial<FlowJson> = {}): FlowJson {
     here: false,
     mode: 'mac',
     held: false,
+    active: true,
     seenMs: 1_200,
     ageMs: 300_000,
     ...changes,
   }
 }
 
-const LIMITS = { entries: { used: 3, max: 1_024 }, unproven: { used: 1, max: 256 } }
+const LIMITS = { active: { here: 4, elsewhere: 1 }, entries: { used: 3, max: 1_024 }, unproven: { used: 1, max: 256 } }
 
 function list(flows: FlowJson[], matched = flows.length): FlowsJson {
   return { flows, matched, shown: flows.length, ...LIMITS }
@@ -111,25 +112,19 @@ describe('flow table output', () => {
   })
 
   test.each([
-    ['none', 0, 'no flow matches; flow table: 3 of 1024 entries, 1 of 256 unverified'],
-    ['one', 1, '1 flow matches; flow table: 3 of 1024 entries, 1 of 256 unverified'],
-    ['many', 7, '7 flows match; flow table: 3 of 1024 entries, 1 of 256 unverified'],
+    ['none', 0, 'no flow matches; 5 active connections, 4 local; flow table: 3 of 1024 entries, 1 of 256 unverified'],
+    ['one', 1, '1 flow matches; 5 active connections, 4 local; flow table: 3 of 1024 entries, 1 of 256 unverified'],
+    ['many', 7, '7 flows match; 5 active connections, 4 local; flow table: 3 of 1024 entries, 1 of 256 unverified'],
   ])('a count: %s', (_name, matched, text) => {
     expect(renderCount({ matched, shown: 0, ...LIMITS })).toBe(text)
-    const active = { here: 4, elsewhere: matched }
-    expect(renderCount({ matched, shown: 0, active, ...LIMITS })).toBe(
-      text.replace(';', `; ${4 + matched} active connections, 4 local;`),
-    )
     if (matched === 0) expect(renderFlows(list([]), plain)).toBe(text)
   })
 
   test.each([
     [12, '\n12 active connections'],
     [1, '\n1 active connection'],
-    [null, ''],
-    [undefined, ''],
   ])('cluster-wide flows, %s of them active', (active, text) => {
-    const answer = { flows: [], matched: 30, shown: 0, silent: [], ...(active !== undefined && { active }) }
+    const answer = { flows: [], matched: 30, shown: 0, silent: [], active }
     expect(renderClusterFlows(answer, plain)).toBe(`30 flows match${text}`)
   })
 })

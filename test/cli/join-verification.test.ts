@@ -6,7 +6,7 @@ import { status } from '../node/interfaces/api/control-fixtures.ts'
 
 type State = VerdictJson['state']
 const addresses = [1, 2].map((n) => ({ ...status().addresses[0]!, address: `10.0.0.${n}`, announcer: `h${n}` }))
-const NODE = { name: 'h2', addresses }
+const NODE = { name: 'h2', addresses, serviceSettings: [] }
 const HEALTHY = '; it has healthy servers for web'
 
 test.each<[service: State, peers: State, own: State, clause: string, detail: string, isPending: boolean]>([
@@ -27,5 +27,5 @@ test.each<[service: State, peers: State, own: State, clause: string, detail: str
 })
 
 test('a daemon that cannot probe verifies nothing', () => {
-  expect(verification(NODE, ['web'], 'too old')).toMatchObject({ clause: HEALTHY, isPending: false })
+  expect(verification(NODE, ['web'], 'no response')).toMatchObject({ clause: HEALTHY, isPending: false })
 })

@@ -234,11 +234,12 @@ describe('a node does not serve', () => {
     services: [{ service: 'tcp/80', health: 'healthy', sinceMs: 0 }],
   } as const
   const check = { service: 'tcp/80', address: '', health: 'healthy', tested: true, sinceMs: 0, why: null } as const
+  const configuration = { source: 'files', document: null } as const
   const messages = (status: Partial<NodeView['status']>, self: Partial<NodeView['peers'][number]> = {}): string[] => {
     const paths = [{ name: 'h1', open: true, why: '' }]
     const peers = [{ self: false }, self].map((changes) => ({ ...own, services: [...own.services], ...changes }))
     const view: NodeView = {
-      status: { id: ID, steering: 'on', allowed: null, checks: [check], paths, ...status },
+      status: { id: ID, steering: 'on', allowed: null, configuration, checks: [check], paths, ...status },
       peers,
     }
     return obstaclesOf(view, { hasSeeds: true, unchecked: [] }).map(({ message }) => message)
@@ -266,7 +267,7 @@ describe('a node does not serve', () => {
       services: [{ service: 'tcp/80', health: 'failing', sinceMs: 0, ...(role && { role }) }],
     })
     const view: NodeView = {
-      status: { id: ID, steering: 'on', allowed: null, checks: [check], paths: [] },
+      status: { id: ID, steering: 'on', allowed: null, configuration, checks: [check], paths: [] },
       peers: [peer(true, ownRole), peer(false, peerRole)],
     }
     expect(obstaclesOf(view, { hasSeeds: false, unchecked: [] })).toHaveLength(count)

@@ -40,7 +40,7 @@ const longName = (i: number): string => `${'n'.repeat(63)}/${`s${i}-`.padEnd(63,
 /** Returns the status of h1. */
 function statusOf({ hosts, services }: ClusterJson, more: Partial<StatusJson> = {}): StatusJson {
   const own = hosts[0]!.services.map((one) => ({ ...one, checked: false }))
-  return status({ services: own, serviceSettings: services!, checks: [], warnings: [], ...more })
+  return status({ services: own, serviceSettings: services, ...more })
 }
 
 const WEB = serviceOf('shop/web', 80, { h1: 1, h2: 3 })
@@ -107,7 +107,7 @@ test('a cluster without services has no problem', () => {
 })
 
 test('500 services with the longest names fit a status report', async () => {
-  const figures = many.services!.map(({ service }) => ({ service, inFlight: 0, responses: 1, p50Ms: 1, p99Ms: 1 }))
+  const figures = many.services.map(({ service }) => ({ service, inFlight: 0, responses: 1, p50Ms: 1, p99Ms: 1 }))
   const report = hostJson(statusOf(many, { requests: requests({ services: figures }) }), [], {
     packets: 0,
     lastEvent: 0,

@@ -5,6 +5,7 @@ import { renderAllowList, renderPeers } from '../../cli/commands/peers.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
 import { duration, volume } from '../../node/base/format.ts'
+import { warningsOf } from '../node/base/conditions.ts'
 import { VERSION } from '../../node/base/version.ts'
 
 const plain = (_tone: string, text: string): string => text
@@ -74,7 +75,7 @@ describe('peers', () => {
 
 describe('status', () => {
   test('prints one value per line, and only nonzero drop and event counters, largest first', () => {
-    expect(renderStatus(status({ warnings: ['h2: no path', 'limit reached'] }), toned)).toBe(
+    expect(renderStatus(status({ conditions: warningsOf('h2: no path', 'limit reached') }), toned)).toBe(
       `node                       h1 (id-h1)
 version                    ${VERSION}, process 4711, up 1 min
 policy                     above-average
@@ -86,6 +87,8 @@ membership                 3 alive, 1 dead; last response 120 ms ago
 cluster key                a1b2c3d4 (2 links)
 announces                  10.1.0.101
 preferred owner of         10.1.0.101
+services                   none
+services from              this node's file
 10.1.0.101                 h1, epoch 1, for 1 min (its home)
 load                       0.50 by flows (cluster 0.25)
 active flows               42 (redirecting starts at 50)
@@ -202,8 +205,8 @@ warning                    <warning>limit reached`,
       forMs: 0,
       why: 'took over',
     }))
-    const warnings = names.map((name) => `${name}: something`)
-    const lines = renderStatus(status({ paths, addresses, warnings }), plain).split('\n')
+    const conditions = warningsOf(...names.map((name) => `${name}: something`))
+    const lines = renderStatus(status({ paths, addresses, conditions }), plain).split('\n')
     expect(lines.length).toBeLessThan(100)
     expect(lines.filter((line) => /^(?:other|more) /u.test(line))).toEqual([
       'other VIPs                 74 more like the above, 10 on their preferred owner',
@@ -223,9 +226,8 @@ warning                    <warning>limit reached`,
       ],
       /^services +tcp\/80, tcp\/443 healthy; udp\/53 not checked; <bad>tcp\/25 refused for 12\.0 s$/mu,
     ],
-    ['an older daemon reports no services', undefined, /^preferred owner of.*\n10\.1\.0\.101 /mu],
   ])('services: %s', (_name, services, text) => {
-    expect(renderStatus(status(services && { services }), toned)).toMatch(text)
+    expect(renderStatus(status({ services }), toned)).toMatch(text)
   })
 
   test('explains a fallback to the TUN datapath', () => {

@@ -18,7 +18,7 @@ import { hostJson } from '../../node/interfaces/cluster-query/responder.ts'
 import { plain } from '../../node/base/format.ts'
 import { packServices } from '../../node/interfaces/display/packed-services.ts'
 import { serviceStatuses } from '../../node/interfaces/display/services.ts'
-import { peer, status } from '../node/interfaces/api/control-fixtures.ts'
+import { status } from '../node/interfaces/api/control-fixtures.ts'
 import { clusterWith, failing, manyServices } from '../node/interfaces/display/service-clusters.ts'
 import { A } from '../node/state/services/fixtures.ts'
 import { runDpr } from './run-dpr.ts'
@@ -82,24 +82,17 @@ test.each([
   expect(() => findService(services, name)).toThrow(expect.objectContaining({ code: 'E_USAGE', remedy }))
 })
 
-test('works with a daemon that has no cluster queries', async () => {
+test('names the step for a daemon of 0.3.0', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-services-'))
   const socket = join(directory, 'control.sock')
-  const refused = [{ service: 'tcp/80', health: 'refused' as const, sinceMs: null }]
-  const responses: Record<string, unknown> = {
-    '/v1/status': status(),
-    '/v1/peers': [peer('h1', { self: true }), peer('h2', { services: refused })],
-  }
-  const server = createServer(({ url }, response) => {
-    response.writeHead(Object.hasOwn(responses, url!) ? 200 : 404).end(JSON.stringify(responses[url!] ?? {}))
-  })
+  const server = createServer((_, response) => response.end('{"hosts":[]}'))
   await new Promise<void>((resolve) => server.listen(socket, resolve))
   onTestFinished(() => {
     server.close()
     rmSync(directory, { recursive: true })
   })
-  const { stdout } = await runDpr(['services', 'tcp/80', '--json', '--socket', socket])
-  expect(JSON.parse(stdout)).toMatchObject({ protocol: 'tcp', ports: ['80'], state: 'degraded', healthy: 1 })
+  const stderr: unknown[] = [expect.stringMatching(/before 0\.4\.0.*dpr node stop/u)]
+  expect(await runDpr(['services', '--socket', socket])).toMatchObject({ exitCode: 113, stderr })
 })
 
 test('peers has a column for labels only if a node has any', () => {
@@ -134,6 +127,7 @@ test('status lists only the failing checks among many', () => {
     ),
   ).toEqual([
     'services|s0, s1, s2, s3, s4, s5, s6, s7 and 1015 more healthy; s901 failing for 0 ms',
+    "services from|this node's file",
     `check s901|${A}: failing for 0 ms`,
     'other checks|1023 healthy',
   ])

@@ -21,7 +21,7 @@ async function serve(...responses: (ConvergenceJson | Error)[]): Promise<void> {
     return next
   }
   const server = createControlServer(socket, {
-    '/v1/cluster/status': { get: () => ({ by: 'h1', hosts: [], addresses: [UNOWNED] }) },
+    '/v1/cluster/status': { get: () => ({ by: 'h1', hosts: [], services: [], addresses: [UNOWNED] }) },
     ...(responses.length > 0 && { '/v1/cluster/convergence': { get } }),
   })
   await server.start()
@@ -36,11 +36,11 @@ test('waits for a daemon that starts late and fails a request', async () => {
   expect(await result).toMatchObject(SETTLED)
 })
 
-test('succeeds despite problems and older peers, and lists both', async () => {
-  await serve({ ...SETTLED, unverified: ['h3'] })
+test('succeeds despite problems, and lists them', async () => {
+  await serve(SETTLED)
   const { exitCode, stdout } = await wait()
   expect(exitCode).toBe(0)
-  expect(stdout).toMatch(/^settled on h1, h2\nnot verified on h3: .*\nproblem: 10\.1\.0\.101.* no node announces/u)
+  expect(stdout).toMatch(/^settled on h1, h2, h3\nproblem: 10\.1\.0\.101.* no node announces/u)
 })
 
 test.each([

@@ -9,6 +9,7 @@ import { renderFlows } from '../../cli/commands/flows.ts'
 import { renderPeers } from '../../cli/commands/peers.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
 import { factTable, terminalWidth, textTable } from '../../cli/tables.ts'
+import { warningsOf } from '../node/base/conditions.ts'
 import { VERSION } from '../../node/base/version.ts'
 import { path, peer, status } from '../node/interfaces/api/control-fixtures.ts'
 
@@ -27,6 +28,7 @@ const EVENT: EventJson = {
   why: 'it did not answer in time, and neither did it answer others that were asked to try',
 }
 const FLOW: FlowJson = {
+  active: true,
   protocol: 'tcp',
   client: '203.0.113.207:40000',
   published: '10.1.0.101:443',
@@ -47,7 +49,7 @@ const PEERS = [
 const STATUS = status({
   id: '12D3KooWEyoppNCUx8Yx66oV9fJnriXwCcXwDDUA2kj6vnc6iDEp',
   paths: [path('web-2', { mode: 'ipip', why: 'no answer by mac for 12 s', tunnelMtu: 1_400 })],
-  warnings: ['web-2 has services tcp/80, tcp/443, tcp/8443; this node has tcp/80'],
+  conditions: warningsOf('web-2 has services tcp/80, tcp/443, tcp/8443; this node has tcp/80'),
 })
 
 describe('in a terminal of 80 and of 60 columns', () => {
@@ -55,7 +57,8 @@ describe('in a terminal of 80 and of 60 columns', () => {
     ['peers', (width) => renderPeers(PEERS, red, width), ['web-1 (this node)', 'web-2']],
     [
       'flows',
-      (width) => renderFlows({ flows: [FLOW], matched: 1, shown: 1, ...ENTRIES }, red, width),
+      (width) =>
+        renderFlows({ flows: [FLOW], matched: 1, shown: 1, active: { here: 0, elsewhere: 1 }, ...ENTRIES }, red, width),
       ['tcp', '203.0.113.207:40000', '10.1.0.101:443', 'web-3'],
     ],
     ['events', (width) => renderEvents([EVENT], width), ['11-23 04:02:24', 'member-suspect', 'web-1', '10.1.0.101']],

@@ -59,7 +59,7 @@ describe.each([
         `nft 'table inet fault { chain c { type filter hook input priority 0; iif != lo tcp dport 80 ${match} reject; }; }'`,
       )
     onTestFinished(() => run(victim, `nft 'table inet fault; delete table inet fault'`))
-    const ejected = async () => (await lab.status('h1')).ejections!.filter((one) => one.family === `ipv${family}`)
+    const ejected = async () => (await lab.status('h1')).ejections.filter((one) => one.family === `ipv${family}`)
 
     const all = Array.from({ length: CLIENTS }, (_, client) => client)
     const survey = () =>

@@ -54,7 +54,7 @@ async function serve(host: string, directives: string): Promise<void> {
 /** Waits until a node has exactly these unhealthy services, and these conditions about responses and certificates. */
 function untilReports(host: string, unhealthy: string[], expected: string[]): Promise<void> {
   return untilPasses(async () => {
-    const { checks, conditions = [] } = await lab.status(host)
+    const { checks, conditions } = await lab.status(host)
     const states = checks.flatMap(({ service, health }) => (health === 'healthy' ? [] : `${service} ${health}`))
     expect([...new Set(states)]).toEqual(unhealthy)
     const found = conditions.filter(({ code }) => /^(?:certificate|response)-/u.test(code))

@@ -100,5 +100,5 @@ it('the certificate of a restarted server is noticed', LONG, async () => {
   server.kill('SIGQUIT')
   await once(server, 'exit')
   serve(-1)
-  await untilStatus(lab, 'h1', ({ conditions = [] }) => conditions.some(({ code }) => code === 'response-changed'))
+  await untilStatus(lab, 'h1', ({ conditions }) => conditions.some(({ code }) => code === 'response-changed'))
 })

@@ -69,7 +69,7 @@ async function metrics(host: string): Promise<{ here: number; sentOn: number }> 
 async function flows(host: string): Promise<{ here: number; sentOn: number }> {
   const { stdout } = await runDpr(['flows', '--count', '--json'], { DPR_SOCKET: lab.paths(host).socket })
   const { active } = JSON.parse(stdout) as FlowsJson
-  return { here: active!.here, sentOn: active!.elsewhere }
+  return { here: active.here, sentOn: active.elsewhere }
 }
 
 /** Numbers that members tell each other of themselves, from which all others are read. */

@@ -30,7 +30,7 @@ test(
     })
     const start = (host: string) => lab.spawn(host, dnsmasq(`--txt-record=${WHO},${host}`).split(' ').slice(0, -1))
     const untilHealth = (host: string, wanted: string) =>
-      untilStatus(lab, host, (status) => status.services!.every(({ health }) => health === wanted))
+      untilStatus(lab, host, (status) => status.services.every(({ health }) => health === wanted))
     // Queries are lost until the fault is detected.
     const untilSessionsOn = (host: string) =>
       eventually(

@@ -50,7 +50,7 @@ it('a node that was stopped fetches the document before it serves, and keeps it'
   await start()
   const { serviceSettings, conditions } = await lab.status('h2')
   expect(serviceSettings).toMatchObject([{ service: 'tcp/80', denyEntries: 2 }])
-  expect(conditions!.map(({ code }) => code)).toContain('document-damaged')
+  expect(conditions.map(({ code }) => code)).toContain('document-damaged')
 })
 
 it('a TUN restart keeps the connections of a service that only the document has', { tags: 'long' }, async () => {

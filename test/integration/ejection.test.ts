@@ -65,7 +65,7 @@ describe.each((process.env['EJECTION_MODES'] ?? 'node-ip').split(','))('%s', (mo
   const untilEjections = (expected: readonly string[]) =>
     eventually(
       'ejections on h1',
-      async () => (await lab.status('h1')).ejections!.map(({ node, service, stage }) => `${node} ${service} ${stage}`),
+      async () => (await lab.status('h1')).ejections.map(({ node, service, stage }) => `${node} ${service} ${stage}`),
       (found) => found.join() === expected.join(),
       PATIENCE,
     )

@@ -132,7 +132,7 @@ describe('floating-VIP mode, with gossip on a private interface', () => {
 
   test('a firewall that blocks only the peer leaves that service unverified', async () => {
     await drop(lab, ['h1'], 'input', 'tcp dport 81 ip saddr 10.1.0.2')
-    const verdict = async () => (await lab.status('h2')).evidence!.services.find(({ service }) => service === 'idle')!
+    const verdict = async () => (await lab.status('h2')).evidence.services.find(({ service }) => service === 'idle')!
     const judged = await eventually('a verdict', verdict, ({ why }) => why.includes('firewall'), POLLING)
     expect(judged.state).toBe('unverified')
   })

@@ -97,7 +97,7 @@ it('a range stays blocked through the apply, and a later rate limit is critical'
 
   await addRule('h1', `ip daddr ${vip} limit rate over 1000/second drop`)
   const isHidden = ({ code }: { code: string }) => code === 'firewall-rule-hidden'
-  const { conditions } = await untilStatus(lab, 'h1', (status) => status.conditions?.some(isHidden) === true)
+  const { conditions } = await untilStatus(lab, 'h1', (status) => status.conditions.some(isHidden))
   expect(conditions?.find(isHidden)).toMatchObject({ severity: 'critical', text: expect.stringContaining('handle 3') })
   expect(await ask(CLIENT_ADDRESS)).not.toContain('refused')
   expect(await ask(BLOCKED)).toContain('refused')

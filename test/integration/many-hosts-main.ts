@@ -27,7 +27,15 @@ function clusterNow(): ClusterJson {
     )
     return { ...peer(name, { load, segments: [`rack-${i % 4}`], self: i === 0 }), own, silent: null }
   })
-  return { by: names[0]!, at: Date.now(), policy: 'above-average', clusterLoad: 0.4, addresses: [], hosts: each }
+  return {
+    by: names[0]!,
+    at: Date.now(),
+    policy: 'above-average',
+    clusterLoad: 0.4,
+    addresses: [],
+    services: [],
+    hosts: each,
+  }
 }
 
 const watch = new ClusterWatch({

@@ -39,7 +39,7 @@ it('connections survive the upgrade of a node, and both versions redirect to eac
   await lab.restartDaemon('h1', SUPERVISED)
   await untilShared()
   await expectSurvival(held)
-  const { conditions = [] } = await lab.status('h1')
+  const { conditions } = await lab.status('h1')
   expect(conditions.map(({ code }) => code)).not.toContain('peer-too-old')
 })
 

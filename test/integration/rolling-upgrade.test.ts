@@ -150,7 +150,7 @@ it.each<[files: string, mode: Mode]>([
       await untilConverged(lab, HOSTS)
       await expectSurvival(held, 3_000)
       for (const one of HOSTS) {
-        const codes = (await lab.status(one)).conditions!.map(({ code }) => code)
+        const codes = (await lab.status(one)).conditions.map(({ code }) => code)
         expect(codes.filter((code) => /differ/u.test(code) && code !== 'version-differs')).toEqual([])
       }
     }

@@ -47,7 +47,7 @@ const direct = (host: string, port: number, line: string) =>
 function untilPrimary(except = ''): Promise<string> {
   return untilPasses(async () => {
     const all = await Promise.all(HOSTS.map((host) => lab.status(host)))
-    const names = new Set(all.map((status) => status.services![0]!.activeNodes![0]?.name))
+    const names = new Set(all.map((status) => status.services[0]!.activeNodes![0]?.name))
     const [primary] = names
     expect([names.size, primary === undefined || primary === except]).toEqual([1, false])
     return primary!
@@ -110,7 +110,7 @@ test('after a manual failover, each pooled client gets one error and then writes
   expect(await write()).toEqual([0, 0, 0, 0, 0, 0])
   await untilPasses(async () => expect(await direct('h2', SENTINEL_PORT, 'SENTINEL FAILOVER db')).toMatch(/^\+OK/u))
   await untilPrimary('h1')
-  await untilStatus(lab, 'h1', ({ services: own }) => own![0]!.health === 'failing')
+  await untilStatus(lab, 'h1', ({ services: own }) => own[0]!.health === 'failing')
   expect([await write(), await write()]).toEqual([Array(6).fill(1), Array(6).fill(0)])
   // Sentinel demotes the old primary several seconds after the promotion, and DPR must not wait for that.
   expect((await lab.exec('h1', ['dpr', 'events', '--json'])).stdout).toContain('has lost its role')

@@ -79,8 +79,8 @@ export function marked(mark: number): unknown[] {
 export async function markOn(c: Cluster, name: string): Promise<number | undefined> {
   if (!c.node(name).daemon!.isReady || !c.running.includes(name)) return undefined
   const { serviceSettings, configuration } = await c.status(name)
-  if (configuration!.document?.inForce === false) return undefined
-  return serviceSettings!.find(({ service }) => service === 'web')!.denyEntries ?? 0
+  if (configuration.document?.inForce === false) return undefined
+  return serviceSettings.find(({ service }) => service === 'web')!.denyEntries ?? 0
 }
 
 export function untilMark(c: Cluster, ms: number, mark: number, names = c.running): Promise<number> {
@@ -89,7 +89,7 @@ export function untilMark(c: Cluster, ms: number, mark: number, names = c.runnin
 }
 
 export async function codesOn(c: Cluster, name: string): Promise<string[]> {
-  return (await c.status(name)).conditions!.map(({ code }) => code).filter((code) => code.startsWith('document-'))
+  return (await c.status(name)).conditions.map(({ code }) => code).filter((code) => code.startsWith('document-'))
 }
 
 /** Cuts a node's power, changes its files, and waits until its next daemon serves. */

@@ -12,7 +12,7 @@ test.each(['floating-vip', 'node-ip'] as const)('%s: an idle cluster is verified
     const probing = cluster.post<EvidenceJson>('h2', 'evidence', {})
     await cluster.pass(1_000)
     const probed = await probing
-    const { service } = (await view()).services!.find(({ protocol }) => protocol === 'tcp')!
+    const { service } = (await view()).services.find(({ protocol }) => protocol === 'tcp')!
     expect(verification(await cluster.status('h2'), [service], probed).clause).toBe(`, and serves ${service}`)
     const after = await view()
     expect(new Set(after.evidence!.addresses.map(({ state }) => state))).toEqual(new Set(['answering']))

@@ -17,7 +17,7 @@ const TWO_NICS = { nodes: 2, layout: 'two-nics' } as const
 /** Lists the alarms of all nodes, one per line. */
 async function alarms(cluster: Cluster, names = cluster.running): Promise<string> {
   const statuses = await Promise.all(names.map((name) => cluster.status(name)))
-  const all = statuses.flatMap(({ conditions }) => conditions!.filter(({ severity }) => severity !== 'info'))
+  const all = statuses.flatMap(({ conditions }) => conditions.filter(({ severity }) => severity !== 'info'))
   return all.map(({ reportedBy, code, text }) => `${reportedBy} ${code}: ${text}`).join('\n')
 }
 
@@ -123,10 +123,7 @@ it('an isolated node blames its own links for a silent VIP, and not the router',
     await cluster.post('h1', 'undrain')
     await cluster.pass(2 * LIMIT_MS)
     const { conditions } = await cluster.status('h1')
-    expect(conditions!.find(({ code }) => code === 'address-silent')).toHaveProperty(
-      'explainedBy',
-      'announcing-passive',
-    )
+    expect(conditions.find(({ code }) => code === 'address-silent')).toHaveProperty('explainedBy', 'announcing-passive')
     const phrases = headline(await cluster.get<ClusterJson>('h1', 'cluster/status'))
     expect(phrases.map(({ text }) => text)).toEqual(['1 of 2 nodes serving', 'dead: h2'])
   }),
@@ -194,7 +191,7 @@ describe('no alarm', () => {
       expect(await alarms(cluster)).toBe('')
       await cluster.request()
       await cluster.pass(1_500)
-      expect(statesOf((await cluster.status('h1')).evidence!)).toEqual(['answering', 'answering'])
+      expect(statesOf((await cluster.status('h1')).evidence)).toEqual(['answering', 'answering'])
     }),
   )
 })

@@ -20,7 +20,7 @@ function site(status: Status, keys: object = {}): Setup {
   }
 }
 
-const serviceOn = async (c: Cluster, name: string) => (await c.status(name)).services![0]!
+const serviceOn = async (c: Cluster, name: string) => (await c.status(name)).services[0]!
 const problemsOf = async (c: Cluster) => problems(await c.get<ClusterJson>('h1', 'cluster/status'))
 
 it('a check counts from its first pass on, also after a reboot', () =>

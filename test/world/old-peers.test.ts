@@ -29,7 +29,7 @@ async function untilServing(c: Cluster, name: string): Promise<void> {
 }
 
 async function criticalOn(c: Cluster, name: string): Promise<string[]> {
-  const { conditions = [] } = await c.status(name)
+  const { conditions } = await c.status(name)
   return conditions.flatMap(({ code, severity }) => (severity === 'critical' ? code : []))
 }
 

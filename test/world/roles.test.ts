@@ -25,7 +25,7 @@ function both(...undos: (() => void)[]): () => void {
 /** Returns the active nodes that some nodes name. */
 async function active(c: Cluster, names = c.running): Promise<string> {
   const all = await Promise.all(names.map((name) => c.status(name)))
-  return [...new Set(all.map(({ services }) => services![0]!.activeNodes![0]?.name ?? 'none'))].join()
+  return [...new Set(all.map(({ services }) => services[0]!.activeNodes![0]?.name ?? 'none'))].join()
 }
 
 /** Returns a function that opens an idle session, which is undefined if no server answers in time. */

@@ -27,5 +27,5 @@ export async function rotate(c: Cluster, by: string, options: Partial<RotationOp
 }
 
 export async function conditionsOn(c: Cluster, name: string): Promise<string[]> {
-  return (await c.status(name)).conditions!.map(({ code }) => code).filter((code) => /key|^config-/u.test(code))
+  return (await c.status(name)).conditions.map(({ code }) => code).filter((code) => /key|^config-/u.test(code))
 }

@@ -61,6 +61,7 @@ export class ScriptedPeer {
     const { spec, stack } = this.#cluster.node(this.#name)
     const attachment = { ...attachments[0]!, address: spec.nodeAddress, mac: formatMac(stack.nics[0]!.mac) }
     const record = { ...this.#bareRecord(), attachments: [attachment], accepts, services, ...changes }
+    if (record.document === undefined) delete record.document
     this.process.post(() => this.#membership.setRecord(record))
   }
 

@@ -101,7 +101,7 @@ function startLoad(c: Cluster, uses: readonly ServiceName[] = ['web']) {
 
 function untilInForce(c: Cluster, ms: number, hash: string): Promise<number> {
   const has = async (name: string): Promise<boolean> => {
-    const document = c.node(name).daemon!.isReady ? (await c.status(name)).configuration!.document : null
+    const document = c.node(name).daemon!.isReady ? (await c.status(name)).configuration.document : null
     return document?.hash === hash && document.inForce
   }
   return c.within(ms, async () => (await Promise.all(c.running.map(has))).every(Boolean))

@@ -75,7 +75,7 @@ export default class NodeDeploy extends Command {
     })
     const stopCatching = command.catchSignals()
     try {
-      // The first step of the deploy reports an unreachable or older daemon.
+      // The first step of the deploy reports an unreachable daemon.
       const last = await controlGet<LastDeployJson>(flags.socket, '/v1/deploy').catch(() => undefined)
       if (last?.localScope !== undefined)
         await command

@@ -60,7 +60,7 @@ export default class NodeRemove extends Command {
       this.log(`${floatingIps.keyFile} still has the provider's credentials: delete it too.`)
     }
     const served = status?.addresses.flatMap(({ address, inner }) => (inner ? [] : address)) ?? []
-    const kept = status?.conditions?.flatMap(({ code, subject }) => (code === 'vip-unlisted' ? subject : [])) ?? []
+    const kept = status?.conditions.flatMap(({ code, subject }) => (code === 'vip-unlisted' ? subject : [])) ?? []
     const own = [...config.published, ...kept]
     const vips = own.length === 0 ? 'drop it from the member list now' : `retire ${own.join(', ')}`
     if (served.length > 0 && peers?.every((peer) => peer.self || peer.status !== 'alive'))

@@ -13,7 +13,6 @@ import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { drainText, progressOn } from './drain.ts'
 import { jsonText } from '../../output.ts'
-import { reportedConditions } from '../../../node/base/conditions/older-nodes.ts'
 
 const POLL_MS = 200
 const STATUS_MS = 1_000
@@ -130,7 +129,7 @@ async function warnBeforeStop(command: Pick<Command, 'warn'>, socket: string): P
   // A hung or absent daemon must not delay the stop.
   const status = await controlGet<StatusJson>(socket, '/v1/status', STATUS_MS).catch(() => undefined)
   // These warnings say why a move will fail, and disappear with the daemon.
-  for (const { code, text } of status ? reportedConditions(status, status) : []) {
+  for (const { code, text } of status?.conditions ?? []) {
     if (code === 'provider-unusable' || code.startsWith('floating-ip-')) command.warn(text)
   }
   for (const { service, role } of status?.services ?? []) {

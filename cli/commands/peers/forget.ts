@@ -24,18 +24,15 @@ export default class PeersForget extends Command {
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(PeersForget)
     if (flags.undo) return this.#recall(args.name, flags)
-    // Older daemons reject the `force` field.
-    const body = { name: args.name, ...(flags.force && { force: true }) }
+    const body = { name: args.name, force: flags.force }
     const answer = await controlPost<ForgetJson>(flags.socket, '/v1/peers/forget', body)
     if (flags.json) return this.log(jsonText(answer))
-    const { kept = [], retired } = answer
+    const { kept, retired } = answer
     const outcomes = [
-      ...(retired?.map(
+      ...retired.map(
         (vip) =>
           `VIP ${vip} is retired, and stops answering in ten seconds; to keep it, repeat the command with --undo`,
-      ) ??
-        // An older daemon does not name them.
-        ['VIPs that no other node has configured will be released in ten seconds']),
+      ),
       ...kept.map(
         ({ address, by }) =>
           `VIP ${address} stays in service, although no configuration lists it; add it to published on one node and ` +

@@ -21,8 +21,8 @@ export interface HostJson {
   uptimeMs: number
   policy: string
   datapath: string
-  /** See `StatusJson`. Older versions omit this and the other optional fields. */
-  datapathReason?: string | null | undefined
+  /** See `StatusJson`. */
+  datapathReason: string | null
   steering: string
   /**
    * Whether the node's cluster state may be stale after a process stall. While true, it announces no VIPs and keeps new
@@ -59,11 +59,11 @@ export interface HostJson {
   counters: StatusJson['counters']
   /** Total packets seen by the datapath, regardless of verdict. */
   packets: number
-  conditions?: ConditionJson[] | undefined
+  conditions: ConditionJson[]
   evidence?: PackedEvidenceJson | undefined
   warnings: string[]
-  warningsForMs?: number[] | undefined
-  overloadedForMs?: number | null | undefined
+  warningsForMs: number[]
+  overloadedForMs: number | null
   /** Sequence number of the node's latest event. */
   lastEvent: number
 }
@@ -109,10 +109,10 @@ export interface ClusterJson {
   addresses: AddressJson[]
   /** See `StatusJson`. */
   dns?: DnsJson[]
-  /** Settings of the queried node's services. Older daemons omit this field. */
-  services?: ServiceSettingsJson[]
+  /** Settings of the queried node's services. */
+  services: ServiceSettingsJson[]
   hosts: ClusterHostJson[]
-  /** The conditions of all nodes, VIPs and services. Absent in the live stream and from older daemons. */
+  /** The conditions of all nodes, VIPs and services. Absent in the live stream. */
   conditions?: ConditionJson[]
   /** The merged evidence of all nodes. Absent like `conditions`. */
   evidence?: EvidenceJson
@@ -196,11 +196,8 @@ export interface ClusterFlowsJson {
   /** Matching entries in all flow tables. Includes closed connections, and counts a redirected flow twice. */
   matched: number
   shown: number
-  /**
-   * Number of active connections. Each connection is counted once, on its backend node. null if any node runs a version
-   * that is too old to report this number.
-   */
-  active?: number | null
+  /** Number of active connections. Each connection is counted once, on its backend node. */
+  active: number
   silent: UnresponsiveNodeJson[]
 }
 

@@ -67,10 +67,10 @@ export interface PeerJson {
    * handshakes fail. Absent if none.
    */
   ejections?: EjectionJson[]
-  /** Time since this node saw the peer's status change, in ms. Older daemons omit this field and `version`. */
-  statusForMs?: number
+  /** Time since this node saw the peer's status change, in ms. */
+  statusForMs: number
   /** DPR version of the node. */
-  version?: string
+  version: string
   /** Number of flows that this node has redirected to the peer. */
   flows: number
   reportAgeMs: number
@@ -98,9 +98,9 @@ export interface EjectionJson {
 /** Response to `POST /v1/peers/forget`. */
 export interface ForgetJson {
   forgotten: { name: string; id: string }[]
-  /** The VIPs that stay in service although no file lists them, and those that end. Absent in older versions. */
-  kept?: { address: string; by: string }[]
-  retired?: string[]
+  /** The VIPs that stay in service although no file lists them, and those that end. */
+  kept: { address: string; by: string }[]
+  retired: string[]
 }
 
 /** Response to `POST /v1/peers/recall`. */
@@ -233,7 +233,7 @@ export interface CheckJson {
   sinceMs: number
   /** Reason for the most recent failure; null while the check passes. */
   why: string | null
-  /** The server's response to the latest check. Absent before the first check and in older versions. */
+  /** The server's response to the latest check. Absent before the first check. */
   answer?: string
   /** The normal response of a `web` check, such as `status 200`. Absent until it is learned. */
   normal?: string
@@ -320,7 +320,7 @@ export interface ServiceRequestsJson {
   inFlight: number
   /** Responses since the daemon started or the services changed. */
   responses: number
-  /** Absent if the node runs an older version. */
+  /** Absent if a peer reports a value that this version does not know. */
   balancedBy?: BalancedBy | undefined
   /** Time to the first response byte during the last 10 to 20 s; null without responses, or if multiplexed. */
   p50Ms: number | null
@@ -415,7 +415,7 @@ export interface FloatingIpJson {
 export interface DnsJson {
   /** `rfc2136`, `cloudflare`, `route53` or `hook`. */
   provider: string
-  /** The first of the configured names; null for a hook and for older versions. */
+  /** The first of the configured names; null for a hook. */
   record: string | null
   /** Name of the DNS updater; null if no reachable node can update the record. */
   updater: string | null
@@ -475,7 +475,7 @@ export interface StatusJson {
   reachedAt?: { address: string; nodeAddress: string; learned: boolean }
   /** All service addresses of the cluster. */
   addresses: AddressJson[]
-  /** The cluster's DNS update tasks. Omitted by older daemons, and on Kubernetes if there are none. */
+  /** The cluster's DNS update tasks. Omitted on Kubernetes if there are none. */
   dns?: DnsJson[]
   load: number
   /** The load source currently in use. */
@@ -516,12 +516,12 @@ export interface StatusJson {
   hashKey: string
   /** Number of node ids on the allow list; null if any node with the cluster key may join. */
   allowed: number | null
-  /** Services in configuration order. Older daemons omit this field. */
-  services?: OwnServiceJson[]
-  /** Settings of the services, in the same order. Older daemons omit this field. */
-  serviceSettings?: ServiceSettingsJson[]
-  /** Backend nodes that this node has ejected. Older daemons omit this field. */
-  ejections?: EjectionJson[]
+  /** Services in configuration order. */
+  services: OwnServiceJson[]
+  /** Settings of the services, in the same order. */
+  serviceSettings: ServiceSettingsJson[]
+  /** Backend nodes that this node has ejected. */
+  ejections: EjectionJson[]
   /** State of the configured health checks. */
   checks: CheckJson[]
   /** Absent if there are none. */
@@ -536,8 +536,8 @@ export interface StatusJson {
     ipip: number
     nat: number
     decapsulated: number
-    /** Bytes sent to peers through tunnels. Older daemons omit this field. */
-    tunnelBytes?: number
+    /** Bytes sent to peers through tunnels. */
+    tunnelBytes: number
     restored: number
     held: number
   }
@@ -545,21 +545,20 @@ export interface StatusJson {
   drops: Record<string, number>
   /** Other datapath counters by name, such as flow misses, ICMP errors sent, flow table pressure and ARP. */
   events: Record<string, number>
-  /** The conditions that this node has raised. Older daemons omit this field. */
-  conditions?: ConditionJson[]
-  /** Whether clients get answers, as far as this node has observed. Older daemons omit this field. */
-  evidence?: EvidenceJson
+  /** The conditions that this node has raised. */
+  conditions: ConditionJson[]
+  /** Whether clients get answers, as far as this node has observed. */
+  evidence: EvidenceJson
   warnings: string[]
-  /** Age of each warning in ms. Older daemons omit this field and `overloadedForMs`. */
-  warningsForMs?: number[]
+  /** Age of each warning in ms. */
+  warningsForMs: number[]
   /**
    * Duration of the current overload in ms; null if not overloaded. A node is overloaded if its load is above 1. With
    * load source `requests`, it is overloaded only while admission control refuses connections.
    */
-  overloadedForMs?: number | null
-  /** Older daemons omit this field. */
-  configuration?: ConfigurationJson
-  /** Up to 10 s old. Older daemons omit this field. */
+  overloadedForMs: number | null
+  configuration: ConfigurationJson
+  /** Up to 10 s old. */
   memory?: MemoryJson | undefined
   /** Size of the flow table. */
   flowTableEntries?: number | undefined

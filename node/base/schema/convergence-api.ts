@@ -14,7 +14,7 @@ export interface ConvergenceJson {
   settled: boolean
   /** Names of the nodes that are alive. */
   nodes: string[]
-  /** The nodes among `nodes` whose version is too old to report. Only what their peers see of them counts. */
+  /** Always empty. */
   unverified: string[]
   pending: PendingJson[]
 }

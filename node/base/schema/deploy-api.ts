@@ -60,7 +60,7 @@ export interface DeployJson {
 export interface AcceptJson {
   /** `nodes` are those on which the response counted as a change. */
   accepted: { service: string; response: string; nodes: string[] }[]
-  /** The nodes that are down, did not respond, or run an older version. */
+  /** The nodes that are down or did not respond. */
   unreached: string[]
   /** How long an acceptance lasts if no server gives the response. */
   validForMs: number

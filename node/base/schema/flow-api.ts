@@ -17,11 +17,8 @@ export interface FlowJson {
   mode: 'self' | 'mac' | 'ipip' | 'nat' | null
   /** Whether the backend node is unresponsive. Packets are silently dropped until it recovers. */
   held: boolean
-  /**
-   * Whether the connection is open and its packets pass through this node. Older versions omit this field and
-   * `FlowsJson.active`.
-   */
-  active?: boolean
+  /** Whether the connection is open and its packets pass through this node. */
+  active: boolean
   /** Time in ms since the datapath last saw a packet of the flow, or found its socket in the kernel. */
   seenMs: number
   /** Time since the entry was created, in ms. */
@@ -35,7 +32,7 @@ export interface FlowsJson {
   matched: number
   shown: number
   /** Number of matching active flows, split into local (`here`) and redirected (`elsewhere`). */
-  active?: { here: number; elsewhere: number }
+  active: { here: number; elsewhere: number }
   /**
    * Flow table usage. `unproven` counts the half-open and unconfirmed entries, which an attacker can create with a
    * single spoofed packet.

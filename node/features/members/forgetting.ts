@@ -94,10 +94,10 @@ export class Forgetting {
    * @param force whether to remove a member whose host may still serve connections
    * @throws NodeError E_PEER_UNKNOWN, E_PEER_LIVES, E_PEER_RESTARTING
    */
-  forget(name: string, force = false): ForgetJson {
+  forget(name: string, force = false): Pick<ForgetJson, 'forgotten'> {
     const { membership } = this.#parts
     const isNamed = ({ record }: Pick<Member, 'record'>): boolean => record.name === name || record.id === name
-    const resultOf = (some: readonly Pick<Member, 'record'>[]): ForgetJson => ({
+    const resultOf = (some: readonly Pick<Member, 'record'>[]) => ({
       forgotten: some.map(({ record }) => ({ name: record.name, id: record.id })),
     })
     const named = membership.members().filter(isNamed)
@@ -121,14 +121,14 @@ export class Forgetting {
   }
 
   /** Adds what becomes of the VIPs to the result of `forget`. VIPs that another node's file lists are left out. */
-  withVips({ forgotten }: ForgetJson): ForgetJson {
+  withVips({ forgotten }: Pick<ForgetJson, 'forgotten'>): ForgetJson {
     const { membership } = this.#parts
     const isForgotten = ({ record }: Pick<Member, 'record'>): boolean => forgotten.some(({ id }) => id === record.id)
     const others = membership.members().filter((one) => !isForgotten(one))
     const vips = [...membership.members(), ...membership.forgotten()]
       .filter(isForgotten)
       .flatMap(({ record: { homes, own = [] } }) => homes.filter((vip) => own.every(({ inner }) => inner !== vip)))
-    const result: Required<ForgetJson> = { forgotten, kept: [], retired: [] }
+    const result: ForgetJson = { forgotten, kept: [], retired: [] }
     for (const address of new Set(vips)) {
       const preferredOwners = others.filter(({ record }) => record.homes.includes(address))
       if (preferredOwners.length === 0) result.retired.push(address)

@@ -34,8 +34,8 @@ const FLAGS: Readonly<Record<string, string>> = {
 }
 
 /**
- * @param isReset whether every node shall return to its configuration file. Older versions ignore that mark, and apply
- * `policy`, which is then the one in the writer's file.
+ * @param isReset whether every node shall return to its configuration file. `policy` is then the
+ * one in the writer's file.
  */
 export function policyBytes(policy: PolicyValue, isReset = false): Uint8Array {
   const values = Object.fromEntries(KEYS.map((key) => [key, policy[key]]))

@@ -31,6 +31,16 @@ export async function controlGet<T>(socketPath: string, path: string, timeoutMs 
 }
 
 /**
+ * Requests the status of the node or the cluster, for display.
+ * @throws NodeError as `controlGet`; E_OLD_RELEASE if the daemon reports no conditions
+ */
+export async function controlStatus<T extends object>(socketPath: string, path: string): Promise<T> {
+  const status = await controlGet<T>(socketPath, path)
+  if (Object.hasOwn(status, 'conditions')) return status
+  throw new NodeError('E_OLD_RELEASE', `the daemon on ${socketPath} runs a release before 0.4.0`)
+}
+
+/**
  * Sends a POST request and returns the parsed response.
  * @throws NodeError as `controlGet`, or the error that the daemon returns
  */

@@ -1,6 +1,6 @@
 /**
  * Cluster queries: sends a request to all nodes in parallel and merges the responses within a second or two. A node
- * that is down, too slow or too old does not block the result, and is listed with the reason.
+ * that is down or too slow does not block the result, and is listed with the reason.
  */
 import { formatIpv4 } from '../../../system/ip/ip-text.ts'
 import type { Compression } from '../../host/host.ts'
@@ -21,7 +21,6 @@ import type { QueryParams } from '../../host/servers.ts'
 import { flowsRequest, traceRequest, type FlowsRequest, type SortKey } from '../api/flow-request.ts'
 import { nearest } from '../../base/config/did-you-mean.ts'
 import { errnoOf, messageOf, NodeError } from '../../base/errors.ts'
-import { TOO_OLD } from '../../base/format.ts'
 import { HistorySum } from './history.ts'
 import {
   decodeResponse,
@@ -78,7 +77,7 @@ export class ClusterQuery {
       clusterLoad,
       addresses,
       ...(dns && { dns }),
-      ...(services && { services }),
+      services,
       hosts,
     }
   }
@@ -107,14 +106,12 @@ export class ClusterQuery {
   }
 
   /**
-   * Recomputes event times from their ages and the local clock, because a peer's wall clock may be wrong. Also adds the
-   * node to the health events of older versions, which are always about the reporting node.
+   * Recomputes event times from their ages and the local clock, because a peer's wall clock may be wrong.
    */
   dated(host: string, events: Responses['events']): ClusterEventJson[] {
     const nowMs = this.#of.wall()
     return events.map((event) => ({
       ...event,
-      member: event.member ?? (event.type === 'health' ? host : null),
       at: Math.round(nowMs - event.ageMs),
       host,
     }))
@@ -135,12 +132,12 @@ export class ClusterQuery {
     }
     const first = new Best<Row>(limit, placeOf(request), request.isReversed)
     let matched = 0
-    let active: number | null = 0
+    let active = 0
     const asked = on === undefined ? this.#of.peers() : [this.#peerOf(on)]
     const silent = await this.#each(asked, 'flows', params, (host, response) => {
       matched += response.matched
       // A redirected flow is in two flow tables. Count it only on its backend node.
-      active = response.active === undefined || active === null ? null : active + response.active.here
+      active += response.active.here
       first.add((response.flows as FlowJson[]).map((flow) => ({ ...flow, host })))
     })
     const flows = first.take()
@@ -253,7 +250,7 @@ export class ClusterQuery {
 export function failureText(error: unknown, timeoutMs: number): string {
   const code = errnoOf(error)
   if (code === 'E_ASK_TOO_LATE') return `no response within ${timeoutMs} ms`
-  if (code === 'E_ASK_NO_HANDLER') return TOO_OLD
+  if (code === 'E_ASK_NO_HANDLER') return 'the daemon does not accept this request, and may be starting'
   if (code === 'E_ASK_UNREACHABLE') return 'node is unreachable'
   // Strip the error's prefix, which only repeats the node id.
   const text = messageOf(error)

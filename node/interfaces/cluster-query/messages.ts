@@ -222,7 +222,7 @@ function list<Item extends z.ZodType>(item: Item, most: number) {
     })
 }
 
-/** Maximum number of services in a status report. Older versions reject a report with more. */
+/** Maximum number of services in a status report. Peers reject a report with more. */
 export const REPORTED_SERVICES_MAX = 64
 
 const flowCounts = z.object({ local: count, redirected: count, received: count, dropped: count })
@@ -274,7 +274,7 @@ const host = z.object({
   uptimeMs: count,
   policy: name,
   datapath: name,
-  datapathReason: text.nullable().optional(),
+  datapathReason: text.nullable(),
   steering: name,
   unsure: z.boolean(),
   announces: list(name, 1_024),
@@ -298,11 +298,11 @@ const host = z.object({
   selectedDead: list(z.object({ service: serviceName, node: name }), REPORTED_SERVICES_MAX).optional(),
   counters: flowCounts,
   packets: count,
-  conditions: list(condition, 64).optional(),
+  conditions: list(condition, 64),
   evidence: z.object({ addresses: packedVerdicts, services: packedVerdicts }).optional().catch(undefined),
   warnings: list(text, 64),
-  warningsForMs: list(age, 64).optional(),
-  overloadedForMs: age.nullable().optional(),
+  warningsForMs: list(age, 64),
+  overloadedForMs: age.nullable(),
   lastEvent: count,
 })
 
@@ -326,8 +326,8 @@ const flow = z.object({
   here: z.boolean(),
   mode: name.nullable(),
   held: z.boolean(),
-  /** Whether the connection is still open. Older versions omit this field. */
-  active: z.boolean().optional(),
+  /** Whether the connection is still open. */
+  active: z.boolean(),
   seenMs: count,
   ageMs: count,
 })
@@ -340,8 +340,8 @@ const RESPONSE_SCHEMAS = {
   flows: z.object({
     flows: list(flow, FLOWS_EACH_MAX),
     matched: count,
-    /** Counts of open connections. Older versions omit this field. */
-    active: z.object({ here: count, elsewhere: count }).optional(),
+    /** Counts of open connections. */
+    active: z.object({ here: count, elsewhere: count }),
   }),
   history: z.object({
     stepMs: z.number().min(1_000).max(86_400_000),

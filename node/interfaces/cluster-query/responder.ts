@@ -158,7 +158,7 @@ export function hostJson(
   peers: readonly PeerJson[],
   rest: Pick<HostJson, 'packets' | 'lastEvent'>,
 ): HostJson {
-  const conditions = shortList(status.conditions ?? [])
+  const conditions = shortList(status.conditions)
   const warnings = conditions.filter(isWarning)
   const selectedDead = peers
     .filter((peer) => peer.status === 'dead')
@@ -197,10 +197,10 @@ export function hostJson(
     ...(selectedDead.length > 0 && { selectedDead }),
     counters: status.counters,
     conditions,
-    ...(status.evidence && { evidence: packEvidence(status.evidence) }),
+    evidence: packEvidence(status.evidence),
     warnings: warnings.map((one) => one.text),
     warningsForMs: warnings.map(({ forMs }) => forMs ?? 0),
-    ...(status.overloadedForMs !== undefined && { overloadedForMs: status.overloadedForMs }),
+    overloadedForMs: status.overloadedForMs,
     ...rest,
   }
 }
@@ -224,14 +224,14 @@ function shortList(all: readonly ConditionJson[]): ConditionJson[] {
 const ANSWER_CHARACTERS_MAX = 120
 
 /**
- * Lists only the services that the node runs, because older versions would show the others as refusing connections.
+ * Lists only the services that the node runs.
  * Omits Kubernetes Services, whose state every node derives for itself.
  */
 function reportedServices(status: StatusJson): Pick<HostJson, 'services'> {
   const checks = Map.groupBy(status.checks, ({ service }) => service)
   const ignored = new Map(status.ignoredChecks?.map(({ service, answer }) => [service, `implied check: ${answer}`]))
   const derived = kubernetesNames(status.serviceSettings)
-  const all = (status.services ?? [])
+  const all = status.services
     .filter(({ service, excluded }) => excluded !== true && !derived.has(service))
     .map(({ service, health, sinceMs, checked, unverified }) => {
       const results = checks.get(service) ?? []

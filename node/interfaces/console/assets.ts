@@ -16,7 +16,6 @@ const NODE = join(import.meta.dirname, '../..')
  */
 export const SHARED_MODULES = [
   'base/conditions/condition.ts',
-  'base/conditions/older-nodes.ts',
   'base/conditions/table.ts',
   'base/format.ts',
   'base/role-texts.ts',

@@ -48,7 +48,7 @@ async function query({ membership }: ConvergenceSources, own: NodeReport): Promi
   const members = membership.members()
   const self = members.find((member) => member.self)!
   const alive = members.filter((member) => member.self || member.status === 'alive')
-  const pendingOn = async ({ record }: Member): Promise<NodeReport['pending'] | 'too old'> => {
+  const pendingOn = async ({ record }: Member): Promise<NodeReport['pending']> => {
     if (record.id === self.record.id) return own.pending
     try {
       const bytes = await membership.ask(record.id, TOPIC_CONVERGENCE, new Uint8Array(), CLUSTER_QUERY_TIMEOUT_MS)
@@ -56,17 +56,15 @@ async function query({ membership }: ConvergenceSources, own: NodeReport): Promi
       if (report === undefined) return [{ about: 'members', why: 'invalid response' }]
       return [...report.pending, ...differences(report, own, (what) => `disagrees with ${self.record.name} on ${what}`)]
     } catch (error) {
-      // A starting daemon has no handler either. This node's own report lists it.
-      if (errnoOf(error) === 'E_ASK_NO_HANDLER') return isStartingOrExiting(record) ? [] : 'too old'
+      // A starting daemon has no handler yet. This node's own report lists it.
+      if (errnoOf(error) === 'E_ASK_NO_HANDLER' && isStartingOrExiting(record)) return []
       return [{ about: 'members', why: failureText(error, CLUSTER_QUERY_TIMEOUT_MS) }]
     }
   }
   const results = await Promise.all(alive.map(pendingOn))
   const nodes = alive.map(({ record }) => record.name)
-  const pending = results.flatMap((result, i) =>
-    result === 'too old' ? [] : result.map((one) => ({ node: nodes[i]!, ...one })),
-  )
-  return { settled: pending.length === 0, nodes, unverified: nodes.filter((_, i) => results[i] === 'too old'), pending }
+  const pending = results.flatMap((result, i) => result.map((one) => ({ node: nodes[i]!, ...one })))
+  return { settled: pending.length === 0, nodes, unverified: [], pending }
 }
 
 /** Returns only the first difference, because different members make all other digests differ too. */

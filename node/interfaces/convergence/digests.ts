@@ -26,7 +26,7 @@ export function memberDigests(members: readonly Member[]): Record<Exclude<Subjec
       encryption?.publicKey,
       routesIpv6,
     ]),
-    health: of(({ offers = [], services, unservedOffers = [] }) => [
+    health: of(({ offers, services, unservedOffers = [] }) => [
       Buffer.from(offers).toString('base64'),
       services.map(({ port, health }) => [port, health]),
       unservedOffers.map(({ id, addresses }) => [id, addresses]),

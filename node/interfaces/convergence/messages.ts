@@ -1,4 +1,4 @@
-/** Wire format of the convergence query. It has its own topic, so that older versions reject it recognizably. */
+/** Wire format of the convergence query. */
 import { z } from 'zod'
 import type { Topic } from '../../../gossip/topic.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'

@@ -3,11 +3,10 @@
  * VIPs and services. This module does no I/O and also runs in the browser.
  */
 import { conditionJson, withExplanations, type Condition, type ConditionJson } from '../../base/conditions/condition.ts'
-import { reportedConditions } from '../../base/conditions/older-nodes.ts'
 import { conditionType, DERIVED_CONDITIONS } from '../../base/conditions/table.ts'
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import type { AddressJson } from '../../base/schema/control-api.ts'
-import { someOf, TOO_OLD } from '../../base/format.ts'
+import { someOf } from '../../base/format.ts'
 import { announcing } from './announcing.ts'
 import { hasOutage, notesText, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
@@ -68,7 +67,7 @@ export function knownOutages(
   services: readonly ServiceStatusJson[],
 ): ServiceStatusJson[] {
   const isCutOff = hosts.some(
-    ({ self, own }) => self && (own?.unsure || own?.conditions?.some(({ code }) => code === 'announcing-passive')),
+    ({ self, own }) => self && (own?.unsure || own?.conditions.some(({ code }) => code === 'announcing-passive')),
   )
   const getsNoClients = isCutOff || (addresses.length > 0 && !addresses.some(bringsClients))
   return getsNoClients && withoutReplacedNodes(hosts).some(({ status }) => status === 'dead')
@@ -113,7 +112,7 @@ function isUnannounced(address: AddressJson): boolean {
 }
 
 function isUnreachable({ self, status, silent = null }: HostWithStates): boolean {
-  return status === 'dead' || (!self && silent !== null && silent !== TOO_OLD)
+  return status === 'dead' || (!self && silent !== null)
 }
 
 function unannounced({ address, why, forMs }: AddressJson, hosts: readonly HostWithStates[]): ConditionJson {
@@ -249,7 +248,7 @@ function ofStates(host: HostWithStates, by: string, remedies: Partial<Record<Sta
 }
 
 function sinceOf(host: HostWithStates, label: StateLabel, services: readonly string[]): number | null {
-  if (label === 'dead' || label === 'suspect') return host.statusForMs ?? null
+  if (label === 'dead' || label === 'suspect') return host.statusForMs
   if (label === 'draining') return host.drainingForMs ?? null
   if (label === 'overloaded') return host.own?.overloadedForMs ?? null
   const affected = new Set(services)
@@ -260,16 +259,15 @@ function sinceOf(host: HostWithStates, label: StateLabel, services: readonly str
 function isolation(by: string, hosts: readonly HostWithStates[]): ConditionJson[] {
   const peers = hosts.filter(({ self }) => !self)
   if (peers.length < 2 || peers.some(({ status }) => status !== 'dead')) return []
-  const forMs = Math.min(...peers.flatMap(({ statusForMs }) => statusForMs ?? []))
+  const forMs = Math.min(...peers.map(({ statusForMs }) => statusForMs))
   const text = `the node cannot reach any of its ${peers.length} peers and is probably isolated`
-  return [conditionJson({ code: 'node-isolated', subject: by, text }, Number.isFinite(forMs) ? forMs : null)]
+  return [conditionJson({ code: 'node-isolated', subject: by, text }, forMs)]
 }
 
 /** Reports the nodes that do not run the most common version. */
 function mixedVersions(hosts: readonly HostWithStates[]): ConditionJson[] {
-  const versionOf = ({ version, own }: HostWithStates): string | undefined => version ?? own?.version
-  const liveHosts = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
-  const groups = [...groupByVersion(liveHosts, (host) => versionOf(host)!)]
+  const liveHosts = hosts.filter(({ status }) => status !== 'dead')
+  const groups = [...groupByVersion(liveHosts, ({ version }) => version)]
   if (groups.length < 2) return []
   const [[usual], ...others] = groups.toSorted(([, a], [, b]) => b.length - a.length) as [
     (typeof groups)[0],
@@ -284,7 +282,8 @@ function mixedVersions(hosts: readonly HostWithStates[]): ConditionJson[] {
 function reported(host: HostWithStates): ConditionJson[] {
   const isUnhealthy = host.states.some(({ services }) => services.length > 0)
   let refusing = 0
-  return (host.own ? reportedConditions(host, host.own) : []).flatMap((one): ConditionJson | [] => {
+  const conditions = (host.own?.conditions ?? []).map((one) => ({ ...one, reportedBy: host.name }))
+  return conditions.flatMap((one): ConditionJson | [] => {
     // A malicious node could otherwise hide problems by reporting their supposed cause.
     if (Object.hasOwn(DERIVED_CONDITIONS, one.code)) return []
     if (isOutageReport(one)) return []

@@ -15,8 +15,7 @@ type KnownAddress = Pick<AddressJson, 'address' | 'announcer' | 'anycast' | 'flo
 export interface ServiceSources {
   readonly hosts: readonly KnownHost[]
   readonly addresses: readonly KnownAddress[]
-  /** Older daemons do not report the settings. */
-  readonly services?: readonly ServiceSettingsJson[]
+  readonly services: readonly ServiceSettingsJson[]
 }
 
 export type SubjectVerdict = VerdictJson & { subject: string }

@@ -58,8 +58,8 @@ const OF_ADDRESSES: ReadonlySet<string> = new Set([
 ])
 /** Types of events that follow from the transition of the member that they name. */
 const CONSEQUENCES: ReadonlySet<string> = new Set(['path', 'flows-held', 'flows-reset'])
-/** The text that begins a drain, in this and in older versions. Other `draining` events are warnings. */
-const DRAIN_BEGUN = /^(?:drain requested|it takes nothing new)/u
+/** The text that begins a drain. Other `draining` events are warnings. */
+const DRAIN_BEGUN = /^drain requested/u
 
 interface Draft {
   /** The node that made the transition; undefined for a VIP move or any other event. */

@@ -33,7 +33,7 @@ function pack(services: readonly ServiceJson[]): PackedServicesJson {
 }
 
 export function unpackServices(cluster: ClusterJson): ClusterJson {
-  const { services = [] } = cluster
+  const { services } = cluster
   const hosts = cluster.hosts.map(({ packedServices: packed, ...host }): ClusterHostJson => {
     if (packed === undefined) return host
     const { states, indices } = packed

@@ -6,7 +6,6 @@ import type { ServiceNodeJson, ServiceStatusJson } from '../../base/schema/clust
 import type { ServiceHealth, ServiceJson, ServiceSettingsJson } from '../../base/schema/control-api.ts'
 import { isPassive } from '../../base/role-texts.ts'
 import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
-import { reportedConditions } from '../../base/conditions/older-nodes.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
 import { clusterEvidence, entryNodesOf, isOfferedAt, type ServiceSources } from './cluster-evidence.ts'
 import { SHOWN_STATES, shownState } from './service-texts.ts'
@@ -27,7 +26,7 @@ export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatus
   const owned = new Set(cluster.addresses.flatMap(({ address, announcer }) => (announcer === null ? [] : address)))
   const { outages, evidence } = clusterEvidence(cluster)
   const failing = new Set(evidence?.services.flatMap(({ service, state }) => (state === 'failing' ? service : [])))
-  const statuses = (cluster.services ?? settingsFromNames(cluster.hosts))
+  const statuses = cluster.services
     .map((settings) => {
       const own = runners.get(settings.service) ?? []
       return statusOf(settings, withEntrySelection(settings, own, hosts, cluster.addresses), addresses)
@@ -75,16 +74,8 @@ function withReachable(status: ServiceStatusJson, reachable: ReadonlySet<string>
   return { ...rest, state: 'down', ...(downAt.length < vips.length && { downAt }), unannounced }
 }
 
-export function kubernetesNames(settings: readonly ServiceSettingsJson[] = []): Set<string> {
+export function kubernetesNames(settings: readonly ServiceSettingsJson[]): Set<string> {
   return new Set(settings.flatMap(({ service, kubernetes }) => (kubernetes ? service : [])))
-}
-
-/** Older daemons have only services with one port, which are named like `tcp/80`. */
-function settingsFromNames(hosts: readonly KnownHost[]): ServiceSettingsJson[] {
-  return (hosts.find(({ self }) => self)?.services ?? []).map(({ service }) => {
-    const [protocol, ...ports] = service.split('/')
-    return { service, protocol: protocol === 'udp' ? 'udp' : 'tcp', ports }
-  })
 }
 
 /** A node that runs a service. */
@@ -101,7 +92,7 @@ const FAULT_CODES = new Set(['server-refusing', 'container-unhealthy', 'containe
 
 function runnersOn(host: KnownHost): Runner[] {
   const reports = new Map(host.own?.services.map((one) => [one.service, one]))
-  const refusing = (host.own ? reportedConditions(host, host.own) : []).filter(({ code }) => FAULT_CODES.has(code))
+  const refusing = (host.own?.conditions ?? []).filter(({ code }) => FAULT_CODES.has(code))
   const faults = new Map(refusing.toReversed().map(({ related, reason }) => [related?.service?.[0], reason]))
   return servicesRunBy(host).map((state) => ({
     host,

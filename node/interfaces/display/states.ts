@@ -5,7 +5,7 @@
  */
 import type { ClusterHostJson } from '../../base/schema/cluster-api.ts'
 import type { PeerJson, ServiceJson, ServiceRole } from '../../base/schema/control-api.ts'
-import { duration, someOf, TOO_OLD, type Severity } from '../../base/format.ts'
+import { duration, someOf, type Severity } from '../../base/format.ts'
 import { isPassive } from '../../base/role-texts.ts'
 import { isOlder } from './versions.ts'
 
@@ -217,7 +217,7 @@ function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostSta
     if (own.steering === 'open') states.push(stateOf('fail-open'))
     if (own.unsure) states.push(stateOf('stalled'))
     if (isOlder(own.version, version)) states.push(stateOf('older version', own.version))
-  } else if (silent) states.push(silent === TOO_OLD ? stateOf('older version') : stateOf('unresponsive', silent))
+  } else if (silent) states.push(stateOf('unresponsive', silent))
   // A node that runs no service is never eligible, but still works as an entry node.
   const isWanted = servicesRunBy(host).length > 0
   const isCutOff = hasPaths && isWanted && !host.self && !host.eligible && states.every(({ serves }) => serves)

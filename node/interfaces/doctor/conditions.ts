@@ -1,18 +1,17 @@
 /** Adds the conditions of a running daemon to `dpr doctor`. They are at most warnings, so they never fail the command. */
 import type { ConditionJson } from '../../base/conditions/condition.ts'
-import { reportedConditions } from '../../base/conditions/older-nodes.ts'
 import { conditionType } from '../../base/conditions/table.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { StatusJson } from '../../base/schema/control-api.ts'
 import { escapeInvisible } from '../../base/text.ts'
-import { CONTROL_SOCKET, controlGet } from '../api/control-client.ts'
+import { CONTROL_SOCKET, controlStatus } from '../api/control-client.ts'
 import { notes } from '../display/problems.ts'
 import { ok, resultsOfError, type CheckResult } from './check.ts'
 
 export async function checkConditions(runtimeDirectory: string): Promise<CheckResult[]> {
   try {
-    const status = await controlGet<StatusJson>(`${runtimeDirectory}/${CONTROL_SOCKET}`, '/v1/status')
-    return evaluateConditions(reportedConditions(status, status))
+    const status = await controlStatus<StatusJson>(`${runtimeDirectory}/${CONTROL_SOCKET}`, '/v1/status')
+    return evaluateConditions(status.conditions)
   } catch (error) {
     if (!(error instanceof NodeError)) throw error
     return error.code === 'E_SOCKET_UNREACHABLE' ? [] : resultsOfError(error, 'warning')

@@ -14,7 +14,6 @@ import type { Membership } from '../../../gossip/types.ts'
 import type { Routes } from '../../host/servers.ts'
 import { parseBody } from '../api/routes.ts'
 import { failureText } from '../cluster-query/cluster-query.ts'
-import { TOO_OLD } from '../../base/format.ts'
 import { PATH_TEST_MS_MAX } from '../../base/schema/cluster-api.ts'
 import type { PeerJson } from '../../base/schema/control-api.ts'
 import { pathFindings, type PathTestResult } from './path-findings.ts'
@@ -60,8 +59,7 @@ async function testPaths({ membership, peers, newRun }: PathTestSources): Promis
       const bytes = await membership.ask(node.id, TOPIC_PATH_TEST, request, TIMEOUTS_MS[step])
       return readPathTestResponse(step, bytes) ?? skip(what, 'invalid response')
     } catch (error) {
-      const why = failureText(error, TIMEOUTS_MS[step])
-      return skip(what, why === TOO_OLD ? 'the node runs an older release' : why.slice(0, REASON_CHARACTERS_MAX))
+      return skip(what, failureText(error, TIMEOUTS_MS[step]).slice(0, REASON_CHARACTERS_MAX))
     }
   }
   const askAll = async <Name extends Step>(step: Name, pairs: ReadonlyMap<Node, readonly Node[]>) => {

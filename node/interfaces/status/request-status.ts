@@ -93,7 +93,11 @@ export function requestMetrics(
  * Whether a node is overloaded, which normally means a load above 1.0. With load source `requests`, that value is only
  * a display scale, so a node is overloaded while admission control refuses connections.
  */
-export function isNodeOverloaded({ load, loadSource, requests }: StatusJson): boolean {
+export function isNodeOverloaded({
+  load,
+  loadSource,
+  requests,
+}: Pick<StatusJson, 'load' | 'loadSource' | 'requests'>): boolean {
   return loadSource === 'requests' ? requests?.refusing === true : load > 1
 }
 

@@ -161,7 +161,7 @@ export function statusJson(
   { policy, localLimit }: ActivePlacement,
   host: HostStatus,
   startedMs: number,
-): StatusJson {
+): Omit<StatusJson, 'evidence' | 'configuration' | 'overloadedForMs'> {
   const { number, config, engine: datapath, self, known, isStale, lastExchangeAgeMs, nowMs } = clusterState
   const { counters } = datapath
   const { record } = self.member

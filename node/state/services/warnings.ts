@@ -5,6 +5,7 @@ import { failsClosed, hasGate, needsEnforcement } from '../../base/config/gates.
 import { matches } from '../../base/config/selectors.ts'
 import { someOf } from '../../base/format.ts'
 import { differencesIn } from '../differences.ts'
+import { isTooOld } from '../old-peers.ts'
 import { differingKeys, hashesOf, hasOtherSettings, offerIdOf, serviceOn, type ServiceKeys } from './advertised.ts'
 import { isGossiped, serviceName, type Service } from './service.ts'
 import { withCode, type Condition } from '../../base/conditions/condition.ts'
@@ -28,7 +29,7 @@ export function serviceConditions(
   const self = members.find((member) => member.self)!.record
   const peers = members.filter(({ self, status }) => !self && (status === 'alive' || status === 'suspect'))
   const records = members.map(({ record }) => record)
-  const compared = peers.map(({ record }) => record).filter(isCompared)
+  const compared = peers.map(({ record }) => record).filter((peer) => !isTooOld(peer) && isCompared(peer))
   return [
     ...selectorWarnings(services, records),
     ...withCode('selector-mismatch', overlapWarnings(services, records)),

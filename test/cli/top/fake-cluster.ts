@@ -10,7 +10,7 @@ import type {
 } from '../../../node/base/schema/cluster-api.ts'
 import type { RequestsJson } from '../../../node/base/schema/control-api.ts'
 import { hostJson } from '../../../node/interfaces/cluster-query/responder.ts'
-import { peer, requests, status } from '../../node/interfaces/api/control-fixtures.ts'
+import { peer, requests, status, WEB } from '../../node/interfaces/api/control-fixtures.ts'
 
 export const AT = new Date(2026, 10, 23, 3, 12, 7).getTime()
 
@@ -77,7 +77,15 @@ export function live(hosts: readonly ClusterHostJson[], events: MergedEventJson[
     why: 'its home',
   }))
   return {
-    cluster: { by: 'h1', at: AT, policy: 'above-average', clusterLoad: 0.5, addresses, hosts: [...hosts] },
+    cluster: {
+      by: 'h1',
+      at: AT,
+      policy: 'above-average',
+      clusterLoad: 0.5,
+      addresses,
+      services: [WEB],
+      hosts: [...hosts],
+    },
     events,
   }
 }
@@ -96,6 +104,7 @@ export const flows: ClusterFlowsJson = {
   flows: [
     {
       host: 'h1',
+      active: true,
       protocol: 'tcp',
       client: '10.9.0.9:40000',
       published: '10.2.0.1:80',
@@ -109,6 +118,7 @@ export const flows: ClusterFlowsJson = {
     },
   ],
   matched: 1,
+  active: 1,
   shown: 1,
   silent: [],
 }

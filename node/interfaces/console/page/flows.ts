@@ -32,8 +32,7 @@ export function FlowsOf({ words, connection }: FlowsOfProps): View {
   return h(
     'div',
     null,
-    active !== undefined &&
-      h('p', null, `${active}. Redirected flows are listed on both nodes. Closed flows stay listed for a few minutes.`),
+    h('p', null, `${active}. Redirected flows are listed on both nodes. Closed flows stay listed for a few minutes.`),
     h(Table<ClusterFlowsJson['flows'][number]>, {
       label: 'flows',
       rows: answer.flows,

@@ -251,7 +251,7 @@ describe('a reset', () => {
     expect(policyOf()).toMatchObject({ isSet: false, policy: INITIAL })
   })
 
-  test("gives older versions the writer's configured policy", async () => {
+  test("carries the writer's configured policy", async () => {
     await policyOf().reset(false)
     expect(policyFrom(membership.settings()[0]!.value)).toEqual(INITIAL)
   })

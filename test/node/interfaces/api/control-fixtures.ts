@@ -3,9 +3,12 @@ import type {
   PathJson,
   PeerJson,
   RequestsJson,
+  ServiceSettingsJson,
   StatusJson,
   PathModeJson,
 } from '../../../../node/base/schema/control-api.ts'
+
+export const WEB: ServiceSettingsJson = { service: 'tcp/80', protocol: 'tcp', ports: ['80'] }
 
 export function peer(name: string, changes: Partial<PeerJson> = {}): PeerJson {
   return {
@@ -24,6 +27,8 @@ export function peer(name: string, changes: Partial<PeerJson> = {}): PeerJson {
     mode: 'mac',
     encrypted: false,
     eligible: true,
+    statusForMs: 60_000,
+    version: VERSION,
     flows: 12,
     reportAgeMs: 120,
     ...changes,
@@ -104,15 +109,23 @@ export function status(changes: Partial<StatusJson> = {}): StatusJson {
     keys: [{ fingerprint: 'a1b2c3d4', links: 2 }],
     hashKey: 'a1b2c3d4',
     allowed: null,
+    services: [],
+    serviceSettings: [],
+    ejections: [],
     checks: [],
     uptimeMs: 65_000,
     pid: 4711,
     version: VERSION,
     counters: { local: 10, redirected: 20, received: 30, dropped: 3 },
-    packets: { local: 1, mac: 2, ipip: 3, nat: 0, decapsulated: 4, restored: 0, held: 5 },
+    packets: { local: 1, mac: 2, ipip: 3, nat: 0, decapsulated: 4, tunnelBytes: 0, restored: 0, held: 5 },
     drops: { 'truncated-header': 1, 'bad-checksum': 2, 'no-service': 0 },
     events: { 'orphans-held': 4, 'arp-answered': 0 },
+    conditions: [],
+    evidence: { addresses: [], services: [] },
     warnings: [],
+    warningsForMs: [],
+    overloadedForMs: null,
+    configuration: { source: 'files', document: null },
     ...changes,
   }
 }

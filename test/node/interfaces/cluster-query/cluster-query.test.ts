@@ -39,6 +39,7 @@ const event = (seq: number, ageMs: number, changes: Partial<EventJson> = {}): Ev
 })
 
 const flow = (client: string, seenMs: number): FlowJson => ({
+  active: true,
   protocol: 'tcp',
   client,
   published: '10.1.0.101:80',
@@ -64,7 +65,7 @@ interface Told {
 
 function member(
   name: string,
-  { events = [], flows = [], active, now = () => 0, conditions = [], signal }: Told = {},
+  { events = [], flows = [], active = { here: 0, elsewhere: 0 }, now = () => 0, conditions = [], signal }: Told = {},
 ): Asked {
   let answer: BytesHandler | undefined
   void new ClusterQueryResponder({
@@ -127,7 +128,7 @@ describe('status of the whole cluster', () => {
       ['h1', null],
       ['h2', null],
       ['h3', 'no response within 2000 ms'],
-      ['h4', 'its version cannot be asked for this'],
+      ['h4', 'the daemon does not accept this request, and may be starting'],
       ['h5', 'node is unreachable'],
       ['h6', 'node is dead'],
       ['h7', 'invalid response'],
@@ -142,12 +143,6 @@ describe('status of the whole cluster', () => {
 })
 
 describe('events of the whole cluster', () => {
-  it('name the node in a health event of an older version', async () => {
-    const events = [event(1, 9, { type: 'health', member: null }), event(2, 1, { type: 'started', member: null })]
-    const response = await clusterQueryOf({ 'id-h2': member('h2', { events }) }, [peer('h2')]).events({})
-    expect(response.events.map(({ member: name }) => name)).toEqual(['h2', null])
-  })
-
   it("are ordered by age, regardless of the nodes' wall clocks", async () => {
     const clusterQuery = clusterQueryOf(
       {
@@ -200,7 +195,6 @@ describe('flows of the whole cluster', () => {
       return (await clusterQueryOf(members, [peer('h1'), peer('h2')]).flows({})).active
     }
     expect(await active({ here: 2, elsewhere: 0 })).toBe(5)
-    expect(await active(undefined), 'an older version does not say').toBeNull()
   })
 
   it("come from one node's flow table if that node is specified", async () => {
@@ -392,7 +386,9 @@ describe("a peer's response", () => {
       ...flow('10.9.0.9:1', i),
       to: name,
     }))
-    const { flows } = await clusterQuery(JSON.stringify({ flows: to, matched: 6 })).flows({ sort: 'to' })
+    const { flows } = await clusterQuery(
+      JSON.stringify({ flows: to, matched: 6, active: { here: 0, elsewhere: 0 } }),
+    ).flows({ sort: 'to' })
     expect(flows.map((one) => one.to)).toEqual(['', 'a\u0307\u0323', 'H2', 'h9', 'h009', 'h10'])
   })
 })
@@ -428,6 +424,9 @@ describe('the largest cluster', () => {
         })),
       ),
       warnings: many(16, () => 'w'.repeat(1_024)),
+      warningsForMs: many(16, () => 1e9),
+      overloadedForMs: null,
+      datapathReason: null,
       lastEvent: 1e6,
     },
     events: many(1_024, (i) => event(i + 1e6, 1e9 + i, { member: name(i), why: 'w'.repeat(512) })),
@@ -438,6 +437,7 @@ describe('the largest cluster', () => {
         to: name(i % 300),
       })),
       matched: 20_000,
+      active: { here: 1e6, elsewhere: 1e6 },
       shown: 1_000,
     },
     history: {

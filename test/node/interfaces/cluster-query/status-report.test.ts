@@ -61,7 +61,7 @@ test('warnings about many services do not displace another warning', () => {
     text: 'the hook fails',
   })
   const report = hostJson(status({ services, conditions }), [], REST)
-  expect([report.warnings.at(-1), report.warningsForMs!.at(-1)]).toEqual(['the hook fails', 20])
+  expect([report.warnings.at(-1), report.warningsForMs.at(-1)]).toEqual(['the hook fails', 20])
 })
 
 test.each([

@@ -39,7 +39,7 @@ function watched({ events = [] }: { events?: ClusterEventJson[] } = {}) {
       const hosts = [
         { ...peer('h1', { status: host.status }), own: host.isLate ? null : own, silent: host.isLate ? 'late' : null },
       ]
-      return Promise.resolve({ by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses: [], hosts })
+      return Promise.resolve({ by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses: [], services: [], hosts })
     },
     eventsOf(_host: PeerJson, after: number) {
       asked.events.push(after)

@@ -10,7 +10,15 @@ import type { ClusterWatch } from '../../../../node/interfaces/cluster-query/wat
 import { freePort } from '../../../../lab/harness/free-port.ts'
 
 const TOKEN = 'a-token-of-24-letters-xx'
-const cluster: LiveJson['cluster'] = { by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses: [], hosts: [] }
+const cluster: LiveJson['cluster'] = {
+  by: 'h1',
+  at: 0,
+  policy: 'ring',
+  clusterLoad: 0,
+  addresses: [],
+  services: [],
+  hosts: [],
+}
 
 let server: HttpServer | undefined
 afterEach(async () => await server?.stop())

@@ -88,7 +88,7 @@ test("a node's own status does not call the service plainly healthy", () => {
   const { hosts, services } = clusterOf({})
   const own = status({
     services: hosts[0]!.services.map((one) => ({ ...one, checked: true })),
-    serviceSettings: services!,
+    serviceSettings: services,
     conditions: reported(BLOCKED),
   })
   expect(renderStatus(own, (_tone, text) => text)).toContain(`s0 healthy, but not answering at ${A}`)

@@ -31,7 +31,7 @@ function events(lines: string, firstSeq = 100): MergedEventJson[] {
 }
 
 const DRAIN = `
-  1.0 h1 draining - -: it takes nothing new, as it was told
+  1.0 h1 draining - -: drain requested; accepting no new connections
   1.1 h2 handoff-begun - 10.1.0.101: its flows are pulled, after h1: drained
   1.2 h2 handoff-ended - 10.1.0.101: 12 flows of 3 members in 152 ms
   1.3 h2 claimed h1 10.1.0.101: got it from h1, which drains
@@ -101,8 +101,8 @@ test.each<[name: string, lines: string, said: string[]]>([
   [
     'two nodes at once, where h10 must not match h1',
     `
-  1.0 h1 draining - -: it takes nothing new, as it was told
-  1.1 h10 draining - -: it takes nothing new, as it was told
+  1.0 h1 draining - -: drain requested; accepting no new connections
+  1.1 h10 draining - -: drain requested; accepting no new connections
   1.3 h2 claimed h10 10.1.0.110: got it from h10, which drains
   1.4 h3 claimed h1 10.1.0.101: got it from h1, which drains`,
     ['warning h1 was drained; h3 now owns 10.1.0.101', 'warning h10 was drained; h2 now owns 10.1.0.110'],
@@ -140,9 +140,9 @@ test('every event type has a description, and recoveries are informational', () 
 
 test.each<[name: string, lines: string, said: string[]]>([
   [
-    'one service on several nodes, one of which is too old to name itself',
+    'one service on several nodes',
     `1.0 h1 health h1 10.1.0.101: web is failing: status 502
-     1.1 h2 health - 10.1.0.102: web is failing: status 502`,
+     1.1 h2 health h2 10.1.0.102: web is failing: status 502`,
     ['h1, h2: web is failing: status 502'],
   ],
   [

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { ClusterHostJson, HostJson } from '../../../../node/base/schema/cluster-api.ts'
 import { headline } from '../../../../node/interfaces/display/headline.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
-import { peer, status } from '../api/control-fixtures.ts'
+import { peer, status, WEB } from '../api/control-fixtures.ts'
 
 type Changes = Partial<ClusterHostJson>
 const REFUSED: Changes = { services: [{ service: 'tcp/80', health: 'refused', sinceMs: 9_000 }], eligible: false }
@@ -85,6 +85,6 @@ test.each<[name: string, hosts: Changes[], text: string]>([
     'bad: h1 cannot reach any of its 99 peers; warning: 1 of 100 nodes serving; bad: dead: h2, h3, h4, h5, h6 and 94 more',
   ],
 ])('%s', (_name, hosts, text) => {
-  const phrases = headline({ hosts: clusterOf(hosts), addresses: [] })
+  const phrases = headline({ hosts: clusterOf(hosts), addresses: [], services: [WEB] })
   expect(phrases.map(({ tone, text: part }) => `${tone}: ${part}`).join('; ')).toBe(text)
 })

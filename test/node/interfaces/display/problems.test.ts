@@ -1,12 +1,11 @@
 /** The cluster's problem list: texts and order. */
 import { expect, test } from 'vitest'
-import { TOO_OLD } from '../../../../node/base/format.ts'
+import { conditionJson, type Condition } from '../../../../node/base/conditions/condition.ts'
 import type { ClusterHostJson, HostJson } from '../../../../node/base/schema/cluster-api.ts'
 import type { AddressJson } from '../../../../node/base/schema/control-api.ts'
 import { notes, problems, problemText } from '../../../../node/interfaces/display/problems.ts'
-import { VERSION } from '../../../../node/base/version.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
-import { peer, status } from '../api/control-fixtures.ts'
+import { peer, status, WEB } from '../api/control-fixtures.ts'
 import { reported } from '../../base/conditions.ts'
 import { headline } from '../../../../node/interfaces/display/headline.ts'
 import { clusterConditions } from '../../../../node/interfaces/display/cluster-conditions.ts'
@@ -16,11 +15,15 @@ type Changes = Partial<Omit<ClusterHostJson, 'own'>> & { own?: Partial<HostJson>
 const SERVICE = { service: 'tcp/80', health: 'healthy', sinceMs: null, checked: true }
 const unhealthy = (health: 'refused' | 'failing') => [{ service: 'tcp/80', health, sinceMs: 9_000 }]
 
-/** A node whose changes have no `conditions` reports like an older version. */
+function raising(code: Condition['code'], text: string, forMs: number | null, more: Partial<Condition> = {}) {
+  return { conditions: [conditionJson({ code, text, remedy: '', ...more }, forMs, 'h2')] }
+}
+
 function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
   return {
     by: 'h1',
     addresses,
+    services: [WEB],
     hosts: hosts.map(({ own, ...changes }, at): ClusterHostJson => ({
       ...peer(`h${at + 1}`),
       self: at === 0,
@@ -30,7 +33,6 @@ function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
           : {
               ...hostJson(status(), [], { packets: 0, lastEvent: 0 }),
               services: [SERVICE],
-              conditions: undefined,
               ...own,
             },
       silent: own === null ? 'no response within 700 ms' : null,
@@ -71,10 +73,9 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       {
         services: unhealthy('refused'),
         eligible: false,
-        own: {
-          warnings: ['tcp/80 gets no new clients here, because nobody listens. Start it.'],
-          warningsForMs: [12_000],
-        },
+        own: raising('server-refusing', 'tcp/80 gets no new clients here, because nobody listens. Start it.', 12_000, {
+          related: { service: ['tcp/80'] },
+        }),
       },
     ],
     ['bad h2, for 12.0 s: tcp/80 gets no new clients here, because nobody listens. Start it.'],
@@ -94,7 +95,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
         draining: true,
         drainingForMs: 7_200_000,
         eligible: false,
-        own: { warnings: ['draining since 2026-12-21T14:14:36Z: dpr node undrain takes new connections again'] },
+        own: raising('drain-active', 'draining', null),
       },
     ],
     [
@@ -104,40 +105,30 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
   [
     'overload, and a problem on several nodes listed once with the longest duration',
     [
-      { own: { warnings: ['room is short'], warningsForMs: [5_000] } },
-      { load: 1.5, own: { warnings: ['room is short'], warningsForMs: [9_000], overloadedForMs: 30_000 } },
+      { own: raising('file-unsaved', 'the disk is full', 5_000, { subject: 'h1' }) },
+      { load: 1.5, own: { ...raising('file-unsaved', 'the disk is full', 9_000), overloadedForMs: 30_000 } },
     ],
     [
       'warning h2, for 30.0 s: the node is overloaded; add a node, or check what is using the CPU on that node',
-      'warning h1, h2, for 9.0 s: room is short',
+      'warning h1, h2, for 9.0 s: the disk is full',
     ],
   ],
   [
     'one commit from npm, a package and a checkout is no mismatch',
-    ['0.1.0', '0.1.0+202612201405.2d37f33a', '0.1.0+2d37f33'].map((version) => ({ own: { version } })),
+    ['0.1.0', '0.1.0+202612201405.2d37f33a', '0.1.0+2d37f33'].map((version) => ({ version })),
     [],
   ],
   [
     'a version mismatch is listed once, not once per node',
-    [
-      { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },
-      { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },
-      { own: { version: '1.0.0', warnings: ['h1, h2 have version 2.0.0; this node has 1.0.0'] } },
-    ],
+    ['2.0.0', '2.0.0', '1.0.0'].map((version) => ({ version, own: raising('version-differs', 'differs', null) })),
     [
       'warning h3: running version 1.0.0, while most nodes run 2.0.0; bring all nodes to the same version, one node at a time',
     ],
   ],
   [
-    'a version without status reports, one failed check, and an intentional TUN datapath',
+    'one failed check',
+    [{}, { own: { services: [{ ...SERVICE, answer: 'connection refused', isDoubted: true }] } }],
     [
-      {},
-      { own: { services: [{ ...SERVICE, answer: 'connection refused', isDoubted: true }] } },
-      { own: { datapathReason: 'datapath.workers is 2, which only it can; nothing needs to be done' } },
-      { own: null, silent: 'its version cannot be asked for this', version: '0.0.1' },
-    ],
-    [
-      'warning h4: running version 0.0.1, while most nodes run VERSION; bring all nodes to the same version, one node at a time',
       'warning h2: tcp/80 failed its last health check: connection refused; check the backend server on that node; if the failures continue, its traffic goes to other nodes',
     ],
   ],
@@ -145,7 +136,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     'a fallback to the TUN datapath is a problem, and a service without a health check is none',
     [
       { own: { services: [{ ...SERVICE, checked: false }] } },
-      { own: { datapathReason: 'this kernel is too old', uptimeMs: 1_000 } },
+      { own: raising('tun-fallback', 'using the slower TUN datapath: this kernel is too old', 1_000) },
     ],
     ['warning h2, for 1.0 s: using the slower TUN datapath: this kernel is too old'],
   ],
@@ -159,7 +150,12 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
   [
     "an unreachable peer, explained by the sender's warning",
     [
-      { own: { warnings: ['packets do not reach h2 from here (no answer): it gets nothing new'] } },
+      {
+        own: raising('path-down', 'packets do not reach h2 from here (no answer): it gets nothing new', null, {
+          subject: 'h1',
+          related: { node: ['h2'] },
+        }),
+      },
       { eligible: false },
     ],
     ['warning h1: packets do not reach h2 from here (no answer): it gets nothing new'],
@@ -177,9 +173,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     [],
   ],
 ])('%s', (_name, hosts, said) => {
-  expect(problems(clusterOf(hosts)).map((one) => `${one.tone} ${problemText(one)}`)).toEqual(
-    said.map((text) => text.replace('VERSION', VERSION)),
-  )
+  expect(problems(clusterOf(hosts)).map((one) => `${one.tone} ${problemText(one)}`)).toEqual(said)
 })
 
 test('a VIP without an owner comes first', () => {
@@ -198,7 +192,6 @@ test('a VIP is not called down while an unreachable node may announce it', () =>
 test.each([
   ['alive', 'no response within 2000 ms', 'address-owner-unknown'],
   ['suspect', 'no response within 2000 ms', 'address-owner-unknown'],
-  ['alive', TOO_OLD, 'address-unannounced'],
   ['left', 'node has left the cluster', 'address-unannounced'],
 ] as const)('a VIP without an owner, while a peer reports no status (%s, %s): %s', (status, silent, code) => {
   const found = problems(clusterOf([{}, { status, own: null, silent }], [NOBODY]))
@@ -238,7 +231,10 @@ test('the headline names critical addresses instead of "all nodes serving", also
 
 test('info of several nodes is one note, and neither a problem nor a warning', () => {
   const conditions = ['a', 'b'].map((subject) => ({ ...FUTURE, severity: 'info' as const, subject }))
-  const cluster = clusterOf([{ own: { conditions } }, { own: { conditions } }])
+  const cluster = clusterOf([
+    { own: { conditions, evidence: undefined } },
+    { own: { conditions, evidence: undefined } },
+  ])
   expect([problems(cluster), notes(clusterConditions(cluster))]).toEqual([[], ['lost (also b)']])
   expect(hostJson(status({ conditions }), [], { packets: 0, lastEvent: 0 }).warnings).toEqual([])
 })

@@ -37,13 +37,6 @@ test.each<[name: string, queried: ClusterHostJson, other: ClusterHostJson, state
     'alive',
     '3.00',
   ],
-  [
-    'the same from an older daemon',
-    host(1),
-    host(2, { ...HIGH, own: { ...host(2).own!, loadSource: 'requests' } }),
-    'alive',
-    '3.00',
-  ],
 ])('%s', (_name, queried, other, state, load) => {
   const shown = withStates([queried, other])[1]!
   const column = HOST_COLUMNS.load
@@ -52,8 +45,8 @@ test.each<[name: string, queried: ClusterHostJson, other: ClusterHostJson, state
 
 test('admission control is reported once for all nodes', () => {
   const hosts = [requestHost(1, REFUSING), requestHost(2, REFUSING)]
-  expect(headline({ hosts, addresses: [] }).at(-1)!.text).toBe('overloaded: h1, h2 (admission control)')
-  expect(problems({ hosts, addresses: [] }).map(problemText)).toEqual([
+  expect(headline({ hosts, addresses: [], services: [] }).at(-1)!.text).toBe('overloaded: h1, h2 (admission control)')
+  expect(problems({ hosts, addresses: [], services: [] }).map(problemText)).toEqual([
     expect.stringMatching(/^h1, h2: admission control is refusing .*load\.refuseAboveMs$/u),
   ])
 })

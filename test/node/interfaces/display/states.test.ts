@@ -11,7 +11,6 @@ import {
   type KnownHost,
 } from '../../../../node/interfaces/display/states.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
-import { TOO_OLD } from '../../../../node/base/format.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 
 const own = (changes: Parameters<typeof status>[0] = {}): Partial<ClusterHostJson> => ({
@@ -76,7 +75,6 @@ describe('a node', () => {
       'warning',
       'unresponsive (node is unreachable)',
     ],
-    ['that is too old to report its status', { own: null, silent: TOO_OLD }, 'warning', 'older version'],
     ['that has failed open', own({ steering: 'open' }), 'bad', 'fail-open'],
     ['that stalled', own({ unsure: true }), 'warning', 'stalled'],
     [

@@ -48,11 +48,11 @@ export function stateWith(services: string, nodes: readonly RoleNode[], nowMs = 
 
 export function statusOf(state: ClusterState): StatusJson {
   const host = { ...status(), requests: [], checks: [], conditions: [], isReachLearned: false, isPolicySet: false }
-  return statusJson(state, { policy: { name: 'ring' }, localLimit: 0 }, host, 0)
+  return status(statusJson(state, { policy: { name: 'ring' }, localLimit: 0 }, host, 0))
 }
 
 export function clusterOf(state: ClusterState): ClusterJson {
   const { addresses, serviceSettings } = statusOf(state)
   const hosts = peersJson(state).map((peer) => ({ ...peer, own: null, silent: null }))
-  return { by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses, services: serviceSettings!, hosts }
+  return { by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses, services: serviceSettings, hosts }
 }
