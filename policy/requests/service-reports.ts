@@ -1,6 +1,6 @@
 /**
  * Derives every node's load of one service from the load reports (docs/design/requests.md#load-per-service). A report
- * lists only a node's busiest services, and that of an older version lists none.
+ * lists only a node's busiest services.
  */
 import type { ReportingNode } from './learned-capacity.ts'
 import type { RequestLoad } from './request-load.ts'

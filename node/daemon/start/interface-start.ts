@@ -34,7 +34,7 @@ export async function interfacesAtStart(
   }
   const error = unsupportedInterface(config, links)
   if (error === undefined) return links
-  // Older releases accept these settings, and the node may serve other addresses or act as a backend node.
+  // The node may serve other addresses or act as a backend node.
   if (!host.files.exists(join(config.stateDirectory, IDENTITY_FILE))) throw error
   log.warn({ event: 'attachment-trouble', error }, 'a part of the configuration cannot work on these interfaces')
   return links

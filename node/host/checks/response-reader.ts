@@ -1,7 +1,7 @@
 /**
  * Reads one HTTP/1 response (RFC 9112) for the `web` check, which needs only the head and the end of the body. At one
  * request per second, the HTTP client of Node.js costs more than the connection. This parser is as strict as that
- * client, because stored normal responses and those of older peers come from it. Pure.
+ * client, because stored normal responses and those of peers come from it. Pure.
  */
 
 const HEAD_BYTES_MAX = 16_384
