@@ -10,7 +10,7 @@ import { hasCredentials, MISSING_CHECK, splitReference, type Check } from './nam
 import type { KeyPath, RuleProblem, ServiceEntry } from './rule.ts'
 import { PREFIXES_MAX as LIST_MAX, SERVICES_MAX, servicesSchema, VIPS_MAX } from './service-keys.ts'
 import { FRONTENDS_MAX, PREFIXES_MAX } from './service-rules.ts'
-import { isMapping, itemSlot, keySlot, type Slot, type Mapping } from './spellings.ts'
+import { isMapping, itemSlot, keySlot, readTexts, type Slot, type Mapping } from './spellings.ts'
 
 /** Whether a document may have a key or check type. The types force a decision for each new one. */
 // prettier-ignore
@@ -119,7 +119,7 @@ function splitAddresses(written: unknown, known: Map<string, string>) {
     for (const [place, item] of items.slice(0, max).entries()) {
       const id = typeof item === 'string' ? `${key === 'vips'} ${item}` : ''
       if (!known.has(id)) {
-        const { data, error } = type.safeParse(item)
+        const { data, error } = type.safeParse(readTexts({ name: key, schema: type }, item))
         if (error !== undefined) errors.push({ ...error.issues[0]!, path: [key, place] })
         else if (known.size < ADDRESSES_MAX) known.set(id, data)
         else refuse([key], 'but the services have too many addresses', `use at most ${PREFIXES_MAX} in allow and deny`)
@@ -133,9 +133,9 @@ function splitAddresses(written: unknown, known: Map<string, string>) {
   return { lists, others, errors }
 }
 
-/** Cuts each list after its first invalid item, because errors are expensive. */
+/** Reads texts such as `TCP`, and cuts each list after its first invalid item, because errors are expensive. */
 function upToFirstErrors(slot: Slot, value: unknown): unknown {
-  if (slot.schema === undefined) return value
+  if (slot.schema === undefined || typeof value === 'string') return readTexts(slot, value)
   if (isMapping(value))
     return Object.fromEntries(
       Object.entries(value).map(([key, one]) => [key, upToFirstErrors(keySlot(slot, key), one)]),
@@ -146,8 +146,8 @@ function upToFirstErrors(slot: Slot, value: unknown): unknown {
   for (const item of value as unknown[]) {
     // No list may be longer, not even one for which the schema has no limit.
     if (items.length > LIST_MAX) return [...items, null]
-    items.push(item)
-    if (!z.safeParse(itemType, item).success) break
+    items.push(readTexts({ name: slot.name, schema: itemType }, item))
+    if (!z.safeParse(itemType, items.at(-1)).success) break
   }
   return items
 }

@@ -25,7 +25,7 @@ it.each([
   ['loadBalancerClass: a b', 'loadBalancerClass is "a b"; use a name such as dpr or example.org/dpr'],
   ['includeUnclassed: maybe', 'includeUnclassed is "maybe"; use true or false'],
   ['nodeAddressType: Hostname', 'nodeAddressType is "Hostname"; use one of InternalIP, ExternalIP'],
-  ['reservedPorts: 22', 'reservedPorts is 22; use a list: [2222]'],
+  ['reservedPorts: 22', 'reservedPorts is "22"; use a list: [2222]'],
   ['reservedPorts: [65536]', 'reservedPorts[0] is 65536; use an integer from 1 to 65535'],
   ['resourceName: ../other', 'resourceName is "../other"'],
   ['pools: [{ name: a, addresses: [10.2.0.9-10.2.0.1] }]', 'pools[0].addresses[0] is "10.2.0.9-10.2.0.1"; use a block'],
