@@ -178,8 +178,8 @@ export class Peering {
 
   constructor(ownId: string, current: PeerLink, config: GossipConfig) {
     this.id = current.connection.peer
-    this.rateLimit = new PeerRateLimit(config.peerFramesPerSecondMax, current.openedAtMs)
-    this.askRateLimit = new PeerRateLimit(config.peerAskFramesPerSecondMax, current.openedAtMs)
+    this.rateLimit = new PeerRateLimit(config.peerFramesPerSecondMax)
+    this.askRateLimit = new PeerRateLimit(config.peerAskFramesPerSecondMax)
     this.#ownId = ownId
     this.#config = config
     this.#current = current

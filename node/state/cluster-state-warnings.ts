@@ -1,9 +1,9 @@
 /** Builds the `dpr status` warnings about inconsistent member records. Pure. */
 import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Member } from '../../gossip/types.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ip.ts'
 import type { AnnouncedAddress } from './vip-owners.ts'
 import { isClaimed, keeps, present, shownAddress, waivesFailback } from './claims.ts'
-import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
 import type { Addressing, Config } from '../base/config/keys.ts'
 import { someOf } from '../base/format.ts'
 import { escapeInvisible, stripInvisible } from '../base/text.ts'

@@ -4,7 +4,7 @@
  */
 import { addAbortSignal } from 'node:stream'
 import { text } from 'node:stream/consumers'
-import { TokenBucket } from '../../../gossip/rate-limit.ts'
+import { TokenBuckets } from '../../../system/token-bucket.ts'
 import type { Compression } from '../../host/host.ts'
 import type { CpuAccount } from '../../../gossip/topic.ts'
 import type { Membership } from '../../../gossip/types.ts'
@@ -63,7 +63,7 @@ export interface ResponderSources {
 
 export class ClusterQueryResponder {
   readonly #of: ResponderSources
-  readonly #rates = new Map<string, TokenBucket>()
+  readonly #rates = new TokenBuckets(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, RATES_MAX)
   readonly close: () => void
   #cachedReport: { json: string; atMs: number } | undefined
 
@@ -80,18 +80,8 @@ export class ClusterQueryResponder {
     signal: AbortSignal,
     cpuAccount: CpuAccount,
   ): Promise<Uint8Array> {
-    if (!this.#rateOf(from).take(this.#of.now())) throw new Error('rate limit exceeded')
+    if (!this.#rates.take(from, this.#of.now())) throw new Error('rate limit exceeded')
     return this.#buildResponse(query, signal, cpuAccount)
-  }
-
-  #rateOf(from: string): TokenBucket {
-    const known = this.#rates.get(from)
-    if (known !== undefined) return known
-    const oldest = this.#rates.size >= RATES_MAX ? this.#rates.keys().next().value : undefined
-    if (oldest !== undefined) this.#rates.delete(oldest)
-    const rate = new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, this.#of.now())
-    this.#rates.set(from, rate)
-    return rate
   }
 
   async #buildResponse(
