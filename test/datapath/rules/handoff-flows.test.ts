@@ -375,9 +375,9 @@ describe('a flow lookup', () => {
       if (treat(asked, i / 10, 1_000 + i) === LOOKUP_PENDING) waits++
       asked.drain()
     }
-    expect(waits).toBeGreaterThan(2_000)
-    expect(waits).toBeLessThanOrEqual(2_250)
-    expect(treat(asked, 2_000, 5)).toBe(LOOKUP_RATE_LIMITED)
+    // The burst of 250, and one for each whole millisecond.
+    expect(waits).toBe(2_249)
+    expect(treat(asked, 1_999.9, 5)).toBe(LOOKUP_RATE_LIMITED)
   })
 })
 
