@@ -8,7 +8,14 @@ import { LOOPBACK_IFINDEX } from '../../system/ip/protocols.ts'
 import { LOCAL_IS_FIRST_START, LOCAL_PLACES_ALL } from '../delivery/layout.generated.ts'
 import type { LocalRoute, LocalRouteMap } from '../delivery/local-routes.ts'
 import { programId } from '../kernel/loader/program-info.ts'
-import { filterName, filterProgram, putFilter, removeFilter, type FilterPosition } from '../kernel/loader/tc-filter.ts'
+import {
+  filterName,
+  filterProgram,
+  listFilters,
+  putFilter,
+  removeFilter,
+  type FilterPosition,
+} from '../kernel/loader/tc-filter.ts'
 import { programPosition } from '../kernel/loader/classifier.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 import type { HostContext } from './host-context.ts'
@@ -80,18 +87,15 @@ export async function removeLoopbackHook(context: HostContext): Promise<void> {
   await journal.record((draft) => void delete draft.loopback)
 }
 
+/** Whether a filter of another program, of any kind, has one of the hook's priorities. */
 export function isLoopbackHookTaken(): boolean {
-  return POSITIONS.some(isForeign)
-}
-
-function isForeign(place: FilterPosition): boolean {
-  return ![undefined, PROGRAMS_NAME].includes(filterName(place))
+  const others = listFilters(LOOPBACK_IFINDEX, false)?.filter(({ name }) => name !== PROGRAMS_NAME) ?? []
+  return others.some(({ priority }) => POSITIONS.some((place) => place.priority === priority))
 }
 
 function attach(place: FilterPosition, program: number): void {
-  const { errno, reason } = isForeign(place)
-    ? { errno: -1, reason: 'it is in use' }
-    : putFilter(place, program, PROGRAMS_NAME)
+  const isForeign = ![undefined, PROGRAMS_NAME].includes(filterName(place))
+  const { errno, reason } = isForeign ? { errno: -1, reason: 'it is in use' } : putFilter(place, program, PROGRAMS_NAME)
   if (errno === 0) return
   const message = `cannot attach to lo at tc priority ${place.priority}: ${reason}`
   throw new HostError('E_NO_BPF', message, 'Move the other tc filter on lo to another priority.')
