@@ -115,7 +115,8 @@ export function configOf(site: SiteSpec, node: NodeSpec): Record<string, unknown
     ...addressKeys(site, node),
     ...(site.layout === 'two-nics' && { attachments: [{ interface: 'eth0' }, { interface: 'eth1' }] }),
     ...(site.hooks && { hooks: { announce: ANNOUNCE_HOOK, failover: 'majority' } }),
-    ...(site.dns && { names }),
+    // The simulated clients use the private node IPs.
+    ...(site.dns && { names, privateAddress: 'publish' }),
     ...site.overrides?.[node.name],
   }
 }
