@@ -141,7 +141,7 @@ it.each<[files: string, mode: Mode]>([
   const paths = new Set(held.opened.values().map(({ address, host }) => `${address} ${host}`))
   expect(paths.size, 'every node serves every address').toBe(HOSTS.length ** 2)
   await sh(lab, 'h1', 'dpr policy reset')
-  const probes = addresses.map((address) => new ProbeClient(lab, address, 200, 120_000))
+  const probes = addresses.map((address) => new ProbeClient(lab, address, 200, 60_000))
   onTestFinished(async () => void (await Promise.all(probes.map((probe) => probe.end()))))
 
   const replaceAll = async (wrapper: readonly string[]): Promise<void> => {
