@@ -32,7 +32,8 @@ import { refuseBroadcastVips, vipRangeNotes } from '../vip-subnets.ts'
 import { readHostNetwork } from '../host-guesses.ts'
 import { lockCommand } from '../join/command-lock.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
-import { additionsFor, joinedConfig, renderJoinedConfig, withFlags } from '../join/joined-config.ts'
+import { renderConfig } from '../config-template.ts'
+import { additionsFor, joinedConfig, withFlags } from '../join/joined-config.ts'
 import { mayLackOperatorKeys, trustOperatorKeys } from '../join/operator-trust.ts'
 import { redeem } from '../join/redemption.ts'
 import { obstaclesOf, servedServices, STARTING, type Obstacle } from '../join/serving.ts'
@@ -190,7 +191,7 @@ export default class Join extends Command {
     // The issuer may name nodes that are gone, and addresses that this host cannot reach.
     const seeds = answers['seeds'] === undefined ? reached : wanted.gossip.seeds
     const allow = wanted.gossip.allow && [...new Set([...wanted.gossip.allow, await ensureNodeId(wanted)])]
-    const text = renderJoinedConfig({ ...wanted, gossip: { ...wanted.gossip, seeds, allow } })
+    const text = renderConfig({ ...wanted, gossip: { ...wanted.gossip, seeds, allow } })
     const config = parseConfig(text, file)
     if (!hasKey && deleteClusterFiles(config.stateDirectory)) {
       this.log(`deleted the members, policy and bans of an earlier installation from ${config.stateDirectory}`)

@@ -5,7 +5,6 @@ import type { ConfigFile } from '../../node/base/config/keys.ts'
 import { NodeError, problemsOf } from '../../node/base/errors.ts'
 import { runsOn } from '../../node/state/services/service.ts'
 import { serviceTableOf } from '../../node/state/services/table.ts'
-import { renderConfig } from '../config-template.ts'
 import {
   floatingIpHostKeys,
   ownNetwork,
@@ -104,8 +103,6 @@ export function withFlags(file: string, present: ConfigFile, flags: FlagValues, 
     flags: floatingIpHostKeys(floatingIps, { nodeAddress, clusterKeyFile }, flags, network).flags,
   })
 }
-
-export const renderJoinedConfig = renderConfig
 
 /** Lists what the user must still add to a node's configuration. */
 export function additionsFor(config: ConfigFile, { from, omitted }: Pick<Grant, 'from' | 'omitted'>): string[] {
