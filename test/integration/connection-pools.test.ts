@@ -56,6 +56,6 @@ it('a node of the previous release that counts flows gets its part of a pool', a
   writeConfig(lab, 'h3', lab.paths('h3').config, { ...SECTIONS, load: {} })
   await lab.startDaemon('h3', olderDaemon(directory, PREVIOUS_RELEASE))
   await untilConverged(lab, HOSTS)
-  await untilPeersAreNear(lab, 'h1')
+  await untilPeersAreNear(lab, 'h1', ['h3'])
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
 })

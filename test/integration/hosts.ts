@@ -230,11 +230,14 @@ export async function untilEligible(lab: Lab, hosts = lab.hosts.map(({ name }) =
 }
 
 /** Waits until a host would redirect to all peers. On a busy machine, the first path probes make them look distant. */
-export async function untilPeersAreNear(lab: Lab, host: string): Promise<void> {
+export async function untilPeersAreNear(lab: Lab, host: string, countingFlows: readonly string[] = []): Promise<void> {
   await eventually(
     `the peers of ${host}`,
     () => lab.peers(host),
-    (peers) => peers.every(({ eligible, requests }) => eligible && requests !== undefined),
+    (peers) =>
+      peers.every(
+        ({ name, eligible, requests }) => eligible && (requests === undefined) === countingFlows.includes(name),
+      ),
   )
   await eventually(
     `the paths of ${host}`,
