@@ -69,12 +69,12 @@ describe('configuration reference', () => {
       'floatingIps.addresses',
       'names.records',
     ]
-    expect(without.toSorted()).toEqual(['name', 'nodeAddress', 'publishedRanges', 'services', ...items].toSorted())
+    expect(without.toSorted()).toEqual(['name', 'nodeAddress', 'services', ...items].toSorted())
   })
 
   const minimal = (more = '', service = '') =>
     parseConfig(
-      `name: h1\nnodeAddress: 10.1.0.1\npublishedRanges: [10.1.0.96/28]\n` +
+      `name: h1\nnodeAddress: 10.1.0.1\npublishNodeAddress: true\n` +
         `services: [{ protocol: tcp, port: 80${service} }]\n${more}`,
       'minimal',
     )
