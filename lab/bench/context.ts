@@ -17,8 +17,12 @@ export async function scoped<Parent extends Abortable, T>(
   parent: Parent,
   task: (scope: Parent & Scope) => Promise<T>,
 ): Promise<T> {
-  await using steps = new AsyncDisposableStack()
-  return await task({ ...parent, defer: (cleanUp: () => unknown) => steps.defer(async () => void (await cleanUp())) })
+  const steps = new AsyncDisposableStack()
+  try {
+    return await task({ ...parent, defer: (cleanUp: () => unknown) => steps.defer(async () => void (await cleanUp())) })
+  } finally {
+    await steps.disposeAsync()
+  }
 }
 
 /** Sleeps. Rejects as soon as the run is aborted. */
