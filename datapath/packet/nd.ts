@@ -86,6 +86,11 @@ function groupMac(group: Uint8Array): Uint8Array {
   return Uint8Array.from([0x33, 0x33, ...group.subarray(12)])
 }
 
+/** The link-local address that a MAC implies (RFC 4291, appendix A). Source filters admit it for that MAC. */
+export function linkLocalOf(mac: Uint8Array): Uint8Array {
+  return Uint8Array.of(0xfe, 0x80, 0, 0, 0, 0, 0, 0, mac[0]! ^ 2, mac[1]!, mac[2]!, 0xff, 0xfe, ...mac.subarray(3))
+}
+
 /**
  * Builds a multicast neighbor solicitation for `target`. The receiver caches the MAC for `source`. Without a source, no
  * neighbor cache is updated and the reply goes to all nodes.

@@ -13,7 +13,7 @@ import { boottimeMs, closeInPool } from '../../system/linux/libc.ts'
 import { whoHas, ARP_REPLY, ARP_REQUEST, type ArpMessage, parseArp } from '../packet/arp.ts'
 import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
-import { parseNd, SOLICITATION, solicitation, type NdMessage } from '../packet/nd.ts'
+import { linkLocalOf, parseNd, SOLICITATION, solicitation, type NdMessage } from '../packet/nd.ts'
 
 /** Polling interval while a query is pending. */
 const POLL_INTERVAL_MS = 5
@@ -81,6 +81,7 @@ export class Neighbours {
   #ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
     const { ifindex, mac, sender, target } = query
     const isIpv6 = typeof target !== 'number'
+    const source = isIpv6 && query.isTwoWay === true ? linkLocalOf(mac) : undefined
     const { queries, socket } = this.#open(ifindex, isIpv6 ? 6 : 4)
     return new Promise((resolve, reject) => {
       const isOpen = queries.ask(query, boottimeMs() + timeoutMs, (answer) => {
@@ -91,7 +92,7 @@ export class Neighbours {
         reject(
           new HostError('E_ENGINE', 'too many ARP or NDP queries are pending', 'No action is needed; it is retried.'),
         )
-      } else if (!socket.send(isIpv6 ? solicitation(mac, undefined, target) : whoHas(mac, sender, target))) {
+      } else if (!socket.send(isIpv6 ? solicitation(mac, source, target) : whoHas(mac, sender, target))) {
         queries.failAll()
         this.#end(ifindex)
       }
@@ -159,9 +160,7 @@ export type Unanswered = 'silent' | 'deaf'
 export interface ArpQuery {
   /** MAC of the sending interface, 6 bytes. */
   mac: Uint8Array
-  /**
-   * Sender IPv4 address as an unsigned number; 0 for an RFC 5227 probe. IPv6 queries are always probes (RFC 4862, 5.4).
-   */
+  /** Sender IPv4 address as an unsigned number; 0 for an RFC 5227 probe. */
   sender: number
   /** Address to resolve: an unsigned number for IPv4, or 16 bytes for IPv6. */
   target: number | Uint8Array
@@ -171,8 +170,9 @@ export interface ArpQuery {
    */
   heedless?: boolean
   /**
-   * ARP only: accept only a reply addressed to this host, which proves that this host can send. Any other frame from
-   * the target only proves that the target is up.
+   * For ARP, accept only a reply addressed to this host, which proves that this host can send. Any other frame from
+   * the target only proves that the target is up. For IPv6, ask from a link-local address instead of sending a probe
+   * (RFC 4862, 5.4), whose unspecified source a provider's filter may drop.
    */
   isTwoWay?: boolean
 }
@@ -189,8 +189,7 @@ interface Open extends ArpQuery {
 
 /**
  * The pending ARP and NDP queries of one interface. A query is either a normal ARP request or a probe, which updates no
- * caches (RFC 5227, 2.1.1). IPv6 queries are always probes. No I/O: it takes frames and the current time, and settles
- * queries.
+ * caches (RFC 5227, 2.1.1). No I/O: it takes frames and the current time, and settles queries.
  *
  *   received frame                                 settles
  *   ARP reply from the target                      requests and probes; with `isTwoWay`, only if sent to us

@@ -63,7 +63,7 @@ export interface ClientRoute {
 }
 
 /**
- * What an ARP query tests. A neighbor solicitation is the same in all cases.
+ * What an ARP query tests. A neighbor solicitation has a source address only with `two-way`.
  *
  *   two-way   needs a reply to this host, which shows that the link works in both directions
  *   is-up     accepts any ARP packet from the target
