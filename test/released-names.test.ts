@@ -54,7 +54,7 @@ test.each(Object.keys(CURRENT))('all released %s still exist', async (kind) => {
 
 test('the changelog has an upgrade step for each retired name', () => {
   const steps = matchesIn('CHANGELOG.md', /^### Upgrade steps\n(.*?)^#/gmsu).join('')
-  const hasStep = (name: string): boolean => steps.includes(`\`${name}\``)
+  const hasStep = (name: string): boolean => steps.includes(`\`${name.replace('services.[].', '')}\``)
   expect(steps).not.toBe('')
   expect(RELEASED['retired']!.filter((name) => !hasStep(name))).toEqual([])
 })
