@@ -30,6 +30,7 @@ it.each([
     runs++
     fail()
   }
-  await expect(repeatAfterStall({ hosts: [] } as unknown as Lab, body, { end: () => stallMs })).rejects.toThrow('to be')
+  const lab = { hosts: [], convergence: async () => ({ nodes: [], pending: [] }) } as unknown as Lab
+  await expect(repeatAfterStall(lab, body, { end: () => stallMs })).rejects.toThrow('to be')
   expect(runs).toBe(expected)
 })

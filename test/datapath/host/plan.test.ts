@@ -82,7 +82,6 @@ it('a journal may contain only sysctls that DPR manages', () => {
   expect(isSysctlKey('net/ipv4/conf/all/forwarding')).toBe(false)
   expect(isSysctlKey('kernel/core_pattern')).toBe(false)
   expect(isSysctlKey('net/ipv6/conf/eth0/use_oif_addrs_only')).toBe(true)
-  expect(isSysctlKey('net/ipv6/fwmark_reflect')).toBe(true)
   expect(isSysctlKey('net/ipv6/conf/eth0/arp_ignore')).toBe(false)
   expect(isSysctlKey('net/ipv4/conf/eth0/use_oif_addrs_only')).toBe(false)
 })

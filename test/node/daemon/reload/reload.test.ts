@@ -239,7 +239,7 @@ describe('rereading the configuration', () => {
           load: { fullAt: 7 },
           log: { level: 'warn', format: 'pretty' },
         },
-        ['capacity', 'load.fullAt', 'log.level', 'published', 'services'],
+        ['capacity', 'load.fullAt', 'load.source', 'log.level', 'published', 'services'],
         ['log.format'],
       ],
     ]

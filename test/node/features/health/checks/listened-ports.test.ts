@@ -18,8 +18,8 @@ it('are the TCP service ports with a listening socket that clients can reach', a
   listeners.add('tcp', 82, '127.0.0.1', 4)
   listeners.add('tcp', 8084, undefined, 4)
   listeners.add('udp', 85, undefined, 4)
-  const tcp = [80, 81, 82, 83].map((port) => `{ protocol: tcp, port: ${port} }`)
-  const others = ['{ protocol: tcp, port: 84, targetPort: 8084 }', '{ protocol: udp, port: 85 }']
+  const tcp = [80, 81, 82, 83].map((port) => `{ protocol: tcp, port: ${port}, check: none }`)
+  const others = ['{ protocol: tcp, port: 84, targetPort: 8084, check: none }', '{ protocol: udp, port: 85 }']
   const { config, own } = clusterStateOf({ members: [memberOf('h1', {}, { self: true })] })
   const host = earlyLinuxHost()
   const watch = new HealthWatch({
