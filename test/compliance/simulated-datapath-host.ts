@@ -49,14 +49,13 @@ export class RecordingHost {
   }
 
   load(engine: string, process: Process) {
-    const config = configWith(SERVICE, `datapath: { engine: ${engine} }`)
+    const config = configWith(SERVICE, `datapath: { engine: ${engine}, flowTableEntries: 1024 }`)
     const request = { config, interfaces: [LINK.ifindex], awaitsMembersMs: 10_000, log }
     const choice = simulatedForwarding(this.filters, process).choose(request)
     const announce = { scheduleMs: [0], everyMs: 5_000 }
     const settings = {
       device: PLAN.device,
       links: [LINK],
-      flowTableEntries: 1_024,
       hashKey: new Uint8Array(16),
       announce,
     }

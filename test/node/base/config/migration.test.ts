@@ -53,6 +53,13 @@ test.each([
   )
 })
 
+test('a file that has tuned the flow count keeps it, and a note says so', () => {
+  const text = fileWith('load: { fullAt: 200 }')
+  expect(parseConfig(text, 'c.yaml').load.source).toBe('flows')
+  expect(retiredKeyNotes(text, 'c.yaml')).toEqual([expect.stringContaining('load.source is flows')])
+  expect(retiredKeyNotes(fileWith('load: { source: flows, fullAt: 200 }'), 'c.yaml')).toEqual([])
+})
+
 test('a retired key in another place is still unknown', () => {
   expect(() => parseConfig(fileWith('push: true'), 'c.yaml')).toThrow('one problem')
   expect(() => parseConfig(fileWith('check: { learn: true }'), 'c.yaml')).toThrow('one problem')
