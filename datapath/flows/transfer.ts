@@ -140,7 +140,7 @@ export interface HandoffFlows {
   generation: Uint32Array<ArrayBuffer>
   /** QUIC connection IDs, as in `FlowPage`. */
   ids?: Uint32Array<ArrayBuffer>
-  /** Packet times of UDP flows, as in `FlowPage`. Older versions do not report them. */
+  /** Packet times of UDP flows, as in `FlowPage`. */
   udpTimes?: Float64Array<ArrayBuffer>
 }
 

@@ -5,7 +5,7 @@ import { changeFlags, runChange } from '../../configuration/command.ts'
 export default class ConfigReset extends Command {
   static override summary = 'Return all nodes to the services in their own files.'
   static override description =
-    "Run it before a downgrade. It is refused if a node's file differs from the services in force, so first copy the " +
+    "It is refused if a node's file differs from the services in force, so first copy the " +
     "output of dpr config show into each node's file, and reload."
   static override examples = ['<%= config.bin %> config reset --dry-run', '<%= config.bin %> config reset']
   static override flags = {

@@ -25,7 +25,7 @@ export const RETIRED_KEYS: readonly RetiredKey[] = [
   { key: 'load.push', inForce: true, now: 'load source requests always sends load changes at once' },
   { key: 'load.timeoutMs', inForce: 2_500, now: 'load.url has 2.5 s to respond' },
   { key: 'tunnelNetwork', inForce: 'auto', now: 'WireGuard uses a private network if both nodes are on it' },
-  { key: 'datapath.maglevTables', now: 'every node has space for 256 Maglev tables' },
+  { key: 'datapath.maglevTables', inForce: 256, now: 'every node has space for 256 Maglev tables' },
   { key: 'datapath.unprovenShare', inForce: 0.25, now: 'half-open flows may take a quarter of the flow table' },
   { key: 'datapath.queueFrames', inForce: 4_096, now: 'the TUN queue holds 4,096 frames per worker' },
 ]

@@ -57,12 +57,6 @@ export function takesNumber(slot: Slot): boolean {
   return typesOf(slot).some((type) => type instanceof z.ZodNumber)
 }
 
-/** Whether a key takes nothing but text. An unknown key counts, because `check.use` is in no schema. */
-export function takesText(slot: Slot): boolean {
-  const isText = (type: unknown): boolean => type === undefined || type instanceof z.ZodString
-  return typesOf(slot).some(isText) && !takesNumber(slot)
-}
-
 /** Reads every text in a tree of values, such as those of flags. */
 export function readTexts(slot: Slot, value: unknown): unknown {
   if (typeof value === 'string') return readTyped(slot, value)

@@ -11,17 +11,7 @@ import { nearest } from './did-you-mean.ts'
 import { PROBLEMS_SHOWN_MAX, shortened, type Place } from './findings.ts'
 import { configSchema, knownKeys } from './keys.ts'
 import type { KeyPath } from './rule.ts'
-import {
-  Ambiguous,
-  isMapping,
-  itemSlot,
-  keySlot,
-  readEscapes,
-  readTyped,
-  takesNumber,
-  takesText,
-  type Slot,
-} from './spellings.ts'
+import { Ambiguous, isMapping, itemSlot, keySlot, readEscapes, readTyped, takesNumber, type Slot } from './spellings.ts'
 
 /** Where the YAML library's messages go on to quote the file, which may have a secret there. */
 const QUOTED_SOURCE = /(?:; please use|(?<=\S): |(?<=escape sequence|YAML version|unresolved plain scalar) | \S*!).*/isu
@@ -248,9 +238,10 @@ class YamlTree {
 }
 
 function readScalar({ value, source = '', type }: Scalar, slot: Slot, isJson: boolean): unknown {
-  if (value === null && (isJson || !takesText(slot) || source === '' || source === '~')) return null
+  // Templates write null for an unset variable, so it is never text.
+  if (value === null) return null
   // A tag such as !!binary has made an object, which no key accepts.
-  if (typeof value === 'object' && value !== null) return value
+  if (typeof value === 'object') return value
   // A program has written the number, so 1.125 is exact.
   if (isJson && typeof value === 'number' && String(value) === source && takesNumber(slot)) return value
   if (type === Scalar.PLAIN && /^[“”„‘’«].*[“”‘’»]$/su.test(source))

@@ -136,7 +136,9 @@ export function pathConditions(paths: readonly PathJson[]): Condition[] {
     return [{ code: 'path-down', related: { node: names }, text }]
   }
   return closed.map(({ name, why: reason, encrypted, tunnelPort }) => {
-    const port = encrypted ? 'The WireGuard UDP port' : tunnelPort !== undefined && `UDP port ${tunnelPort}`
+    const port = encrypted
+      ? 'WireGuard must run on both nodes, and its UDP port'
+      : tunnelPort !== undefined && `UDP port ${tunnelPort}`
     const remedy = port === false ? '' : `. ${port} must be open in both directions`
     const text = `packets do not reach ${name} from this node (${reason}): no new flows are redirected to it${remedy}`
     return { code: 'path-down', key: name, related: { node: [name] }, text }

@@ -31,7 +31,7 @@ export class HealthLog {
     const { begun, ended } = changeTexts({ begun: this.shown(changes.begun), ended: this.shown(changes.ended) })
     for (const why of begun) {
       this.#note({ type: 'health', member: this.#servers.config.name, why })
-      this.#log.warn({ event: 'health', why }, 'a local service refuses connections; new flows are redirected to peers')
+      this.#log.warn({ event: 'health', why }, 'a local service refuses connections')
     }
     for (const why of ended) {
       this.#note({ type: 'health', member: this.#servers.config.name, why })
@@ -65,6 +65,6 @@ export class HealthLog {
     const facts = { event: 'health', service, address, from, to, ...(why !== undefined && { why }), afterMs }
     if (to === 'healthy') this.#log.info(facts, 'the local server is healthy again')
     else if (isRole) this.#log.info(facts, 'the check does not select the local server; it gets no new flows')
-    else this.#log.warn(facts, 'the local server is unhealthy; new flows are redirected to peers')
+    else this.#log.warn(facts, 'the local server is unhealthy')
   }
 }

@@ -41,7 +41,7 @@ describe('every key', () => {
       },
       ['1k', '.inf', 'no', '1.2.3'],
     ],
-    ['text', {}, ['5432', '1.10', '007', '1e3', '0x1F', 'true', 'no', 'null', 'TCP']],
+    ['text', {}, ['5432', '1.10', '007', '1e3', '0x1F', 'true', 'no', 'TCP']],
   ] as const)('of kind %s, with and without quotes', (kind, rewritten, kept) => {
     expect(KINDS[kind]!.length).toBeGreaterThan(10)
     const rows = [...Object.entries(rewritten), ...kept.map((text) => [text, text] as const)]
@@ -119,6 +119,7 @@ test.each([
   ['check.statuses', '[2,000]', 'without separators or leading zeros'],
   ['policy.tolerance', '5%', 'such as 0.05 for 5%'],
   ['policy.tolerance', 'null', 'has no value'],
+  ['check.host', 'null', 'has no value'],
   ['check.send', '~', 'has no value'],
   ['check.send', '!!binary UElORw==', 'send is invalid'],
   ['check.send', String.raw`'C:\new'`, 'send is invalid; put it in double quotes'],
@@ -134,7 +135,7 @@ test('names, arguments and references stay the typed text, and ports are numbers
 nodeAddress: 10.1.0.1
 publishNodeAddress: yes
 services: [{ name: 1.10, protocol: tcp, ports: [080,0x51,82,90-91], nodes: [100,007], check: { use: 1e3 } }]
-checks: { 1e3: { type: program, command: /a, args: [1.0, no, null, 'a\\r\\n'] } }`
+checks: { 1e3: { type: program, command: /a, args: [1.0, no, 'null', 'a\\r\\n'] } }`
   const check = { args: ['1.0', 'no', 'null', 'a\\r\\n'] }
   expect(parseConfig(text, 'c.yaml')).toMatchObject({
     name: '007',
