@@ -56,7 +56,8 @@ it('implied checks leave no log lines, unlike checks with a payload', async () =
   for (const count of lines()) expect(count).toBeLessThanOrEqual(3)
 
   const { config } = filesOf(lab, 'h1')
-  writeFileSync(config, readFileSync(config, 'utf8').replaceAll(/"tcp", port: \d+/gu, '$&, check: { expect: x }'))
-  expect(await dprOn(lab, 'h1', ['node', 'reload'])).toMatchObject({ code: 0 })
+  writeFileSync(config, readFileSync(config, 'utf8').replaceAll(/tcp, port: \d+/gu, '$&, check: { expect: x }'))
+  // Some of these checks fail, so a plain reload would refuse the file.
+  expect(await dprOn(lab, 'h1', ['node', 'reload', '--force'])).toMatchObject({ code: 0 })
   await untilPasses(() => expect(Math.min(...lines()), String(lines())).toBeGreaterThanOrEqual(ROUNDS))
 })

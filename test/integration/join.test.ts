@@ -1,6 +1,15 @@
 /** `dpr token`, `dpr join` and `dpr node remove` with real daemons, on hosts without systemd. */
 import { once } from 'node:events'
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import {
+  appendFileSync,
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
@@ -17,7 +26,7 @@ import { countNames } from './nginx.ts'
 const H2_READY = /h2 is in the cluster with h1(?:, and serves|; it has healthy servers for) tcp\/80\n/u
 const PATIENT = ['--timeout', '5min']
 const HASTY = ['--timeout', '1ms']
-const RING = (text: string): string => text.replace('name: above-average', 'name: ring\n  slowStartMs: 0')
+const RING = (text: string): string => `${text}policy: { name: ring, slowStartMs: 0 }\n`
 
 async function joined(lab: Lab, host: string, token: string, flags: readonly string[] = []): Promise<string> {
   const { code, stdout, stderr } = await dprOn(lab, host, ['join', ...PATIENT, ...flags], [`DPR_TOKEN=${token}`])
@@ -27,8 +36,12 @@ async function joined(lab: Lab, host: string, token: string, flags: readonly str
 
 function edit(lab: Lab, host: string, from: string | RegExp, to: string): void {
   const { config } = filesOf(lab, host)
-  writeFileSync(config, readFileSync(config, 'utf8').replace(from, to))
+  const text = readFileSync(config, 'utf8')
+  expect(text).toMatch(from)
+  writeFileSync(config, text.replace(from, to))
 }
+
+const append = (lab: Lab, host: string, lines: string): void => appendFileSync(filesOf(lab, host).config, lines)
 
 async function reload(lab: Lab, host: string): Promise<void> {
   expect(await dprOn(lab, host, ['node', 'reload'])).toMatchObject({ code: 0 })
@@ -123,7 +136,7 @@ describe('floating-VIP mode', () => {
   })
 
   it('a second run keeps an edited configuration, and refuses other flags', async () => {
-    edit(lab, 'h2', 'capacity: 1', 'capacity: 2')
+    append(lab, 'h2', 'capacity: 2\n')
     const before = readFileSync(filesOf(lab, 'h2').config, 'utf8')
     expect(await joined(lab, 'h2', token)).toContain('the daemon is already running')
     expect(await joinAt('h2', ['--name', 'other'])).toMatchObject({ code: 23 })
@@ -207,7 +220,7 @@ describe('floating-VIP mode', () => {
 
   it('starts no daemon without the hook that moves the VIPs', async () => {
     const hooks = 'hooks: { announce: /bin/true }\n'
-    edit(lab, 'h1', /^(?=log:)/mu, hooks)
+    append(lab, 'h1', hooks)
     await reload(lab, 'h1')
     for (const files of ['written', 'kept']) {
       const { code, stdout, stderr } = await joinAt('h3', PATIENT)
@@ -217,7 +230,7 @@ describe('floating-VIP mode', () => {
         expect.stringContaining('hooks.announce'),
       ])
     }
-    edit(lab, 'h3', /^(?=log:)/mu, hooks)
+    append(lab, 'h3', hooks)
     await joined(lab, 'h3', token)
     await remove('h3')
     edit(lab, 'h1', hooks, '')
@@ -225,8 +238,8 @@ describe('floating-VIP mode', () => {
 
   it('does not serve a service whose check program is missing, until the check is added', async () => {
     const check = 'check: { type: program, command: /bin/true, args: [password] }'
-    edit(lab, 'h1', /check: \{ type: "web".*?\}/u, check)
-    edit(lab, 'h1', /^log:/mu, 'hooks: { release: /bin/true }\nlog:')
+    edit(lab, 'h1', 'port: 80 }', `port: 80, ${check} }`)
+    append(lab, 'h1', 'hooks: { release: /bin/true }\n')
     await reload(lab, 'h1')
     const { code, stdout, stderr } = await joinAt('h3', PATIENT)
     expect([code, stderr]).toEqual([119, expect.stringContaining('tcp/80 is not served, because its health check')])
@@ -246,7 +259,7 @@ describe('floating-VIP mode', () => {
     const ids = await Promise.all(['h1', 'h2'].map(async (host) => (await lab.status(host)).id))
     const allow = async (some: string[]): Promise<void> => {
       for (const host of ['h1', 'h2']) {
-        edit(lab, host, /^ {2}(?:# )?allow: .*$/mu, `  allow: ${JSON.stringify(some)}`)
+        edit(lab, host, /^gossip:\n(?: {2}allow: .*\n)?/mu, `gossip:\n  allow: ${JSON.stringify(some)}\n`)
         await reload(lab, host)
       }
     }

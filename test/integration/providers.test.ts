@@ -12,7 +12,16 @@
 import { spawn, type ChildProcess } from 'node:child_process'
 import { createHash, randomBytes } from 'node:crypto'
 import { once } from 'node:events'
-import { copyFileSync, mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  appendFileSync,
+  copyFileSync,
+  mkdirSync,
+  mkdtempSync,
+  openSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, expect, it } from 'vitest'
@@ -99,7 +108,7 @@ async function startHost(i: number, datapath: string, encryption: string): Promi
   const what = ['--services', 'tcp/80', '--encryption', encryption]
   await runOk(at(`h${i}`, dpr!, 'init', '--dir', home, '--name', `h${i}`, ...where, ...what))
   const config = join(home, 'config.yaml')
-  writeFileSync(config, readFileSync(config, 'utf8').replace(/^ {2}engine: .*$/mu, `  engine: ${datapath}`))
+  appendFileSync(config, `datapath: { engine: ${datapath} }\n`)
   const places = { DPR_STATE_DIRECTORY: join(home, 'state'), DPR_RUNTIME_DIRECTORY: join(home, 'run') }
   start(`h${i}`, telling(`h${i}`))
   start(`h${i}`, daemonCommand(config), { ...places, DPR_POLICY: 'ring' })
