@@ -49,9 +49,11 @@ let latest: TestDaemon | undefined
 beforeAll(async () => {
   // A stop waits no longer than this for connections that never end.
   const exits = { drainTimeoutMs: 1_000 }
+  // The downloads of the last test saturate the server, so a health check would time out and log a warning.
+  const services = [{ protocol: 'tcp', port: 80, check: 'none' }]
   const overrides = {
-    h1: { policy: { name: 'local' }, exits },
-    h2: { policy: { name: 'router', slowStartMs: 0 }, exits },
+    h1: { policy: { name: 'local' }, exits, services },
+    h2: { policy: { name: 'router', slowStartMs: 0 }, exits, services },
   }
   lab = await labUp({ name: NAME, segments: 2, hostsPerSegment: 1, daemons: false, overrides })
   p1 = lab.host('h1').published[0]!
