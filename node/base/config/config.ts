@@ -65,7 +65,11 @@ export function loadValidSections(path: string, env: Environment, flags: FlagVal
       const lines = [...new Set(text.match(LOCATING_LINES))].filter((line) => 'value' in parseYaml(line, path))
       return sectionsOf(lines.join('\n') === text ? '{}' : lines.join('\n'))
     }
-    return readSections(applyOverrides(migrateConfig(file.value).value, file.place, env, flags).value).sections
+    const { sections } = readSections(applyOverrides(migrateConfig(file.value).value, file.place, env, flags).value)
+    // Unless the node has other service addresses, missing ranges are unknown rather than empty.
+    const hasOthers = sections.publishNodeAddress === true || sections.floatingIps !== undefined
+    if (sections.publishedRanges?.length === 0 && !hasOthers) delete sections.publishedRanges
+    return sections
   }
   const runtimeDirectory = configSchema.shape.runtimeDirectory.parse(undefined)
   const stateDirectory = configSchema.shape.stateDirectory.parse(undefined)
