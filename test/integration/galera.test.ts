@@ -79,7 +79,7 @@ async function start(host: string, ...options: string[]): Promise<void> {
 
 async function untilActive(active: string, hosts = HOSTS): Promise<void> {
   for (const host of hosts)
-    await untilStatus(lab, host, ({ services }) => services![0]!.activeNodes![0]?.name === active)
+    await untilStatus(lab, host, ({ services }) => services[0]!.activeNodes![0]?.name === active)
 }
 
 /** Runs a transaction. @returns the node that committed it, or the error, after which the client exits */
@@ -185,7 +185,7 @@ test('a restarted server does not take the role back', async () => {
   const pool = await expectWritesOn('h1')
   await untilPasses(() => expect(existsSync(pathOf('h2', 'pid'))).toBe(false))
   await start('h2')
-  await untilStatus(lab, 'h2', ({ services }) => services![0]!.health === 'healthy')
+  await untilStatus(lab, 'h2', ({ services }) => services[0]!.health === 'healthy')
   await untilConverged(lab, HOSTS)
   await expectWritesOn('h1', pool)
 })

@@ -148,7 +148,7 @@ async function untilCheckFails(host: string): Promise<number> {
     checks.some(({ service, health }) => service === 'primary' && health !== 'healthy'),
   )
   // The kernel has the verdict once the node advertises it.
-  await untilStatus(lab, host, ({ services = [] }) =>
+  await untilStatus(lab, host, ({ services }) =>
     services.some(({ service, health }) => service === 'primary' && health !== 'healthy'),
   )
   return Date.now()

@@ -280,7 +280,7 @@ function testMode([mode, shape, services]: (typeof MODES)[number]): void {
       // Each service has a check of its own, so this one may lag.
       for (const [host, wanted] of Object.entries({ h2: 'failing', h3: 'healthy' }))
         await untilStatus(lab, host, ({ services: own }) =>
-          own!.some(({ service, health }) => service === 'sticky' && health === wanted),
+          own.some(({ service, health }) => service === 'sticky' && health === wanted),
         )
       await untilReached(STICKY, ['h1'])
       await move('h1')

@@ -40,7 +40,7 @@ function goOffline(c: Cluster, name: string, reach: 'missing' | 'unrouted', isCu
 const using = (kind: 'api' | 'hook') => (setup: Setup, script: (c: Cluster) => Promise<unknown>) => {
   // The clients are on the nodes' private network.
   const config = {
-    privateAddress: 'publish',
+    ...(setup.overrides === undefined && { privateAddress: 'publish' }),
     ...(kind === 'hook' && { hooks: { names: NAMES_HOOK } }),
     ...setup.config,
   }
