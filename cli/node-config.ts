@@ -81,10 +81,7 @@ function refusal(file: string, why: string, remedy: string | undefined): NodeErr
   return new NodeError('E_FILE_EXISTS', `${file} already exists${why}; nothing was written`, { remedy })
 }
 
-/**
- * Removes the health checks from a configuration before it is compared with the flags, because no flag sets health
- * checks and earlier versions did not write them.
- */
+/** Removes the health checks before a configuration is compared with `--services`, which cannot state them. */
 function withoutChecks(config: ConfigFile): ConfigFile {
   return { ...config, services: config.services.map(({ protocol, port }) => ({ protocol, port })) }
 }

@@ -1,13 +1,14 @@
 /** Tells the operator which keys of a file are retired, and which of their values have lost their effect. Pure. */
+import { z } from 'zod'
 import { keyText, shown } from './findings.ts'
 import { migrateConfig, type RetiredValue } from './migration.ts'
+import { readTyped } from './spellings.ts'
 import { valueAt } from './tree.ts'
 import { parseYaml } from './yaml-file.ts'
 
 const LOAD_SOURCE = ['load', 'source']
 const KEEPS_FLOWS =
   'load.source is flows, because load.fullAt or policy.minLoad is set; delete them to balance by requests'
-const BOOLEANS: Readonly<Record<string, string>> = { yes: 'true', on: 'true', no: 'false', off: 'false' }
 
 /** Returns one note for each retired key and value, however many services have it. */
 export function retiredKeyNotes(text: string, name: string): string[] {
@@ -27,7 +28,8 @@ export function retiredKeyNotes(text: string, name: string): string[] {
   return keepsFlows ? [...notes, KEEPS_FLOWS] : notes
 }
 
-function isInForce({ value, inForce }: RetiredValue): boolean {
-  const word = String(value).trim().toLowerCase()
-  return inForce !== undefined && (BOOLEANS[word] ?? word) === String(inForce)
+/** Reads the value as its key did, so that `yes` equals `true` and `.25` equals `0.25`. */
+function isInForce({ key, value, inForce }: RetiredValue): boolean {
+  const schema = typeof inForce === 'boolean' ? z.boolean() : typeof inForce === 'number' ? z.number() : z.string()
+  return readTyped({ name: key, schema }, String(value)) === inForce
 }

@@ -53,6 +53,12 @@ test.each([
   )
 })
 
+test('a retired number is compared by its value', () => {
+  expect(retiredKeyNotes(fileWith('datapath: { unprovenShare: .250 }'), 'c.yaml')).toEqual([
+    'c.yaml:5:13: datapath.unprovenShare is retired and can be deleted',
+  ])
+})
+
 test('a file that has tuned the flow count keeps it, and a note says so', () => {
   const text = fileWith('load: { fullAt: 200 }')
   expect(parseConfig(text, 'c.yaml').load.source).toBe('flows')
