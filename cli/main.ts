@@ -51,11 +51,16 @@ async function main(argv: readonly string[]): Promise<void> {
   settings.enableAutoTranspile = false
   // Treat a failed write to stdout as an error, except in the daemon, which has its own log writer and must keep
   // running if the disk is full.
-  if (request.kind !== 'command' || request.id !== 'node:start') {
+  const isDaemon = request.kind === 'command' && request.id === 'node:start'
+  if (!isDaemon) {
     watchStandardOutput((error) => {
       printError(error)
       process.exitCode = exitCodeOf(error)
     })
+  }
+  if (isDaemon || process.env['JOURNAL_STREAM'] !== undefined) {
+    const { isJournal, redirectStandardError } = await import('../node/base/standard-streams.ts')
+    if (isDaemon || isJournal(2)) redirectStandardError()
   }
   switch (request.kind) {
     case 'unknown':

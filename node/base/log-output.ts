@@ -1,30 +1,30 @@
 /**
- * Non-blocking log writer. A paused pager or a hung log collector must not block the daemon, or its peers would declare
- * it dead. Lines that cannot be written yet wait in a bounded queue. If the queue is full, lines are dropped, and one
- * later line reports their count. Node.js's own streams are unsuitable: a pipe stream queues without limit and loses
- * the queue at exit, and writes through the thread pool keep the process from exiting.
+ * Non-blocking log writer. A paused pager, a hung log collector or a frozen disk must not block the daemon, or its peers
+ * would declare it dead. Lines that cannot be written yet wait in a bounded queue, which drops its oldest lines when it
+ * is full. A line whose write fails is dropped too. A later line reports the number of dropped lines.
  */
-import { writeSync } from 'node:fs'
-import { errnoOf } from './errors.ts'
-
 const QUEUE_BYTES_MAX = 1_048_576
-/** Retry interval while the pipe is full. */
+/** Retry interval while the target is busy. */
 const RETRY_MS = 20
-/**
- * How long to wait at exit for the process that reads the log: `STUCK_READER_MS` if it has stopped reading, and
- * `SLOW_READER_MS` if it is only slow.
- */
-const STUCK_READER_MS = 200
-const SLOW_READER_MS = 3_000
+/** Interval of the attempts to report dropped lines while writes fail and nothing else is logged. */
+const REPORT_RETRY_MS = 1_000
+/** How long to wait at exit: `STUCK_MS` if the target has stopped taking lines, and `SLOW_MS` if it is only slow. */
+const STUCK_MS = 500
+const SLOW_MS = 3_000
 
-/** Accepts complete lines, including the trailing newline. */
-export interface LineSink {
+export interface LogOutput {
+  /** Accepts one complete line, including the trailing newline. */
   write(line: string): void
+  /** Flushes the queue for up to a few seconds, as long as the target makes progress. Call just before the exit. */
+  flushAtExit(): void
 }
 
-export interface LogOutput extends LineSink {
-  /** Flushes the queue for up to a few seconds, as long as the reader makes progress. Call from the `exit` handler. */
-  flushAtExit(): void
+/** The destination of the lines. No method blocks. */
+export interface LogTarget {
+  /** Offers a line, or the rest of one. @returns how many bytes were taken or have failed; 0 if the target is busy */
+  write(bytes: Buffer): number
+  /** For each line that has ended since the last call, in order, whether it was written. */
+  results(): boolean[]
 }
 
 /** A clock whose `wait` blocks the thread. */
@@ -39,83 +39,70 @@ const REAL_TIME: BlockingClock = {
   wait: (ms) => void Atomics.wait(shared, 0, 0, ms),
 }
 
-/**
- * @param descriptor a non-blocking descriptor; a blocking file or terminal also works
- * @param describeLoss formats the line that reports dropped lines
- */
-export function createOutput(
-  descriptor: number,
-  describeLoss: (lines: number) => string,
-  clock = REAL_TIME,
-): LogOutput {
+/** @param describeLoss formats the line that reports dropped lines */
+export function createOutput(target: LogTarget, describeLoss: (lines: number) => string, clock = REAL_TIME): LogOutput {
   const queue: Buffer[] = []
   let queuedBytes = 0
+  /** What the target has not yet taken of the current line. */
+  let rest: Buffer = Buffer.alloc(0)
+  /** For each line without a result, how many lines are lost if it fails: 1, or the number in a report. */
+  const pending: number[] = []
   let lost = 0
-  let isBroken = false
   let timer: NodeJS.Timeout | undefined
+  let isBusy = false
 
-  const enqueue = (bytes: Buffer): void => {
-    queue.push(bytes)
-    queuedBytes += bytes.length
-  }
-  /** Writes until the queue is empty or the descriptor would block. */
-  const pump = (): 'done' | 'waiting' => {
-    for (let head = queue[0]; head !== undefined; head = queue[0]) {
-      const written = tryWrite(descriptor, head)
-      if (written === 'would block') return 'waiting'
-      if (written === 'broken') {
-        // The reader is gone or the disk is full, so the error cannot be reported anywhere.
-        isBroken = true
-        queue.length = 0
-        return 'done'
-      }
-      queuedBytes -= written
-      if (written < head.length) queue[0] = head.subarray(written)
-      else queue.shift()
-      if (queue.length === 0 && lost > 0) {
-        enqueue(Buffer.from(describeLoss(lost)))
-        lost = 0
-      }
+  const collect = (): void => {
+    for (const isWritten of target.results()) {
+      const lines = pending.shift()!
+      if (!isWritten) lost += lines
     }
-    return 'done'
   }
-  const pumpLater = (): void => {
-    timer = setTimeout(() => {
-      timer = undefined
-      if (pump() === 'waiting') pumpLater()
-    }, RETRY_MS)
-    // A stuck reader must not keep an otherwise idle process alive.
-    timer.unref()
+  /** Writes until the queue is empty or the target is busy. @returns whether the target made progress */
+  const pump = (mayReport: boolean): boolean => {
+    const before = pending.length
+    collect()
+    let hasProgress = pending.length < before
+    for (;;) {
+      if (rest.length === 0) {
+        const isReport = mayReport && lost > 0
+        const next = isReport ? Buffer.from(describeLoss(lost)) : queue.shift()
+        if (next === undefined) break
+        rest = next
+        pending.push(isReport ? lost : 1)
+        if (isReport) [lost, mayReport] = [0, false]
+        else queuedBytes -= next.length
+      }
+      const taken = target.write(rest)
+      if (taken === 0) break
+      rest = rest.subarray(taken)
+      hasProgress = true
+    }
+    collect()
+    return hasProgress
+  }
+  const run = (mayReport: boolean): void => {
+    clearTimeout(timer)
+    pump(mayReport)
+    isBusy = rest.length > 0
+    // A stuck target must not keep an otherwise idle process alive.
+    if (pending.length > 0) timer = setTimeout(() => run(queue.length > 0), RETRY_MS).unref()
+    else if (lost > 0) timer = setTimeout(() => run(true), REPORT_RETRY_MS).unref()
   }
   return {
     write(line) {
       const bytes = Buffer.from(line)
-      if (isBroken) return
-      if (queuedBytes + bytes.length > QUEUE_BYTES_MAX) {
-        lost++
-        return
-      }
-      enqueue(bytes)
-      // If a retry is already scheduled, the pipe is full. Let the retry write this line, which avoids a failed write
-      // for every line.
-      if (timer === undefined && pump() === 'waiting') pumpLater()
+      queue.push(bytes)
+      for (queuedBytes += bytes.length; queuedBytes > QUEUE_BYTES_MAX; lost++) queuedBytes -= queue.shift()!.length
+      // Leave the line to the scheduled retry, which avoids a failed write for every line.
+      if (!isBusy) run(true)
     },
     flushAtExit() {
-      const endMs = clock.nowMs() + SLOW_READER_MS
-      let stuckMs = clock.nowMs() + STUCK_READER_MS
-      for (let before = queuedBytes; pump() === 'waiting'; before = queuedBytes) {
-        if (queuedBytes < before) stuckMs = clock.nowMs() + STUCK_READER_MS
-        if (clock.nowMs() >= Math.min(stuckMs, endMs)) return
+      const endMs = clock.nowMs() + SLOW_MS
+      let stuckMs = clock.nowMs() + STUCK_MS
+      for (pump(true); pending.length > 0 && clock.nowMs() < Math.min(stuckMs, endMs);) {
         clock.wait(1)
+        if (pump(queue.length > 0)) stuckMs = clock.nowMs() + STUCK_MS
       }
     },
-  }
-}
-
-function tryWrite(descriptor: number, bytes: Buffer): number | 'would block' | 'broken' {
-  try {
-    return writeSync(descriptor, bytes)
-  } catch (error) {
-    return errnoOf(error) === 'EAGAIN' ? 'would block' : 'broken'
   }
 }

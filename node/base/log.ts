@@ -6,7 +6,7 @@
  */
 import pino from 'pino'
 import type { Logger } from 'pino'
-import { createOutput, type LineSink } from './log-output.ts'
+import { standardStream, type Level } from './standard-streams.ts'
 import { escapeInvisible } from './text.ts'
 
 export type { Logger } from 'pino'
@@ -16,10 +16,15 @@ interface LogSettings {
   readonly format: 'json' | 'pretty'
 }
 
-/** @param sink destination of the lines; defaults to a non-blocking writer on stdout */
-export function createLogger({ level, format }: LogSettings, sink: LineSink = standardOutput(format)): Logger {
+interface Sink {
+  write(line: string, level: Level): void
+}
+
+/** @param sink destination of the lines, which end with a newline; defaults to a non-blocking writer on stdout */
+export function createLogger({ level, format }: LogSettings, sink: Sink = standardOutput(format)): Logger {
   const render = format === 'json' ? (line: string) => escapeInvisible(line.trimEnd()) : prettyOf
-  const target: LineSink = { write: (line) => sink.write(`${render(line)}\n`) }
+  // Each line of pino starts with {"level":"warn" or the like.
+  const target = { write: (line: string) => sink.write(`${render(line)}\n`, line.split('"', 4)[3] as Level) }
   return pino(
     {
       level,
@@ -60,12 +65,8 @@ function prettyValue(value: unknown): string {
   return isPlainWord ? value : JSON.stringify(value)
 }
 
-function standardOutput(format: LogSettings['format']): LineSink {
-  // Accessing `process.stdout` makes Node.js switch a pipe or socket to non-blocking mode.
-  const output = createOutput(process.stdout.fd, (lines) => {
-    const record = { level: 'warn', time: new Date().toISOString(), event: 'log-lines-dropped', lines }
-    return `${format === 'json' ? JSON.stringify(record) : prettyLine(record)}\n`
-  })
-  process.once('exit', () => output.flushAtExit())
-  return output
+function standardOutput(format: LogSettings['format']): Sink {
+  const stream = standardStream(1)
+  if (format === 'pretty') stream.formatReport = prettyLine
+  return stream
 }

@@ -41,10 +41,10 @@ export class MemoryUse {
     return [...bytesById.values()].reduce((sum, bytes) => sum + bytes, 0)
   }
 
-  /** The guard and the route watchdog are children. `wireguard-go` detaches itself, and must be searched for. */
+  /** The guard, the route watchdog and the log relay are children. `wireguard-go` detaches itself, and must be searched for. */
   #helpers(device: string | undefined): string[] {
     const children = this.#text('thread-self/children').match(/\d+/gu) ?? []
-    const shells = children.filter((pid) => /\0dpr-(?:guard|watchdog)\0/u.test(this.#text(`${pid}/cmdline`)))
+    const shells = children.filter((pid) => /\0dpr-(?:guard|watchdog|log)\0/u.test(this.#text(`${pid}/cmdline`)))
     if (device === undefined) return shells
     const isWireguard = (pid = ''): boolean =>
       /^\d/u.test(pid) &&

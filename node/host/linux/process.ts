@@ -6,6 +6,7 @@ import { checkHost } from '../../../system/linux/preflight.ts'
 import { runProgram } from '../../../system/linux/program-run.ts'
 import { errorLines, exitCodeOf } from '../../base/errors.ts'
 import { createLogger } from '../../base/log.ts'
+import { flushStandardStreams } from '../../base/standard-streams.ts'
 import { escapeInvisible } from '../../base/text.ts'
 import type { HostProcess } from '../process.ts'
 import { acquireSingleInstance } from '../process/single-instance.ts'
@@ -35,7 +36,10 @@ function die(error: unknown, isHung: boolean): never {
   for (const line of errorLines(error)) console.error(escapeInvisible(line))
   // If the datapath hangs, use SIGKILL. `process.exit` waits for the packet thread, so the process would never exit
   // and the guard process would never remove the steering filters.
-  if (isHung) process.kill(process.pid, 'SIGKILL')
+  if (isHung) {
+    flushStandardStreams()
+    process.kill(process.pid, 'SIGKILL')
+  }
   process.exit(exitCodeOf(error))
 }
 

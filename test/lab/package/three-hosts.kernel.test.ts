@@ -12,7 +12,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { run, runOk } from '../../../lab/command.ts'
-import { eventually } from '../../patience.ts'
+import { eventually, untilPasses } from '../../patience.ts'
 import { DebianHost } from './debian-host.ts'
 import { packVersions } from './packages.ts'
 
@@ -128,6 +128,21 @@ it('the five commands of the quick start create a cluster that balances the conn
     async () => answers.add(await ask()).size,
     () => HOSTS.every((host) => answers.has(`web-${host} 192.0.2.10`)),
   ).catch(explain)
+})
+
+it('journalctl -p warning finds the errors of a running daemon and of a failed start, and lines stay JSON', async () => {
+  const host = OTHERS[1]
+  const journal = (options: string) => typed(host, `journalctl --sync; journalctl -u dpr -t dpr -o cat ${options}`)
+  await typed(host, 'cp /etc/dpr/config.yaml /tmp; echo "capacity: -1" >>/etc/dpr/config.yaml')
+  await typed(host, 'systemctl kill --kill-whom=main --signal=HUP dpr')
+  await untilPasses(async () => expect(await journal('-p warning')).toContain('"event":"reload-failed"'))
+  const levels = async (options: string) =>
+    (await journal(options)).match(/.+/gu)!.map((line) => (JSON.parse(line) as { level: string }).level)
+  expect(await levels('')).toContain('info')
+  expect(await levels('-p warning')).not.toContain('info')
+  await typed(host, 'systemctl restart dpr || true')
+  await untilPasses(async () => expect(await journal('-p err')).toMatch(/^dpr: E_CONFIG_INVALID: .*capacity/mu))
+  await typed(host, 'cp /tmp/config.yaml /etc/dpr; systemctl start dpr')
 })
 
 it('a stopped node returns at the next boot, and a removed node only by dpr join', { tags: 'long' }, async () => {
