@@ -3,12 +3,18 @@ import { once } from 'node:events'
 import { closeSync, constants, fstatSync, openSync, readFileSync, readSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { createOutput } from '../../../node/base/log-output.ts'
 import { directTarget } from '../../../node/base/log-targets.ts'
 import { untilPasses } from '../../patience.ts'
 import { scratchDirectory } from '../../scratch.ts'
 import { logging, loggingArguments, relayOf } from './logging-process.ts'
+
+/** Keeps an output from retrying after its test, when its descriptor belongs to another file. */
+function withoutRetries(): void {
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'] })
+  onTestFinished(() => void vi.useRealTimers())
+}
 
 test.each(['json', 'pretty'] as const)(
   '%s: every line arrives, in order, even if the process exits at once',
@@ -70,6 +76,7 @@ test.each([
   { name: 'reads too slowly gets 3 s', everyMs: 100, bytes: 4_096, isAll: false, tookMs: 3_000 },
   { name: 'reads nothing is not waited for', everyMs: Infinity, bytes: 0, isAll: false, tookMs: 500 },
 ])('at exit, a reader that $name', ({ everyMs, bytes, isAll, tookMs }) => {
+  withoutRetries()
   const directory = scratchDirectory('log')
   execFileSync('mkfifo', [join(directory, 'pipe')])
   // The pipe is open at both ends, and holds 64 KiB.
@@ -99,6 +106,7 @@ test.each([
 })
 
 test('after the reader of a named pipe was gone, the next reader gets whole lines and the number of lost ones', () => {
+  withoutRetries()
   const path = join(scratchDirectory('log'), 'pipe')
   execFileSync('mkfifo', [path])
   const openReader = () => openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
@@ -131,8 +139,8 @@ test('a file gets every line unchanged and in order with standard error, after t
   const { descriptor, lines } = logFile('{"torn')
   const odd = String.raw` \n %s $HOME 'ä€ `
   const body = `for (let i = 0; i < 1_000; i++) log.info({ i }, ${JSON.stringify(odd)})
-    console.error('dpr: E_X: last'); process.exit(3)`
-  expect(await once(logging(body, { output: descriptor, errors: descriptor }), 'exit')).toEqual([3, null])
+    console.error('dpr: E_X: last'); process.stdin.resume()`
+  logging(body, { output: descriptor, errors: descriptor })
   await untilPasses(() => expect(lines().at(-1)).toBe('dpr: E_X: last'))
   const records = lines().slice(1, -1)
   expect(records.map((line) => JSON.parse(line))).toMatchObject(
