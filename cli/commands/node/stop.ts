@@ -15,6 +15,7 @@ import { drainText, progressOn } from './drain.ts'
 import { jsonText } from '../../output.ts'
 
 const POLL_MS = 200
+const EXIT_POLL_MS = 20
 const STATUS_MS = 1_000
 /** Time allowed after the drain for the daemon to hand over its VIPs and revert its host changes. */
 const UNDO_MS = 45_000
@@ -98,7 +99,7 @@ export async function stopNode(command: Pick<Command, 'log' | 'warn'>, flags: St
   const log: StopLog = { info: () => undefined, warn: (_fields, message) => command.warn(message) }
   const params = drainParameters(flags['no-drain'], flags.timeout)
   const { answerUnlessGone, undoStoppedHost } = await import('../../../node/daemon/stopped-host.ts')
-  const { isInstanceAlive } = await import('../../../node/host/process/single-instance.ts')
+  const { isInstanceAlive, watchInstance } = await import('../../../node/host/process/single-instance.ts')
   await warnBeforeStop(command, socket)
   if (flags['wait-for-dns']) {
     const ttlMs = flags['dns-ttl'] === undefined ? undefined : milliseconds('dns-ttl', flags['dns-ttl'])
@@ -111,7 +112,11 @@ export async function stopNode(command: Pick<Command, 'log' | 'warn'>, flags: St
   let left = asked === undefined ? await finished(dirname(socket), log, params.drainMs, flags.json) : undefined
   // A daemon may have started in the meantime.
   if (asked === undefined && (await isInstanceAlive())) asked = await ask()
-  if (asked !== undefined) left = await follow(socket, asked, flags.json)
+  if (asked !== undefined) {
+    const isRunning = watchInstance(asked.pid)
+    left = await follow(socket, asked, flags.json)
+    await untilExited(isRunning)
+  }
   const wasLeft = await undoStoppedHost(dirname(socket), log, UNDO_MS)
   return { daemonRan: asked !== undefined, wasLeft, left }
 }
@@ -164,6 +169,14 @@ export async function follow(socket: string, { drainMs }: StopJson, isQuiet: boo
   }
   progress?.end()
   return last
+}
+
+/** The control socket closes before the cleanup has ended. @throws NodeError E_CONTROL_FAILED */
+async function untilExited(isRunning: () => Promise<boolean>): Promise<void> {
+  for (const endMs = performance.now() + UNDO_MS; await isRunning(); await sleep(EXIT_POLL_MS)) {
+    if (performance.now() >= endMs)
+      throw new NodeError('E_CONTROL_FAILED', 'the daemon has accepted the stop, but is still running')
+  }
 }
 
 /**

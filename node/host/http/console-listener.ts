@@ -3,7 +3,7 @@ import type { onRequestAsyncHookHandler } from 'fastify'
 import { readEndpoint } from '../../../gossip/endpoint.ts'
 import type { Routes, HttpServer } from '../servers.ts'
 import { createApp } from './control-server.ts'
-import { limitConnections, listening } from './tcp-server.ts'
+import { closing, limitConnections, listening } from './tcp-server.ts'
 
 /** Connection limit. A browser opens up to six connections per host. */
 const CONNECTIONS_MAX = 128
@@ -27,6 +27,7 @@ export function createConsoleListener(listen: string, routes: Routes, guard: onR
         retreat,
       })
     },
-    stop: () => app.close(),
+    // `app.close` would wait for the clients, because Fastify closes connections only after its own `listen`.
+    stop: () => closing(app.server),
   }
 }

@@ -2,7 +2,7 @@
 import { createServer, type ServerResponse } from 'node:http'
 import { readEndpoint } from '../../../gossip/endpoint.ts'
 import type { MetricsText, HttpServer } from '../servers.ts'
-import { limitConnections, listening } from './tcp-server.ts'
+import { closing, limitConnections, listening } from './tcp-server.ts'
 
 const CONNECTIONS_MAX = 16
 const REQUEST_MS_MAX = 5_000
@@ -51,11 +51,7 @@ export function createMetricsServer(listen: string, metrics: MetricsText): HttpS
         what: 'metrics',
         retreat: PORT_IN_USE_REMEDY,
       }),
-    stop: () =>
-      new Promise((resolve) => {
-        server.close(() => resolve())
-        server.closeAllConnections()
-      }),
+    stop: () => closing(server),
   }
 }
 

@@ -2,6 +2,7 @@
  * Connection limits and listen error handling for the daemon's TCP servers. These servers are exposed to the network
  * and must not endanger the daemon.
  */
+import type { Server as HttpServer } from 'node:http'
 import type { Server, Socket } from 'node:net'
 import { guardServer, InboundGate } from '../../../gossip/links/inbound-gate.ts'
 import type { ErrorCode } from '../../base/error-codes.ts'
@@ -24,6 +25,11 @@ export function limitConnections(server: Server, most: number): void {
   })
   const gate = new InboundGate(() => performance.now())
   guardServer(server, (host) => gate.admits(host))
+}
+
+/** Stops listening, and closes all connections, even those with a request or response in progress. Idempotent. */
+export function closing(server: HttpServer): Promise<void> {
+  return new Promise((resolve) => server.close(() => resolve()).closeAllConnections())
 }
 
 export interface Listening {

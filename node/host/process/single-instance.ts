@@ -4,6 +4,8 @@
  * the process exits, so it never goes stale.
  */
 import { connect, createServer } from 'node:net'
+import { readTextOr } from '../../../system/files/optional-file.ts'
+import { startTicksOf } from '../../../system/linux/process-start.ts'
 import { NodeError, errnoOf } from '../../base/errors.ts'
 
 const LOCK_NAME = 'dpr-node'
@@ -39,6 +41,16 @@ export function isInstanceAlive(name = LOCK_NAME): Promise<boolean> {
     // Any other error, such as a full listen queue, means that a process holds the socket.
     socket.once('error', (error) => resolve(errnoOf(error) !== 'ECONNREFUSED'))
   })
+}
+
+/**
+ * Returns a check of whether a daemon's process still runs. Its id means nothing in another PID namespace, where the
+ * check uses the lock, which the daemon releases as its last cleanup step.
+ */
+export function watchInstance(pid: number): () => Promise<boolean> {
+  const startTicks = startTicksOf(pid)
+  const isVisible = startTicks !== undefined && readTextOr(`/proc/${pid}/cmdline`).includes('\0node\0start')
+  return async () => (isVisible ? startTicksOf(pid) === startTicks : isInstanceAlive())
 }
 
 function lockError(error: Error, name: string): Error {
