@@ -860,7 +860,8 @@ const QUESTIONS: Readonly<Record<string, (words: Record<string, string>) => unkn
   },
   trace: (words) => {
     const { client, published } = traceRequest(words)
-    for (const { address, port } of [client, published]) expect(address >>> 0 === address && port <= 65_535).toBe(true)
+    for (const { address, port = 0 } of [client, published])
+      expect(address >>> 0 === address && port <= 65_535).toBe(true)
   },
   'maximum event age': (words) => expect(clusterQuery.readWhole(words, 'limit') ?? 0).toBeGreaterThanOrEqual(0),
   'follow duration': ({ limit = '' }) => expect(followSeconds(limit)).toBeGreaterThan(0),

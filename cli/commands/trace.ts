@@ -2,7 +2,13 @@
 import { Args, Command, Flags } from '@oclif/core'
 import type { TracedPacketJson, TraceJson } from '../../node/base/schema/flow-api.ts'
 import { controlGet, controlLines } from '../../node/interfaces/api/control-client.ts'
-import { FOLLOW_SECONDS_DEFAULT, followSeconds, queryOf, traceRequest } from '../../node/interfaces/api/flow-request.ts'
+import {
+  checkFollowable,
+  FOLLOW_SECONDS_DEFAULT,
+  followSeconds,
+  queryOf,
+  traceRequest,
+} from '../../node/interfaces/api/flow-request.ts'
 import { verdictAction, traceFacts } from '../../node/interfaces/status/trace-text.ts'
 import { escapeInvisible } from '../../node/base/text.ts'
 import type { Paint } from '../../node/base/format.ts'
@@ -11,14 +17,14 @@ import { socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
 
 export default class Trace extends Command {
-  static override summary = 'Explain how this node would handle a packet of a given flow (dry run).'
+  static override summary = 'Explain how this node would handle a client or one of its flows (dry run).'
   static override examples = [
-    '<%= config.bin %> trace 10.9.0.9:40000 10.1.0.101:80',
+    '<%= config.bin %> trace 10.9.0.9 10.1.0.101:80',
     '<%= config.bin %> trace 10.9.0.9:40000 10.1.0.101:80 --follow --seconds 10',
     '<%= config.bin %> trace 10.9.0.9:5353 10.1.0.101:53 --protocol udp --json',
   ]
   static override args = {
-    client: Args.string({ description: 'ADDRESS:PORT of the client', required: true }),
+    client: Args.string({ description: 'ADDRESS of the client, or ADDRESS:PORT for one flow', required: true }),
     published: Args.string({ description: 'service ADDRESS:PORT (a VIP or node IP)', required: true }),
   }
   static override flags = {
@@ -35,7 +41,8 @@ export default class Trace extends Command {
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(Trace)
     const params = { ...args, protocol: flags.protocol }
-    traceRequest(params, (name) => (name === 'protocol' ? '--protocol' : name.toUpperCase()))
+    const request = traceRequest(params, (name) => (name === 'protocol' ? '--protocol' : name.toUpperCase()))
+    if (flags.follow) checkFollowable(request)
     const seconds = followSeconds(flags.seconds ?? String(FOLLOW_SECONDS_DEFAULT), () => '--seconds')
     if (!flags.follow || !flags.json) {
       const trace = await controlGet<TraceJson>(flags.socket, `/v1/trace?${queryOf(params)}`)

@@ -40,7 +40,7 @@ async function dpr(host: string, ...args: string[]): Promise<string> {
 
 /** What a host's datapath would do with a new connection. */
 async function verdict(host: string, client: string, vip: string): Promise<Outcome> {
-  const query = new URLSearchParams({ client: endpoint(client, 999), published: endpoint(vip, SERVICE_PORT) })
+  const query = new URLSearchParams({ client, published: endpoint(vip, SERVICE_PORT) })
   const { reason } = (await controlGet<TraceJson>(lab.paths(host).socket, `/v1/trace?${query.toString()}`)).opening!
   return reason === 'banned' || reason === 'denied' ? reason : 'served'
 }

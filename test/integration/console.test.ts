@@ -12,6 +12,7 @@ import { SteadyClient } from '../../lab/load/clients.ts'
 import { serviceAddressesOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { openBrowser, type LabBrowser } from './browser.ts'
+import { logLines } from './hosts.ts'
 import { eventually, untilPasses } from '../patience.ts'
 
 const name = `con${process.pid}`
@@ -99,7 +100,7 @@ describe('cluster console', () => {
 
   it('traces where a connection would go, and why', async () => {
     await page.getByRole('link', { name: 'Trace' }).click()
-    await page.getByLabel('Client').fill('10.9.0.9:40000')
+    await page.getByLabel('Client').fill('10.9.0.9')
     await page.getByLabel('Service', { exact: true }).fill(`${serviceAddressesOf(lab.host('h2'))[0]}:80`)
     await page.getByRole('button', { name: 'Trace' }).click()
     await page.getByText('new SYN', { exact: true }).waitFor(WAIT)
@@ -123,8 +124,10 @@ describe('cluster console', () => {
     expect(await marked()).toBe(true)
   })
 
-  it('marks its data as stale during a daemon restart, then reconnects', async () => {
-    await lab.killDaemon('h1')
+  it('marks its data as stale when the daemon stops, then reconnects', async () => {
+    const stop = await lab.exec('h1', ['dpr', 'node', 'stop', '--no-drain'])
+    expect(stop.stdout).toContain('daemon stopped')
+    expect(logLines(lab, 'h1').filter(({ event }) => event === 'undo-failed')).toEqual([])
     await page.locator('.fresh.old').waitFor(WAIT)
     await lab.startDaemon('h1')
     await page.locator('.fresh:not(.old)', { hasText: 'live' }).waitFor(WAIT)

@@ -43,7 +43,8 @@ export interface FlowsJson {
 
 /** The datapath's verdict for a packet. */
 export interface VerdictJson {
-  verdict: 'local' | 'mac' | 'ipip' | 'nat' | 'hold' | 'drop' | 'wait' | 'probe' | 'reset'
+  /** `by-port`: the trace has no client port, and the verdict depends on it. */
+  verdict: 'local' | 'mac' | 'ipip' | 'nat' | 'hold' | 'drop' | 'wait' | 'probe' | 'reset' | 'by-port'
   /** Machine-readable reason for the verdict, as defined in flow-trace.ts. */
   reason: string
   /** Name of the node that receives the packet; null if none. */
@@ -53,6 +54,7 @@ export interface VerdictJson {
 /** Response to `GET /v1/trace`: how the datapath would handle a packet of the flow now, and why. */
 export interface TraceJson {
   protocol: 'tcp' | 'udp'
+  /** ADDRESS:PORT, or only the address if the request has no port. `entry`, `slot` and `stable` are then null. */
   client: string
   published: string
   steering: 'on' | 'open'

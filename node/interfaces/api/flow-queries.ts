@@ -14,7 +14,7 @@ import { isIpv6Number } from '../../../system/ip/ipv6-number.ts'
 import type { MemberDirectory } from '../../state/member-directory.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { TraceJson, FlowJson, FlowsJson } from '../../base/schema/flow-api.ts'
-import type { FlowsRequest, TraceRequest, SortKey } from './flow-request.ts'
+import { checkFollowable, type FlowsRequest, type TraceRequest, type SortKey } from './flow-request.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../../gossip/topic.ts'
 import { flowEndText, tracedPacketJson, traceJson, type TraceContext } from './trace-report.ts'
 
@@ -95,9 +95,10 @@ export class FlowQueries {
 
   /**
    * Streams the packets of a flow as they arrive, one per line.
-   * @throws NodeError E_CONTROL_FAILED if another flow is being followed
+   * @throws NodeError E_USAGE without a client port, E_CONTROL_FAILED if another flow is being followed
    */
   async follow(request: TraceRequest, seconds: number): Promise<Readable> {
+    checkFollowable(request)
     if (this.#isFollowing) throw busy('another flow is already being followed')
     this.#isFollowing = true
     return await begun(
@@ -161,7 +162,8 @@ function tupleOf({ protocol, client, published }: TraceRequest, directory: Membe
     protocol,
     clientAddress: client.address,
     ...(client.ipv6 !== undefined && { clientIpv6: parseIpv6(client.ipv6)! }),
-    clientPort: client.port,
+    // No client uses port 0, so that flow is a new one.
+    clientPort: client.port ?? 0,
     vip: directory.numberOf(published.address),
     servicePort: published.port,
   }

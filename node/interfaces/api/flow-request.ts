@@ -55,7 +55,8 @@ export interface FlowsRequest {
 
 export interface TraceRequest {
   protocol: 6 | 17
-  client: FlowEnd
+  /** Without a port, the trace is that of the client's next new flow. */
+  client: Omit<FlowEnd, 'port'> & { port?: number }
   published: FlowEnd
 }
 
@@ -108,8 +109,11 @@ export function flowsRequest(params: QueryParams, naming = (name: string): strin
 
 export function traceRequest(params: QueryParams, naming = (name: string): string => name): TraceRequest {
   const read = new Reader(params, TRACE_PARAMS, naming)
-  const client = read.endpoint('client', '10.9.0.9:40000')
-  const published = read.endpoint('published', '10.1.0.101:80')
+  const client = read.endpoint('client', 'an address with an optional port, such as 10.9.0.9 or [2001:db8::9]:40000')
+  const service = 'an address and a port, such as 10.1.0.101:80 or [2001:db8::101]:80'
+  const { port, ...address } = read.endpoint('published', service)
+  if (port === undefined) throw read.withoutPort('published', service)
+  const published = { ...address, port }
   if ((client.ipv6 === undefined) !== (published.ipv6 === undefined)) {
     throw read.wrong(
       'published',
@@ -117,6 +121,13 @@ export function traceRequest(params: QueryParams, naming = (name: string): strin
     )
   }
   return { client, published, protocol: read.protocol() ?? 6 }
+}
+
+/** @throws NodeError E_USAGE unless the request names one flow */
+export function checkFollowable({ client }: TraceRequest): void {
+  if (client.port !== undefined) return
+  const remedy = 'add the port, which dpr flows --client shows, or trace without following'
+  throw new NodeError('E_USAGE', "following a flow needs the client's port", { remedy })
 }
 
 /** Parses how long to follow a flow, in seconds. */
@@ -220,28 +231,31 @@ class Reader {
     }
   }
 
-  endpoint(name: string, example: string): FlowEnd {
+  /** Parses ADDRESS[:PORT]. @param right describes a valid value */
+  endpoint(name: string, right: string): TraceRequest['client'] {
     const text = this.text(name)
     if (text === undefined) {
-      throw new NodeError('E_USAGE', `${this.#naming(name)} is missing`, {
-        remedy: `specify an address and a port, such as ${example}`,
-      })
+      throw new NodeError('E_USAGE', `${this.#naming(name)} is missing`, { remedy: `specify ${right}` })
     }
     const { address, prefix, port } = this.#parts(name, text)
-    if (address === undefined || prefix !== undefined || port === undefined) {
-      const meant = withBrackets(text)
-      if (meant !== undefined) throw this.#wrong(name, text, `put the address in brackets: ${meant}`)
-      throw this.wrong(name, `an address and a port, such as ${example} or [2001:db8::9]:40000`)
-    }
+    if (address === undefined || prefix !== undefined) throw this.wrong(name, right)
     if (typeof address === 'number' ? !isUnicast(address) : specialIpv6(address) !== undefined) {
-      throw this.wrong(name, `a unicast address, such as ${example}`)
+      throw this.wrong(name, 'a unicast address')
     }
     const ipv6 = typeof address === 'bigint' ? formatIp(address) : undefined
     return {
       address: ipNumber(ipv6 ?? formatIp(address)),
-      port: this.#port(name, port),
+      ...(port !== undefined && { port: this.#port(name, port) }),
       ...(ipv6 !== undefined && { ipv6 }),
     }
+  }
+
+  withoutPort(name: string, right: string): NodeError {
+    const text = this.#params[name]!
+    const meant = withBrackets(text)
+    return meant === undefined
+      ? this.wrong(name, right)
+      : this.#wrong(name, text, `put the address in brackets: ${meant}`)
   }
 
   /**
@@ -255,8 +269,7 @@ class Reader {
     const { ipv6, address = ipv6, prefix, port } = found
     const ip = address === undefined ? undefined : parseIp(address)
     if (address !== undefined && ip === undefined) {
-      const meant = withBrackets(text)
-      if (meant !== undefined) throw this.#wrong(name, text, `put the address in brackets: ${meant}`)
+      if (withBrackets(text) !== undefined) throw this.withoutPort(name, 'an address')
       return {}
     }
     // Dual-stack servers log IPv4 clients as IPv4-mapped IPv6 addresses.

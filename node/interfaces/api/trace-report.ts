@@ -11,13 +11,24 @@ import { serviceSettingsJson } from '../status/service-status.ts'
 import type { DirectoryEntry, MemberDirectory } from '../../state/member-directory.ts'
 import type { ClusterState, KnownMember } from '../../state/cluster-state.ts'
 import { shownHealth, stateOn, type ServiceState } from '../../state/service-state.ts'
-import type { FlowEnd, TraceRequest } from './flow-request.ts'
+import type { TraceRequest } from './flow-request.ts'
 
 const OUTER_HEADER_BYTES = 20
 const IPV4_TCP_HEADERS_BYTES = 40
 const IPV6_TCP_HEADERS_BYTES = 60
 /** Letters of the common TCP flags, starting at the least significant bit. */
 const FLAG_LETTERS = ['F', 'S', 'R', 'P', 'A', 'U']
+
+/** The reasons for which a hash that includes the client's port selects the backend node. */
+const HASHED: ReadonlySet<string> = new Set<TracedVerdict['reason']>([
+  'slot',
+  'slot-held',
+  'table-full',
+  'after-table-full',
+  'crowded',
+  'takeover',
+  'other-backend',
+])
 
 export interface TraceContext {
   steering: TraceJson['steering']
@@ -27,6 +38,29 @@ export interface TraceContext {
 }
 
 export function traceJson(request: TraceRequest, trace: FlowTrace, context: TraceContext): TraceJson {
+  const json = flowTraceJson(request, trace, context)
+  return request.client.port === undefined ? forAnyPort(json) : json
+}
+
+/** Removes all that holds only for the one client port that the datapath has traced. */
+function forAnyPort(trace: TraceJson): TraceJson {
+  const { packet, opening, fromMember, table } = trace
+  const general = (verdict: VerdictJson): VerdictJson =>
+    HASHED.has(verdict.reason) ? { verdict: 'by-port', reason: verdict.reason.replace('-held', ''), to: null } : verdict
+  const byEntry: VerdictJson = { verdict: 'by-port', reason: 'entry', to: null }
+  return {
+    ...trace,
+    entry: null,
+    // Only a TCP service has `opening`. Its mid-stream packets follow their flow entry.
+    packet: opening === null ? general(packet) : byEntry,
+    fromMember: opening === null ? fromMember : byEntry,
+    opening: opening && general(opening),
+    repeated: null,
+    table: table && { ...table, slot: null, stable: null },
+  }
+}
+
+function flowTraceJson(request: TraceRequest, trace: FlowTrace, context: TraceContext): TraceJson {
   const { directory, steering, clusterState, paths } = context
   const address = request.published.ipv6 ?? formatIpv4(request.published.address)
   const row = directory.rowOf(address)
@@ -115,8 +149,9 @@ function selectionAt(
   return activeNodes && { ...serviceSettingsJson(table)[place]!, activeNodes }
 }
 
-function endpointOf({ address, port, ipv6 }: FlowEnd): string {
-  return flowEndText(ipv6 ?? formatIpv4(address), port)
+function endpointOf({ address, port, ipv6 }: TraceRequest['client']): string {
+  const text = ipv6 ?? formatIpv4(address)
+  return port === undefined ? text : flowEndText(text, port)
 }
 
 /** Formats an address and port: `10.9.0.9:40000` or `[2001:db8::9]:40000`. */

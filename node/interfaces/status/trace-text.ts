@@ -8,13 +8,16 @@ import { pathText } from './path-report.ts'
 /** Returns the trace as labeled lines, ordered so that each line builds on the previous ones. */
 export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: string, text: string][] {
   const { entry, opening, repeated, table } = trace
+  const hasPort = /^(?:\[.*\]|[\d.]+):/u.test(trace.client)
   const facts: [string, string][] = [
-    ['flow', `${trace.protocol} ${trace.client} to ${trace.published}`],
+    ['flow', `${trace.protocol} ${trace.client}${hasPort ? '' : ' (any port)'} to ${trace.published}`],
     ['address', addressText(trace, paint)],
     ['service', serviceText(trace)],
-    ['entry', entry === null ? 'none' : entryText(entry, paint)],
-    ['next packet', verdictText(trace.packet, trace, paint)],
   ]
+  if (hasPort) facts.push(['entry', entry === null ? 'none' : entryText(entry, paint)])
+  else if (trace.isService) facts.push(['open flows', `depend on the port; see dpr flows --client ${trace.client}`])
+  if (hasPort || opening === null)
+    facts.push([hasPort ? 'next packet' : 'new flow', verdictText(trace.packet, trace, paint)])
   if (trace.steering === 'open') {
     facts.splice(1, 0, [
       'steering',
@@ -28,7 +31,7 @@ export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: strin
   }
   if (table !== null) {
     if (table.live !== undefined) facts.push(['scores', scoresText(table.live)])
-    const ring = ringText(table)
+    const ring = ringText(table, hasPort)
     if (ring !== undefined) facts.push(['ring', ring])
     facts.push(['flow table', `${trace.entries.used} of ${trace.entries.max} entries`])
   }
@@ -88,6 +91,7 @@ const FATES: Readonly<Record<Exclude<VerdictJson['verdict'], 'mac' | 'ipip' | 'n
   wait: 'queued until the first fragment arrives',
   probe: 'answered as a path probe',
   reset: 'answered with a TCP RST',
+  'by-port': "depends on the client's port",
 }
 
 /** Describes a verdict: `forwarded to h3 by mac` */
@@ -210,17 +214,14 @@ function scoresText({ scores }: NonNullable<NonNullable<TraceJson['table']>['liv
   return `${list} (requests in flight ÷ learned capacity, plus distance)`
 }
 
-function ringText({
-  ringSlots,
-  nextSlots,
-  shares,
-  stateless,
-  slot,
-}: NonNullable<TraceJson['table']>): string | undefined {
+function ringText(
+  { ringSlots, nextSlots, shares, stateless, slot }: NonNullable<TraceJson['table']>,
+  hasPort: boolean,
+): string | undefined {
   if (ringSlots === 0) return 'empty'
   const names = shares.map(({ name, slots }) => `${name ?? 'gone'} ${slots}`).join(', ')
   const slotsText = `${ringSlots} ${ringSlots === 1 ? 'slot' : 'slots'}: ${names}`
-  if (stateless) return `stateless; this client hashes to ${slot ?? 'gone'}; ${slotsText}`
+  if (stateless) return `stateless; ${hasPort ? `this client hashes to ${slot ?? 'gone'}; ` : ''}${slotsText}`
   return `next ${nextSlots.map((name) => name ?? 'gone').join(', ')}; ${slotsText}`
 }
 

@@ -41,7 +41,7 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
         'label',
         null,
         'Client ',
-        h('input', { name: 'client', required: true, placeholder: '203.0.113.7:51234', defaultValue: client }),
+        h('input', { name: 'client', required: true, placeholder: '203.0.113.7', defaultValue: client }),
       ),
       h(
         'label',

@@ -264,6 +264,38 @@ describe('traces', () => {
     expect(trace.members[0]).toMatchObject({ eligible: true, why: '', mtu: 1_500, mss: 1_460 })
   })
 
+  it('without a client port show the verdict for a new flow, and nothing of a single flow', async () => {
+    await datapath.importFlows([flow(2, 1)])
+    const request = traceRequest({ ...words, client: '10.9.0.9' })
+    const trace = await inquiry.trace(request)
+    expect(trace).toMatchObject({
+      client: '10.9.0.9',
+      entry: null,
+      packet: { verdict: 'by-port', to: null },
+      opening: { verdict: 'mac', reason: 'ring', to: 'h2' },
+      table: { slot: null, stable: null },
+    })
+    const facts = new Map(traceFacts(trace))
+    expect([...facts.keys()].slice(0, 5)).toEqual(['flow', 'address', 'service', 'open flows', 'new SYN'])
+    expect(facts.get('open flows')).toBe('depend on the port; see dpr flows --client 10.9.0.9')
+    await expect(inquiry.follow(request, 1)).rejects.toMatchObject({ code: 'E_USAGE' })
+  })
+
+  it.each(['tcp', 'udp'])(
+    'without a client port name no node that a hash of the port selects: %s',
+    async (protocol) => {
+      const snapshot = complianceSnapshot(2)
+      const services = snapshot.services.map((one) => ({ ...one, protocol: protocol === 'tcp' ? 6 : 17 }))
+      const tables = snapshot.tables.map((one) => ({ ...one, stateless: true }))
+      datapath.publish({ ...snapshot, services: services.slice(0, 1), tables } as typeof snapshot)
+      const facts = new Map(traceFacts(await inquiry.trace(traceRequest({ ...words, client: '10.9.0.9', protocol }))))
+      expect(facts.get(protocol === 'tcp' ? 'new SYN' : 'new flow')).toMatch(
+        /^depends on the client's port: chosen by/u,
+      )
+      expect(facts.get('ring')).toMatch(/^stateless; 2 slots/u)
+    },
+  )
+
   it('follow one flow at a time for the requested duration', async () => {
     const request = traceRequest(words)
     const startMs = boottimeMs()

@@ -57,13 +57,8 @@ describe('a flow to trace', () => {
   })
 
   it.each([
-    [
-      '2001:db8::9',
-      'client is "2001:db8::9"; use an address and a port, such as 10.9.0.9:40000 or [2001:db8::9]:40000',
-    ],
-    ['10.9.0.0/16:80', 'client is "10.9.0.0/16:80"; use an address and a port'],
-    [':80', 'client is ":80"; use an address and a port'],
-    ['2001:db8::9:400', 'client is "2001:db8::9:400"; put the address in brackets: [2001:db8::9]:400'],
+    ['10.9.0.0/16:80', 'client is "10.9.0.0/16:80"; use an address with an optional port'],
+    [':80', 'client is ":80"; use an address with an optional port'],
     ['[ff02::1]:40000', 'client is "[ff02::1]:40000"; use a unicast address'],
     ['224.0.0.1:40000', 'client is "224.0.0.1:40000"; use a unicast address'],
   ])('rejects %s', (client, why) => {
