@@ -25,11 +25,11 @@
  * The guard detects the daemon's death only by end of file on the pipe. No other process may hold the write end, so all
  * of the daemon's descriptors must be close-on-exec. An incomplete line at end of file is ignored.
  */
-import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
 import { startTicksOf } from '../../system/linux/process-start.ts'
 import { HostError } from '../../system/errors.ts'
+import { startChild, type Child } from '../../system/linux/child.ts'
 import { findTool } from '../../system/linux/command.ts'
 import { deletePreferenceLine, IPV6_PREFERENCES, PREFERENCES } from '../linux/tc.ts'
 
@@ -55,6 +55,7 @@ export const IGNORE_SIGNALS = "trap '' HUP INT QUIT ABRT TERM PIPE ALRM USR1 USR
  */
 export const GUARD_SCRIPT = `
 ${IGNORE_SIGNALS}
+cd /
 interfaces= table= last= routes=
 ip=$1 nft=$2 tc=$3 marker=$4
 within() {
@@ -130,30 +131,26 @@ export interface Guard {
  * @param onLost called if an armed guard exits unexpectedly; the caller must arm it again.
  */
 export function createGuard(path: string, markerFile: string, onLost: () => void): Guard {
-  let child: ChildProcess | undefined
+  let child: Child | undefined
 
-  async function start(): Promise<ChildProcess> {
+  async function start(): Promise<Child> {
     const tools = await Promise.all(TOOLS.map(async (tool) => (await findTool(path, tool)) ?? tool))
-    const started = spawn('/bin/sh', ['-c', GUARD_SCRIPT, 'dpr-guard', ...tools, markerFile], {
+    const started = await startChild('/bin/sh', ['-c', GUARD_SCRIPT, 'dpr-guard', ...tools, markerFile], {
       detached: true,
-      cwd: '/',
       env: { PATH: path, LC_ALL: 'C' },
       stdio: ['pipe', 'pipe', 'ignore'],
-    })
-    started.stdin.on('error', () => undefined)
-    await once(started, 'spawn').catch((error: Error) => {
+    }).catch((error: Error) => {
       throw guardError('cannot start /bin/sh', error)
     })
     // The guard must not keep the daemon's event loop alive.
-    started.unref()
-    for (const pipe of [started.stdin, started.stdout])
-      if (pipe !== null && 'unref' in pipe) (pipe.unref as () => void)()
-    started.once('exit', () => {
+    for (const pipe of started.pipes) pipe!.unref()
+    child = started
+    void started.exited.finally(() => {
+      for (const pipe of started.pipes) pipe!.destroy()
       if (child !== started) return
       child = undefined
       onLost()
     })
-    child = started
     return started
   }
 
@@ -161,34 +158,33 @@ export function createGuard(path: string, markerFile: string, onLost: () => void
     async arm({ interfaces, table, lines, routes }) {
       const armed = child ?? (await start())
       const answer = answerOf(armed)
-      armed.stdin!.write(
+      armed.pipes[0]!.write(
         `last ${lines.join(';')}\nroutes ${routes.join(';')}\nset ${interfaces.join(',') || '-'} ${table.replaceAll('\n', ' ')}\n`,
       )
       await answer
-      return { pid: armed.pid!, startTicks: startTicksOf(armed.pid!) ?? 0 }
+      return { pid: armed.pid, startTicks: startTicksOf(armed.pid) ?? 0 }
     },
     async disarm() {
       const dismissed = child
       if (dismissed === undefined) return
       child = undefined
-      const gone = once(dismissed, 'exit')
-      dismissed.stdin!.end('done\n')
-      const overdue = setTimeout(() => dismissed.kill('SIGKILL'), GUARD_DEADLINE_MS)
-      await gone
+      dismissed.pipes[0]!.end('done\n')
+      const overdue = setTimeout(dismissed.kill, GUARD_DEADLINE_MS)
+      await dismissed.wait()
       clearTimeout(overdue)
     },
   }
 }
 
 /** Resolves when the guard prints a line. Rejects if the guard exits or the timeout expires. */
-async function answerOf(child: ChildProcess): Promise<void> {
+async function answerOf(child: Child): Promise<void> {
   const settled = new AbortController()
   // Unlike the pipes, this timer is not unref'd, so the process stays alive while it waits.
   const deadline = setTimeout(() => settled.abort(), GUARD_DEADLINE_MS)
   try {
     const { signal } = settled
-    const line = once(child.stdout!, 'data', { signal }).then(() => true)
-    const ended = once(child, 'exit', { signal }).then(() => false)
+    const line = once(child.pipes[1]!, 'data', { signal }).then(() => true)
+    const ended = once(child.pipes[1]!, 'close', { signal }).then(() => false)
     if (!(await Promise.race([line, ended]))) throw new Error('the process exited')
   } catch (error) {
     throw guardError('the guard process did not respond', error as Error)

@@ -7,10 +7,8 @@
  *     the timer expires      the child creates the marker file, withdraws the routes and exits with status 0
  *     end of file on stdin   the child exits without changes
  */
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
 import { rm } from 'node:fs/promises'
-import type { Socket } from 'node:net'
+import { startChild } from '../../system/linux/child.ts'
 import { findTool } from '../../system/linux/command.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { GUARD_DEADLINE_MS, IGNORE_SIGNALS } from './guard.ts'
@@ -24,6 +22,7 @@ const RETRY_MS = 10_000
 /** The arguments are the path of `ip`, the marker file, and the lines for `ip -batch`. Descriptor 3 is the timer. */
 const SCRIPT = `
 ${IGNORE_SIGNALS}
+cd /
 ip=$1 marker=$2
 shift 2
 exec 4<&0
@@ -91,22 +90,27 @@ export class RouteWatchdog {
     const heartbeat = setInterval(() => libc.setTimer(timer, seconds), HEARTBEAT_MS).unref()
     let overdue: NodeJS.Timeout | undefined
     try {
-      const child = spawn('/bin/sh', ['-c', SCRIPT, 'dpr-watchdog', ip, this.#options.markerFile, ...lines], {
-        detached: true,
-        cwd: '/',
-        env: { PATH: this.#options.path, LC_ALL: 'C' },
-        stdio: ['pipe', 'ignore', 'ignore', timer],
-      })
-      const stdin = child.stdin as Socket | undefined
-      child.unref()
-      stdin?.unref()
-      dismissal.addEventListener('abort', () => {
-        child.ref()
-        stdin?.destroy()
-        overdue = setTimeout(() => child.kill('SIGKILL'), GUARD_DEADLINE_MS)
-      })
-      await once(child, 'exit')
-      return child.exitCode === 0
+      const child = await startChild(
+        '/bin/sh',
+        ['-c', SCRIPT, 'dpr-watchdog', ip, this.#options.markerFile, ...lines],
+        {
+          detached: true,
+          env: { PATH: this.#options.path, LC_ALL: 'C' },
+          stdio: ['pipe', 'ignore', 'ignore', timer],
+        },
+      )
+      const stdin = child.pipes[0]!.unref()
+      const dismiss = (): void => {
+        stdin.destroy()
+        overdue = setTimeout(child.kill, GUARD_DEADLINE_MS)
+        void child.wait()
+      }
+      if (dismissal.aborted) dismiss()
+      else dismissal.addEventListener('abort', dismiss)
+      const { code } = await child.exited
+      dismissal.removeEventListener('abort', dismiss)
+      stdin.destroy()
+      return code === 0
     } finally {
       clearTimeout(overdue)
       clearInterval(heartbeat)

@@ -1,57 +1,16 @@
-/**
- * Runs a child process with posix_spawn(3). Node uses fork(2), and the resulting copy-on-write faults cost a large
- * daemon more CPU than the child itself. posix_spawn shares the parent's memory until exec.
- */
-import { once } from 'node:events'
-import { Socket } from 'node:net'
-import { constants } from 'node:os'
-import { setTimeout as sleep } from 'node:timers/promises'
+/** Runs a program to its end, and collects its output. */
+import type { Socket } from 'node:net'
 import koffi from 'koffi'
-import { close, describeErrno, errno, ENOENT, EINTR, NativeMemory, O_CLOEXEC } from './libc.ts'
+import { startChild, startError, type ChildExit, type ChildOptions } from './child.ts'
+import { close, ENOMEM, errno } from './libc.ts'
 
 const libc = koffi.load('libc.so.6')
-const pipe2: (ends: number, flags: number) => number = libc.func('pipe2', 'int', ['uintptr_t', 'int'])
 const memfdCreate: (name: string, flags: number) => number = libc.func('memfd_create', 'int', ['str', 'uint32'])
-const pwrite: (fd: number, bytes: Uint8Array, count: number, offset: number) => number = libc.func('pwrite', 'long', [
-  'int',
-  'void *',
-  'size_t',
-  'long',
-])
-const waitpid: (pid: number, status: number, options: number) => number = libc.func('waitpid', 'int', [
-  'int',
-  'uintptr_t',
-  'int',
-])
-const spawnProgram: (
-  pid: number,
-  file: string,
-  actions: number,
-  attributes: number,
-  argv: (string | null)[],
-  environment: (string | null)[],
-) => number = libc.func('posix_spawn', 'int', ['uintptr_t', 'str', 'uintptr_t', 'uintptr_t', 'char **', 'char **'])
-const ofActions = (name: string, ...args: string[]) =>
-  libc.func(`posix_spawn_file_actions_${name}`, 'int', ['uintptr_t', ...args]) as (...args: unknown[]) => number
-const actionsInit = ofActions('init')
-const actionsDestroy = ofActions('destroy')
-const actionsDup = ofActions('adddup2', 'int', 'int')
-const ofAttributes = (name: string, ...args: string[]) =>
-  libc.func(`posix_spawnattr_${name}`, 'int', ['uintptr_t', ...args]) as (...args: number[]) => number
-const attributesInit = ofAttributes('init')
-const setFlags = ofAttributes('setflags', 'short')
-const setDefaultSignals = ofAttributes('setsigdefault', 'uintptr_t')
-
+const pwrite = libc.func('long pwrite(int, void *, size_t, long)') as (...args: unknown[]) => number
 const MFD_CLOEXEC = 1
-const WNOHANG = 1
-const SETPGROUP = 0x02
-const SETSIGDEF = 0x04
-const SETSIGMASK = 0x08
-/** Polling interval for a child that has closed its output but has not exited yet. */
-const REAP_EVERY_MS = 2
 
 export interface ProgramRun {
-  env: Readonly<Record<string, string | undefined>>
+  env: ChildOptions['env']
   /** Text that the program gets as its stdin. */
   input?: string | undefined
   /** Time after which the program is killed. */
@@ -60,105 +19,49 @@ export interface ProgramRun {
   outputBytesMax: number
 }
 
-export interface ProgramEnd {
-  /** Exit code; null if the program was killed by a signal. */
-  code: number | null
-  signal: NodeJS.Signals | null
+export interface ProgramEnd extends ChildExit {
   stdout: string
   stderr: string
   /** Whether the program was killed for exceeding the timeout or the output limit. */
   killed: boolean
 }
 
-/** Scratch buffers. They can be shared because the calls that use them are synchronous. */
-const actions = new NativeMemory(256)
-const attributes = new NativeMemory(512)
-const allSignals = new NativeMemory(128)
-const numbers = new NativeMemory(16)
-
-allSignals.bytes.fill(0xff)
-attributesInit(attributes.address)
-// Run each child in its own process group, so that Ctrl-C does not interrupt it in the middle of a change.
-setFlags(attributes.address, SETPGROUP | SETSIGDEF | SETSIGMASK)
-setDefaultSignals(attributes.address, allSignals.address)
-
 /**
  * Runs the program at path `file` in this thread's network namespace.
  * @throws Error with a Node-style `code` if the program cannot be started
  */
 export async function runProgram(file: string, args: readonly string[], options: ProgramRun): Promise<ProgramEnd> {
-  const { pid, stdout, stderr } = start(file, args, options)
+  using stdin = memoryFile(options.input ?? '', file)
+  const child = await startChild(file, args, { env: options.env, stdio: [stdin.fd, 'pipe', 'pipe'] })
   let killed = false
   const kill = (): void => {
-    if (killed) return
     killed = true
-    // Kill the whole process group, because the program's children could keep writing output.
-    process.kill(-pid, 'SIGKILL')
+    child.kill()
   }
   const timer = setTimeout(kill, options.timeoutMs)
-  try {
-    const texts = await Promise.all([stdout, stderr].map((end) => readAll(end, options.outputBytesMax, kill)))
-    const status = await reaped(pid)
-    const signal = status & 0x7f
-    const [name = null] = Object.entries(constants.signals).find(([, number]) => number === signal) ?? []
-    return {
-      code: signal === 0 ? status >> 8 : null,
-      signal: name as NodeJS.Signals | null,
-      stdout: texts[0]!,
-      stderr: texts[1]!,
-      killed,
-    }
-  } finally {
-    clearTimeout(timer)
-  }
+  const read = (descriptor: number) => readAll(child.pipes[descriptor]!, options.outputBytesMax, kill)
+  const [stdout, stderr] = await Promise.all([read(1), read(2)])
+  const exit = await child.wait()
+  clearTimeout(timer)
+  return { ...exit, stdout, stderr, killed }
 }
 
-function start(file: string, args: readonly string[], { env, input }: ProgramRun) {
-  const opened: number[] = []
-  const checked = (result: number, call: string): number => {
-    if (result < 0) throw systemError(errno(), call, file)
-    return result
-  }
-  const pipe = (): [read: number, write: number] => {
-    checked(pipe2(numbers.address, O_CLOEXEC), 'pipe2')
-    const ends: [number, number] = [numbers.view.getInt32(0, true), numbers.view.getInt32(4, true)]
-    opened.push(...ends)
-    return ends
-  }
-  const parentEnds: number[] = []
-  actionsInit(actions.address)
-  try {
-    const stdin = checked(memfdCreate('stdin', MFD_CLOEXEC), 'memfd_create')
-    opened.push(stdin)
-    const bytes = Buffer.from(input ?? '')
-    for (let at = 0; at < bytes.length;)
-      at += checked(pwrite(stdin, bytes.subarray(at), bytes.length - at, at), 'pwrite')
-    const [stdout, stdoutOfChild] = pipe()
-    const [stderr, stderrOfChild] = pipe()
-    for (const [number, descriptor] of [stdin, stdoutOfChild, stderrOfChild].entries())
-      actionsDup(actions.address, descriptor, number)
-    const variables = Object.entries(env).flatMap(([name, value]) => (value === undefined ? [] : [`${name}=${value}`]))
-    const argv = [file, ...args, null]
-    const failure = spawnProgram(numbers.address, file, actions.address, attributes.address, argv, [...variables, null])
-    if (failure !== 0) throw systemError(failure, 'posix_spawn', file)
-    parentEnds.push(stdout, stderr)
-    return {
-      pid: numbers.view.getInt32(0, true),
-      stdout: new Socket({ fd: stdout }),
-      stderr: new Socket({ fd: stderr }),
-    }
-  } finally {
-    actionsDestroy(actions.address)
-    for (const descriptor of opened) if (!parentEnds.includes(descriptor)) close(descriptor)
-  }
+/** Like `runProgram` for a program in `env.PATH`. A missing program exits with 127. */
+export function runFromPath(command: readonly string[], options: ProgramRun): Promise<ProgramEnd> {
+  return runProgram('/usr/bin/env', command, options)
 }
 
-function systemError(code: number, call: string, file: string): Error {
-  const error = new Error(`${call} ${file}: ${describeErrno(code)}`)
-  return Object.assign(error, { code: code === ENOENT ? 'ENOENT' : `errno ${code}` })
+/** Unlike a pipe, a file gives the program its whole input even if this process dies. */
+function memoryFile(text: string, program: string): Disposable & { fd: number } {
+  const fd = memfdCreate('stdin', MFD_CLOEXEC)
+  if (fd < 0) throw startError(errno(), program)
+  const bytes = Buffer.from(text)
+  if (pwrite(fd, bytes, bytes.length, 0) === bytes.length) return { fd, [Symbol.dispose]: () => void close(fd) }
+  close(fd)
+  throw startError(ENOMEM, program)
 }
 
-async function readAll(stream: Socket, bytesMax: number, tooMuch: () => void): Promise<string> {
+function readAll(stream: Socket, bytesMax: number, tooMuch: () => void): Promise<string> {
   const chunks: Buffer[] = []
   let bytes = 0
   stream.on('data', (chunk: Buffer) => {
@@ -166,15 +69,5 @@ async function readAll(stream: Socket, bytesMax: number, tooMuch: () => void): P
     if (bytes > bytesMax) tooMuch()
     else chunks.push(chunk)
   })
-  await once(stream, 'close')
-  return Buffer.concat(chunks).toString()
-}
-
-async function reaped(pid: number): Promise<number> {
-  for (;;) {
-    const result = waitpid(pid, numbers.address, WNOHANG)
-    if (result === pid) return numbers.view.getInt32(0, true)
-    if (result < 0 && errno() !== EINTR) throw systemError(errno(), 'waitpid', String(pid))
-    await sleep(REAP_EVERY_MS)
-  }
+  return new Promise((resolve) => stream.once('close', () => resolve(Buffer.concat(chunks).toString())))
 }

@@ -2,8 +2,8 @@
  * Starts a self-daemonizing program in its own systemd scope. systemd kills every process in a service's cgroup when the
  * service restarts, so a program that must outlive the daemon needs another cgroup.
  */
-import { existsSync, statSync } from 'node:fs'
-import { runProgram } from './program-run.ts'
+import { stat } from 'node:fs/promises'
+import { runFromPath, type ProgramEnd } from './program-run.ts'
 
 /** systemd can be slow on a busy host. Two timeouts must leave most of the 90 s that it allows for a service's start. */
 const START_TIMEOUT_MS = 15_000
@@ -21,21 +21,29 @@ export async function startInScope(name: string, command: readonly string[], pat
   if (!process.env['NOTIFY_SOCKET']) return false
   await stopScope(name, path, START_TIMEOUT_MS)
   const properties = PROPERTIES.flatMap((one) => ['-p', one])
-  return succeeds(['systemd-run', '--scope', '--unit', unitOf(name), ...properties, ...command], path, START_TIMEOUT_MS)
+  const unit = await unitOf(name)
+  return succeeds(['systemd-run', '--scope', '--unit', unit, ...properties, ...command], path, START_TIMEOUT_MS)
 }
 
 /** Kills the processes of the scope, if it exists. */
 export async function stopScope(name: string, path: string, timeoutMs = STOP_TIMEOUT_MS): Promise<void> {
-  const unit = unitOf(name)
-  if (existsSync(`/run/systemd/transient/${unit}`)) await succeeds(['systemctl', 'stop', unit], path, timeoutMs)
+  const unit = await unitOf(name)
+  if (await stat(`/run/systemd/transient/${unit}`).catch(() => false))
+    await succeeds(['systemctl', 'stop', unit], path, timeoutMs)
 }
 
-function unitOf(name: string): string {
-  return `dpr-${name}-${statSync('/proc/self/ns/net').ino}.scope`
+/** Runs systemctl without NOTIFY_SOCKET, to which it would report its own exit status. */
+export function systemctl(args: readonly string[], timeoutMs: number): Promise<ProgramEnd> {
+  const env = { PATH: process.env['PATH'] }
+  return runFromPath(['systemctl', ...args], { env, timeoutMs, outputBytesMax: OUTPUT_BYTES_MAX })
+}
+
+async function unitOf(name: string): Promise<string> {
+  return `dpr-${name}-${(await stat('/proc/self/ns/net')).ino}.scope`
 }
 
 function succeeds(command: readonly string[], path: string, timeoutMs: number): Promise<boolean> {
-  return runProgram('/usr/bin/env', command, { env: { PATH: path }, timeoutMs, outputBytesMax: OUTPUT_BYTES_MAX }).then(
+  return runFromPath(command, { env: { PATH: path }, timeoutMs, outputBytesMax: OUTPUT_BYTES_MAX }).then(
     ({ code }) => code === 0,
     () => false,
   )

@@ -52,6 +52,8 @@ export default class NodeStart extends Command {
     let config: ConfigFile | undefined, host: EarlyHost, early: EarlyStart | undefined
     try {
       config = read()
+      const { stopListingRules } = await import('../../../node/base/config/wireguard-device.ts')
+      stopListingRules()
       // Start forwarding packets before the rest of the daemon is loaded. The previous daemon's lists still hold.
       const { startEarly } = await import('../../../node/daemon/start/early-start.ts')
       const { earlyLinuxHost } = await import('../../../node/host/linux/early-host.ts')

@@ -32,6 +32,11 @@ export function defaultWireguardDevice(): string {
  */
 let inRules: { name: string | undefined } | undefined
 
+/** The daemon calls this after it has read its file. A reload cannot turn encryption on, so it needs no listing. */
+export function stopListingRules(): void {
+  inRules ??= { name: undefined }
+}
+
 /** Returns the default name, or the numbered name if this host's firewall or routing rules use that instead. */
 export function adaptedWireguardDevice(): string {
   const usual = defaultWireguardDevice()

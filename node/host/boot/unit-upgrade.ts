@@ -2,11 +2,10 @@
  * Adds dpr-boot.service to units that the operator copied from an earlier version. An upgrade with npm or git runs no
  * installation script, so `dpr node start` does this.
  */
-import { execFile } from 'node:child_process'
 import { existsSync, readFileSync, realpathSync, rmSync, symlinkSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
-import { promisify } from 'node:util'
 import { readTextOr } from '../../../system/files/optional-file.ts'
+import { systemctl } from '../../../system/linux/systemd-scope.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
 import { vipFamilies, type VipConfig } from './nonlocal-bind.ts'
@@ -19,6 +18,9 @@ import {
   NFTABLES_DROP_IN,
   unitFile,
 } from './systemd-unit.ts'
+
+/** A reload of systemd takes many seconds on a busy host. */
+const SYSTEMCTL_TIMEOUT_MS = 90_000
 
 /**
  * Installs and starts the unit if the cluster has VIPs or access lists, this process is dpr.service, and the unit is
@@ -54,8 +56,8 @@ export async function addMissingBootUnit(
     writeFileAtomic(join(LOCAL_UNITS, name), text, { mode: 0o644 })
   }
   for (const args of [['daemon-reload'], ['--no-block', 'start', BOOT_UNIT]]) {
-    // Without NOTIFY_SOCKET, because systemctl would report its own status there.
-    await promisify(execFile)('systemctl', args, { env: { PATH: process.env['PATH'] } })
+    const { code, stderr } = await systemctl(args, SYSTEMCTL_TIMEOUT_MS)
+    if (code !== 0) throw new Error(`systemctl ${args.join(' ')} failed: ${stderr.trim()}`)
   }
 }
 

@@ -20,8 +20,7 @@ export class LocalPrograms {
       const why = `cannot keep the check on this node (docs/local-clients.md): ${(error as Error).message}`
       return { why, errno: errnoOf(error) }
     }
-    const run = runProgram({ ...program, cgroupFd })
-    closeSync(cgroupFd)
+    const run = runProgram({ ...program, cgroupFd }).finally(() => closeSync(cgroupFd))
     this.#running.add(run)
     return await run.finally(() => this.#running.delete(run))
   }

@@ -1,6 +1,6 @@
 /** Finds the socket of the container engine, and detects when a connection to it would start Docker. */
-import { execFile } from 'node:child_process'
 import { existsSync } from 'node:fs'
+import { systemctl } from '../../../system/linux/systemd-scope.ts'
 
 const DOCKER = '/var/run/docker.sock'
 const PODMAN = '/run/podman/podman.sock'
@@ -19,12 +19,10 @@ export async function wouldStartDocker(
   exists: (path: string) => boolean = existsSync,
 ): Promise<boolean> {
   if (![socket, `/var${socket}`].includes(DOCKER) || !exists('/run/systemd/system')) return false
-  const { promise, resolve } = Promise.withResolvers<string>()
-  const args = ['is-active', 'docker.socket', 'docker.service']
-  // systemctl would send its exit status to the daemon's NOTIFY_SOCKET.
-  const options = { timeout: SYSTEMCTL_TIMEOUT_MS, env: { PATH: process.env['PATH'] } }
-  const child = execFile('systemctl', args, options, (_error, output) => resolve(output))
-  const states = await promise
-  if (child.killed) throw new Error('systemctl does not respond, so the state of docker.service is unknown')
+  const { stdout: states, killed } = await systemctl(
+    ['is-active', 'docker.socket', 'docker.service'],
+    SYSTEMCTL_TIMEOUT_MS,
+  )
+  if (killed) throw new Error('systemctl does not respond, so the state of docker.service is unknown')
   return /^active\n(?:inactive|deactivating|failed)\n/u.test(states)
 }

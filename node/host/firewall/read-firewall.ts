@@ -2,10 +2,10 @@
  * Reads the host firewall rules from nftables, iptables-nft and iptables-legacy. A host may use several of these at
  * once.
  */
-import { execFile, type ExecFileException } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { HostError } from '../../../system/errors.ts'
 import { createCommands, systemPath } from '../../../system/linux/command.ts'
+import { runFromPath } from '../../../system/linux/program-run.ts'
 import { parseIpsets } from './ipsets.ts'
 import { iptablesTables } from './iptables-rules.ts'
 import { nftTables } from './nft-rules.ts'
@@ -43,10 +43,9 @@ async function readIptables(family: 'ip' | 'ip6', timeoutMs: number, choose: Cho
   const tool = `${family}tables`
   /** @returns undefined if the program exits with an error, as it does if the kernel or the ruleset does not suit it */
   const list = async (program: string, ...args: string[]): Promise<string | undefined> => {
-    const { error, stdout } = await run(program, args, timeoutMs)
-    if (error === null) return stdout
-    if (typeof error.code === 'number' || error.code === 'ENOENT' || error.code === 'EACCES') return undefined
-    const what = `${program} did not finish: ${error.code ?? error.signal}`
+    const end = await run(program, args, timeoutMs).catch((error: NodeJS.ErrnoException) => error)
+    if (!(end instanceof Error) && end.signal === null && !end.killed) return end.code === 0 ? end.stdout : undefined
+    const what = `${program} did not finish: ${end instanceof Error ? end.code : (end.signal ?? 'too much output')}`
     throw new HostError('E_HOST_COMMAND', what, 'Run the command by hand, and check its duration and output size.')
   }
   const listLegacy = async () => (await list(`${tool}-legacy-save`)) ?? (await list(`${tool}-save`))
@@ -74,18 +73,11 @@ export function hasLegacyTables(family: 'ip' | 'ip6'): boolean {
  * @returns its standard output; undefined if the program is missing, fails or times out
  */
 export async function ask(program: string, ...args: string[]): Promise<string | undefined> {
-  const { error, stdout } = await run(program, args, TIMEOUT_MS)
-  return error === null ? stdout : undefined
+  const end = await run(program, args, TIMEOUT_MS).catch(() => undefined)
+  return end?.code === 0 && !end.killed ? end.stdout : undefined
 }
 
 function run(program: string, args: string[], timeoutMs: number) {
-  const options = {
-    env: { PATH: systemPath(), LC_ALL: 'C' },
-    timeout: timeoutMs,
-    killSignal: 'SIGKILL',
-    maxBuffer: OUTPUT_BYTES_MAX,
-  } as const
-  return new Promise<{ error: ExecFileException | null; stdout: string }>((resolve) => {
-    execFile(program, args, options, (error, stdout) => resolve({ error, stdout }))
-  })
+  const env = { PATH: systemPath(), LC_ALL: 'C' }
+  return runFromPath([program, ...args], { env, timeoutMs, outputBytesMax: OUTPUT_BYTES_MAX })
 }

@@ -2,12 +2,17 @@
  * Runs an operator-supplied hook or health check program. The program gets its own process group, so a timeout also
  * kills its children. Otherwise a leftover child, such as a cloud API call, could apply an outdated change later.
  */
-import { spawn, type ChildProcess } from 'node:child_process'
-import { constants, readSync } from 'node:fs'
+import { constants } from 'node:fs'
+import { open } from 'node:fs/promises'
+import { setPriority } from 'node:os'
 import type { Readable } from 'node:stream'
-import { openFile } from '../../../system/files/open-file.ts'
+import koffi from 'koffi'
+import { startChild, type Child, type ChildExit } from '../../../system/linux/child.ts'
 import { errnoOf, messageOf } from '../../base/errors.ts'
 import { withoutArguments } from '../../base/secrets.ts'
+
+const setScheduler = koffi.load('libc.so.6').func('int sched_setscheduler(int, int, int *)')
+const SCHED_OTHER = 0
 
 /** Number of bytes of a shebang line that the kernel reads (BINPRM_BUF_SIZE). */
 const INTERPRETER_BYTES_MAX = 256
@@ -15,10 +20,19 @@ const INTERPRETER_BYTES_MAX = 256
 const OUTPUT_MAX = 500
 /** Time to wait for remaining output after the hook exits. A background child could keep the pipe open forever. */
 const OUTPUT_WAIT_MS = 50
-/** Enters the cgroup before the program runs, which `spawn` cannot do. */
-const ENTER_CGROUP = 'echo 0 >&3 && exec "$@" 3>&-'
+/**
+ * A shell drops the daemon's protection (priority.ts) and then becomes the program, which therefore never has it. The
+ * shell cannot change its own CPU priority, and waits for a line that says that the daemon has done so.
+ */
+const UNPROTECT =
+  'read -r dpr_line </proc/self/oom_score_adj && [ "$dpr_line" -ge 0 ] || echo 0 >/proc/self/oom_score_adj; ' +
+  'read -r dpr_line && cd / && '
+const EXEC = 'exec "$@" </dev/null'
+const ENTER_CGROUP = `echo 0 >&3 && ${EXEC} 3>&-`
 /** The shell's messages start with this name. */
 const SHELL_NAME = 'cannot start'
+/** The shell's exit codes for a program that cannot be executed or found. */
+const START_ERRORS: Readonly<Record<number, string>> = { 126: 'EACCES', 127: 'ENOENT' }
 
 export interface HookProgram {
   path: string
@@ -52,69 +66,81 @@ export async function runHookProgram(program: HookProgram): Promise<string | und
 }
 
 /** Like `runHookProgram`, but also reports the error code if the program cannot be started. */
-export function runProgram(program: HookProgram): Promise<ProgramFailure | undefined> {
-  const { path, args, env, timeoutMs, signal, killsLeftovers = false, onOutput, cgroupFd } = program
-  return new Promise((resolve) => {
-    let child: ChildProcess
-    try {
-      const options = { env: { ...process.env, ...env }, cwd: '/', detached: true }
-      const stdio = ['ignore', 'pipe', 'pipe'] as const
-      child =
-        cgroupFd === undefined
-          ? spawn(path, args, { ...options, stdio: [...stdio] })
-          : spawn('/bin/sh', ['-c', ENTER_CGROUP, SHELL_NAME, path, ...args], {
-              ...options,
-              stdio: [...stdio, cgroupFd],
-            })
-    } catch (error) {
-      // `spawn` throws for a few causes, such as lack of memory or permissions. It reports most as `error` events.
-      resolve({ why: messageOf(error), errno: errnoOf(error) })
-      return
-    }
-    const readStdout = captureOutput(child.stdout)
-    const outputs = [captureOutput(child.stderr), readStdout]
-    let late = false
-    const timer = setTimeout(() => {
-      late = true
-      killGroup(child.pid)
-    }, timeoutMs)
-    const abort = (): void => killGroup(child.pid)
-    signal?.addEventListener('abort', abort)
-    const end = (how: string | undefined, errno?: string): void => {
-      clearTimeout(timer)
-      signal?.removeEventListener('abort', abort)
-      child.stdout?.destroy()
-      child.stderr?.destroy()
-      onOutput?.(readStdout())
-      const text = outputs.map((readOutput) => readOutput().trim()).find((readOutput) => readOutput !== '')
-      const hint = text?.startsWith(`${SHELL_NAME}:`) && !text.includes('denied') ? interpreterFault(path) : ''
-      resolve(how === undefined ? undefined : { why: text === undefined ? how : `${how}: ${text}${hint}`, errno })
-    }
-    child.once('error', (error) => {
-      const message = error.message.replace(path, () => withoutArguments(path))
-      end(`${message}${errnoOf(error) === 'ENOENT' ? interpreterFault(path) : ''}`, errnoOf(error))
+export async function runProgram(program: HookProgram): Promise<ProgramFailure | undefined> {
+  const { path, args, timeoutMs, signal, killsLeftovers = false, onOutput, cgroupFd } = program
+  let child: Child
+  try {
+    const script = UNPROTECT + (cgroupFd === undefined ? EXEC : ENTER_CGROUP)
+    child = await startChild('/bin/sh', ['-c', script, SHELL_NAME, path, ...args], {
+      env: { ...process.env, ...program.env },
+      stdio: ['pipe', 'pipe', 'pipe', ...(cgroupFd === undefined ? [] : [cgroupFd])],
+      detached: true,
     })
-    child.once('exit', (code, signal) => {
-      if (killsLeftovers) killGroup(child.pid)
-      const how = late ? `timed out after ${timeoutMs} ms` : howItEnded(code, signal)
-      const outputTimer = setTimeout(() => end(how), OUTPUT_WAIT_MS)
-      child.once('close', () => {
-        clearTimeout(outputTimer)
-        end(how)
-      })
-    })
-  })
+  } catch (error) {
+    return { why: messageOf(error).replace('/bin/sh', () => withoutArguments(path)), errno: errnoOf(error) }
+  }
+  const [stdin, stdout, stderr] = [child.pipes[0]!, child.pipes[1]!, child.pipes[2]!]
+  const [readStdout, readStderr] = [captureOutput(stdout), captureOutput(stderr)]
+  const closed = Promise.all([stdout, stderr].map((pipe) => new Promise((resolve) => pipe.once('close', resolve))))
+  lowerPriority(child.pid)
+  if (signal?.aborted === true) child.kill()
+  stdin.end('\n')
+
+  let late = false
+  const timer = setTimeout(() => {
+    late = true
+    child.kill()
+  }, timeoutMs)
+  signal?.addEventListener('abort', child.kill)
+  const exit = await child.wait()
+  clearTimeout(timer)
+  signal?.removeEventListener('abort', child.kill)
+  if (killsLeftovers) child.kill()
+
+  const outputTimer = setTimeout(() => [stdout, stderr].forEach((pipe) => pipe.destroy()), OUTPUT_WAIT_MS)
+  await closed
+  clearTimeout(outputTimer)
+  stdin.destroy()
+  onOutput?.(readStdout())
+  const text = readStderr().trim() || readStdout().trim()
+  const errno = text.startsWith(`${SHELL_NAME}:`) ? START_ERRORS[exit.code ?? 0] : undefined
+  if (errno !== undefined) return startFailure(path, text, errno)
+  const how = late ? `timed out after ${timeoutMs} ms` : howItEnded(exit)
+  return how === undefined ? undefined : { why: text === '' ? how : `${how}: ${text}` }
+}
+
+function lowerPriority(pid: number): void {
+  setScheduler(pid, SCHED_OTHER, [0])
+  try {
+    setPriority(pid, 0)
+  } catch {
+    // The daemon's own priority is below normal, or the shell has been killed.
+  }
+}
+
+/** The shell's message is not passed on, because a path with arguments in it may hold a secret. */
+async function startFailure(path: string, message: string, likely: string): Promise<ProgramFailure> {
+  const errno = /no such file|not found/iu.test(message)
+    ? 'ENOENT'
+    : /allocate memory/iu.test(message)
+      ? 'ENOMEM'
+      : likely
+  const why = errno === 'EACCES' && !message.includes('denied') ? `failed:${message.split(':').at(-1)}` : errno
+  return {
+    why: `spawn ${withoutArguments(path)} ${why}${errno === 'ENOENT' ? await interpreterFault(path) : ''}`,
+    errno,
+  }
 }
 
 /**
  * Explains why starting an existing script failed with ENOENT: the interpreter in its shebang line is missing, for
  * example `/bin/sh\r` in a file with Windows line endings. Returns '' if the file is not a script.
  */
-function interpreterFault(path: string): string {
+async function interpreterFault(path: string): Promise<string> {
   try {
-    using file = openFile(path, constants.O_RDONLY | constants.O_NONBLOCK)
-    const bytes = Buffer.alloc(INTERPRETER_BYTES_MAX)
-    const [, interpreter] = /^#!([^\n]*)\n/u.exec(bytes.toString('latin1', 0, readSync(file.fd, bytes))) ?? []
+    await using file = await open(path, constants.O_RDONLY | constants.O_NONBLOCK)
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(INTERPRETER_BYTES_MAX))
+    const [, interpreter] = /^#!([^\n]*)\n/u.exec(buffer.toString('latin1', 0, bytesRead)) ?? []
     if (interpreter === undefined) return ''
     return interpreter.endsWith('\r')
       ? ': the script has Windows line endings (CR LF)'
@@ -127,25 +153,14 @@ function interpreterFault(path: string): string {
 /**
  * Captures the start of a stream's output. The rest is read and discarded, so that the hook never blocks on a write.
  */
-function captureOutput(stream: Readable | null | undefined): () => string {
+function captureOutput(stream: Readable): () => string {
   let text = ''
-  // The stream is missing if the process ran out of file descriptors.
-  stream?.setEncoding('utf8')
-  stream?.on('data', (readOutput: string) => (text = (text + readOutput.slice(0, OUTPUT_MAX)).slice(0, OUTPUT_MAX)))
-  stream?.on('error', () => undefined)
+  stream.setEncoding('utf8')
+  stream.on('data', (readOutput: string) => (text = (text + readOutput.slice(0, OUTPUT_MAX)).slice(0, OUTPUT_MAX)))
   return () => text
 }
 
-function killGroup(pid: number | undefined): void {
-  if (pid === undefined) return
-  try {
-    process.kill(-pid, 'SIGKILL')
-  } catch {
-    // The process group has just exited.
-  }
-}
-
-function howItEnded(code: number | null, signal: NodeJS.Signals | null): string | undefined {
+function howItEnded({ code, signal }: ChildExit): string | undefined {
   if (signal !== null) return `killed by ${signal}`
   return code === 0 ? undefined : `exit code ${code}`
 }

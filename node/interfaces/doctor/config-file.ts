@@ -20,7 +20,7 @@ import { editsError, ignoredEdits, readReplaced } from '../../features/configura
 import { readClusterKeyFile, rereadClusterKeys } from '../../features/members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../../host/files/owners.ts'
 import { checkCredentials } from '../../host/dns/open.ts'
-import { checkCredentials as checkProviderKey } from '../../host/floating-ips/open.ts'
+import { checkCredentials as checkProviderKey } from '../../host/floating-ips/provider-key.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
 import { linuxFiles } from '../../host/linux/files.ts'
 import { serviceTableOf } from '../../state/services/table.ts'

@@ -3,7 +3,6 @@
  * writing, renaming or removing the journal, running a command, or starting the guard. CRASH_AT sets n. If the process
  * sets it at run time, counting starts then.
  */
-import childProcess from 'node:child_process'
 import fsPromises from 'node:fs/promises'
 import { syncBuiltinESMExports } from 'node:module'
 import koffi from 'koffi'
@@ -32,15 +31,16 @@ function interpose(owner: object, name: string): void {
 }
 
 for (const name of ['writeFile', 'rename', 'rm']) interpose(fsPromises, name)
-interpose(childProcess, 'spawn')
 const { load } = koffi
 koffi.load = (path) => {
   const library = load(path)
   const func = library.func.bind(library) as AnyFunction
   const counted = (...args: unknown[]): unknown => {
-    const functions = { call: func(...args) as AnyFunction }
-    if (args[0] === 'posix_spawn') interpose(functions, 'call')
-    return functions.call
+    const call = func(...args) as AnyFunction & { async: AnyFunction }
+    if (args[0] !== 'posix_spawn') return call
+    const functions = { call, async: call.async }
+    for (const name of Object.keys(functions)) interpose(functions, name)
+    return Object.assign(functions.call, { async: functions.async })
   }
   return new Proxy(library, { get: (_, key) => (key === 'func' ? counted : Reflect.get(library, key)) as unknown })
 }

@@ -26,8 +26,7 @@ async function delayed(program: string, output: string, delayMs: number, request
   const directory = install(program, `until [ -e "$PATH/due" ]; do /bin/sleep 0.02; done; echo ${output}`)
   vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'] })
   const result = request(directory)
-  await setImmediate()
-  expect(vi.getTimerCount()).toBeGreaterThan(0)
+  while (vi.getTimerCount() === 0) await setImmediate()
   vi.advanceTimersByTime(delayMs)
   writeFileSync(join(directory, 'due'), '')
   return result

@@ -107,7 +107,7 @@ it('a program that cannot start is explained, and one that outlives the checks l
   const directory = mkdtempSync(`${tmpdir()}/dpr-checks-`)
   onTestFinished(() => rmSync(directory, { recursive: true }))
   writeFileSync(`${directory}/check`, '#!/bin/sh\r\n', { mode: 0o755 })
-  expect((await run(`${directory}/check`))?.why).toMatch(/cannot start.*Windows line endings/u)
+  expect((await run(`${directory}/check`))?.why).toMatch(/ENOENT.*Windows line endings/u)
 
   await run('/bin/sh', '-c', `sleep 600 & echo $! >${directory}/pid`)
   const pid = Number(readFileSync(`${directory}/pid`, 'utf8'))
