@@ -91,7 +91,7 @@ export class Peer {
           this.#asks.closed(id)
         },
         refused: (id) => this.#drive((nowMs) => this.core.refused(nowMs, id)),
-        hostSilent: (id) => this.core.hostSilent(clock.now(), id),
+        dialFailed: (id, finding) => this.core.dialFailed(clock.now(), id, finding),
         unreachable: (id) => {
           this.#drive((nowMs) => this.core.unreachable(nowMs, id))
           this.#asks.unreachable(id)

@@ -9,10 +9,13 @@ import type { CpuAccount, Topic } from './topic.ts'
 export type MemberStatus = 'alive' | 'suspect' | 'dead' | 'left'
 
 /**
- * Why a member is `dead`. `daemon-only`: the gossip port refuses connections, so the host is up but the daemon is not.
- * `silent`: no response at all.
+ * Why a member is `dead`. `daemon-only`: the gossip port refused connections, as when the host is up without its daemon.
+ * `silent`: the member did not respond.
  */
 export type DeadReason = 'daemon-only' | 'silent'
+
+/** How a dial to a member failed. `no-handshake`: the TCP connection was accepted, but the handshake did not finish. */
+export type DialFinding = 'no-answer' | 'refused' | 'no-handshake' | 'handshake-failed'
 
 /** A network interface on an L2 segment. A host has one such interface per segment. */
 export interface Attachment {
@@ -355,6 +358,10 @@ export interface Member {
   status: MemberStatus
   /** Set only while the member is `dead`. */
   deadReason?: DeadReason
+  /** The result of this node's latest failed dial, unless the member has sent a message since. */
+  dial?: DialFinding
+  /** Set while the member is known only from the previous run of this node, and counts as gone for that reason. */
+  isRestored?: true
   /** Number of members that report this member as unreachable. Set only while it is `suspect`. */
   accusers?: number
   self: boolean

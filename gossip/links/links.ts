@@ -18,6 +18,7 @@ import { PeerLink, Peering } from './peering.ts'
 import type { Offer } from './rpc.ts'
 import { zeroTrafficCounters, type LinkCounters } from '../counters.ts'
 import { BanList } from '../rate-limit.ts'
+import type { DialFinding } from '../types.ts'
 
 /** Consecutive failed handshakes that indicate a cluster key mismatch rather than a transient error. */
 const KEY_FAILURES = 2
@@ -28,8 +29,7 @@ interface LinkEvents {
   closed(id: string): void
   /** The peer's gossip port refused a dial, and no other connection to the peer exists. */
   refused(id: string): void
-  /** The peer's host answered a dial with neither a SYN-ACK nor a RST. */
-  hostSilent(id: string): void
+  dialFailed(id: string, finding: DialFinding): void
   /** Messages to the peer could not be sent. */
   unreachable(id: string): void
   unknownPeer(address: string, reason: string): void
@@ -399,7 +399,7 @@ export class Links {
     if (failure === 'self') this.#events.duplicateId(entry.address)
     for (const id of entry.ids) {
       for (let dropped = this.#pending.take(id).length; dropped > 0; dropped--) this.#counters.framesDropped++
-      if (failure === 'unreachable' && !isAccepted) this.#events.hostSilent(id)
+      this.#events.dialFailed(id, findingOf(failure, isAccepted))
       // If a connection to the peer exists, the refusal came from a firewall and not from the peer.
       if (this.#peerings.has(id)) continue
       if (failure === 'refused') this.#events.refused(id)
@@ -434,6 +434,11 @@ export class Links {
   #soon(atMs: number): void {
     if (atMs < this.#dueMs) this.#dueMs = atMs
   }
+}
+
+function findingOf(failure: DialFailure, isAccepted: boolean): DialFinding {
+  if (failure === 'unreachable') return isAccepted ? 'no-handshake' : 'no-answer'
+  return failure === 'refused' ? failure : 'handshake-failed'
 }
 
 interface PendingFrame {

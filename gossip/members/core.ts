@@ -19,7 +19,7 @@ import { OwnMember } from './own-member.ts'
 import { isPresent } from './member-table.ts'
 import { Roster } from './roster.ts'
 import { Settings } from './settings.ts'
-import type { LoadReport, Member, MembershipEvent, OwnRecord, Setting, SignedSetting } from '../types.ts'
+import type { DialFinding, LoadReport, Member, MembershipEvent, OwnRecord, Setting, SignedSetting } from '../types.ts'
 import { Awareness, StallDetector } from './local-health.ts'
 import { FailureDetector } from './failure-detector.ts'
 import { Broadcasts, type PendingUpdate } from './broadcasts.ts'
@@ -162,7 +162,10 @@ export class GossipCore {
   receive(nowMs: number, from: string, message: Message): CoreOutput[] {
     this.#begin(nowMs)
     const sender = this.#roster.table.get(from)
-    if (sender !== undefined) sender.heardAtMs = nowMs
+    if (sender !== undefined) {
+      sender.heardAtMs = nowMs
+      sender.dial = undefined
+    }
     this.counters[RECEIVED[message.type]]++
     this.#dispatch(nowMs, from, message)
     if (message.type === 'ack' || message.type === 'push') this.#receiveSettings(nowMs, from, message)
@@ -201,7 +204,7 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Called when a dial to the member's gossip port gets a TCP RST: the host is up but its daemon is not. */
+  /** Called when a dial to the member's gossip port gets a TCP RST, as when the host is up without its daemon. */
   refused(nowMs: number, id: string): CoreOutput[] {
     this.#begin(nowMs)
     const state = this.#roster.table.get(id)
@@ -209,10 +212,12 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Called when a dial to the member gets no response from its kernel, which overload does not explain. */
-  hostSilent(nowMs: number, id: string): void {
+  /** Records how a dial to the member failed. Overload does not explain that its kernel gives no answer. */
+  dialFailed(nowMs: number, id: string, finding: DialFinding): void {
     const state = this.#roster.table.get(id)
-    if (state !== undefined) state.hostSilentAtMs = nowMs
+    if (state === undefined) return
+    state.dial = finding
+    if (finding === 'no-answer') state.hostSilentAtMs = nowMs
   }
 
   /**

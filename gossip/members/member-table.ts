@@ -9,7 +9,7 @@ import { isSignedBy, type ParsedRecord, type SignedRecord } from './member-recor
 import type { Verifier } from './identity.ts'
 import { shortId, type DigestEntry, type ShortId } from './messages.ts'
 import { ringPositionsOf } from './overlay.ts'
-import type { DeadReason, Member, MemberRecord, MemberStatus } from '../types.ts'
+import type { DeadReason, DialFinding, Member, MemberRecord, MemberStatus } from '../types.ts'
 import { ReportTable } from './load-reports.ts'
 import { LOAD_UNIT, requestsOf, sourceName } from './load-report-codec.ts'
 
@@ -30,6 +30,8 @@ export interface MemberState {
   heardAtMs: number
   /** Time of the last dial to which the member's kernel did not respond. */
   hostSilentAtMs: number
+  /** Result of the last failed dial since `heardAtMs`. */
+  dial: DialFinding | undefined
   status: MemberStatus
   deadReason: DeadReason | undefined
   statusSinceMs: number
@@ -221,6 +223,7 @@ export function newState(parsed: ParsedRecord, signed: SignedRecord, nowMs: numb
     introducedMs: nowMs,
     heardAtMs: -Infinity,
     hostSilentAtMs: -Infinity,
+    dial: undefined,
     status: parsed.left ? 'left' : 'alive',
     deadReason: undefined,
     statusSinceMs: nowMs,
@@ -270,6 +273,8 @@ export function toMember(state: MemberState, reports: ReportTable, nowMs: number
   const requests = requestsOf(reports.kind(slot), reports.tail(slot))
   if (requests !== undefined) member.report.requests = requests
   if (deadReason !== undefined) member.deadReason = deadReason
+  if (state.dial !== undefined) member.dial = state.dial
+  if (state.isRestored) member.isRestored = true
   if (state.status === 'suspect') member.accusers = accusations.length
   return member
 }

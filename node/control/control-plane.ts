@@ -417,6 +417,8 @@ export class ControlPlane {
       claims: this.#claims,
       absent: this.#endpointVerifier.absent,
       existing: this.hosts.existing,
+      hostAnswers: this.hosts.answers,
+      starts: this.#leases,
       ejections: this.ejector.state,
       requests: this.requests.state,
       isAwaiting: nowMs < this.#awaitedUntilMs,

@@ -61,7 +61,7 @@ function preferredOwnersWarning(row: AnnouncedAddress): string[] {
   if (former === undefined)
     return [`${address} is configured on ${names}, but must be configured on only one node; ${announced}`]
   const { name } = former.record
-  const earlier = `a previous node named ${name} that ${former.status === 'left' ? 'has left' : 'is dead'}`
+  const earlier = `a previous node named ${name} that ${former.status === 'left' ? 'has left' : 'sends no gossip'}`
   const remedy = `if ${name} was reinstalled, run dpr peers forget ${name} to remove the old entry`
   return [`${address} is configured on ${names} and on ${earlier}; ${announced}; ${remedy}`]
 }

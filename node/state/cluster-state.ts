@@ -89,6 +89,9 @@ export interface RoundFacts {
   readonly absent: ReadonlySet<string>
   /** Returns whether existing flows to a peer are forwarded, held or reset (../features/flows/resets/host-watch.ts). */
   readonly existing: (id: string) => SnapshotMember['existing']
+  /** Returns whether a peer's host has answered the latest probe; undefined without a recent result. */
+  readonly hostAnswers?: (id: string) => boolean | undefined
+  readonly starts?: Pick<RestartLeases, 'startSinceMs'>
   /** Backend nodes that are ejected because client handshakes with them fail. Only routing applies them. */
   readonly ejections: EjectionState
   /**

@@ -17,6 +17,9 @@ import type { Member } from '../../gossip/types.ts'
 /** Grace period after a restart, in which a peer may not yet accept every address or have a working path. */
 const BACK_MS = 3_000
 
+/** Time after a start in which a node is still probing its paths and claiming its VIPs. */
+const SETTLING_MS = 5_000
+
 /**
  * A peer whose daemon exited at most this long before this daemon started is restarting together with this node. Its lease
  * lasts this long after this daemon's start.
@@ -30,6 +33,8 @@ export class RestartLeases {
   readonly #untilMs = new Map<string, number>()
   /** Time at which each recently restarted peer was seen serving again, by node id. */
   readonly #backMs = new Map<string, number>()
+  /** The latest start or restart of each node, including this one. */
+  #starts = new Map<string, { sinceMs: number; settledMs: number }>()
 
   /**
    * @param restartedMs time at which this daemon started, if its host was not rebooted
@@ -45,6 +50,7 @@ export class RestartLeases {
    * ms.
    */
   note(members: readonly Member[], nowMs: number): void {
+    this.#noteStarts(members, nowMs)
     const restarting = new Map<string, number>()
     for (const { record, status, self, statusSinceMs } of members) {
       if (self || status === 'left' || record.restartLeaseMs === 0) continue
@@ -64,6 +70,25 @@ export class RestartLeases {
     }
     this.#untilMs.clear()
     for (const [id, untilMs] of restarting) this.#untilMs.set(id, untilMs)
+  }
+
+  #noteStarts(members: readonly Member[], nowMs: number): void {
+    const before = this.#starts
+    this.#starts = new Map()
+    for (const { record, status } of members) {
+      const start = before.get(record.id)
+      if (status === 'left') continue
+      if (record.restartLeaseMs > 0)
+        this.#starts.set(record.id, start?.settledMs === Infinity ? start : { sinceMs: nowMs, settledMs: Infinity })
+      else if (start !== undefined)
+        this.#starts.set(record.id, { ...start, settledMs: Math.min(start.settledMs, nowMs + SETTLING_MS) })
+    }
+  }
+
+  /** Returns when a node began to start or restart; undefined once it has served for a moment. */
+  startSinceMs(id: string, nowMs: number): number | undefined {
+    const start = this.#starts.get(id)
+    return start !== undefined && nowMs < start.settledMs ? start.sinceMs : undefined
   }
 
   /** Whether the previous daemon on this host owned the VIP. */

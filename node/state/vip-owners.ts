@@ -94,7 +94,7 @@ export class VipOwners {
         sinceMs: isSame ? before.sinceMs : sources.nowMs,
         why: isSame ? before.why : whyNow(one, found, before, sources),
       }
-      if (!isSame && !this.#isFirst && !isOwnDoing(row, before)) changes.push(changeOf(row))
+      if (!isSame && !this.#isFirst && !isOwnDoing(row, before) && !isAwaited(row)) changes.push(changeOf(row))
       return row
     })
     this.#rows = new Map(rows.map((row) => [row.address, row]))
@@ -159,6 +159,15 @@ function isOwnDoing(row: AnnouncedAddress, before: AnnouncedAddress | undefined)
   return (isClaimed(row) || row.isFloatingIp === true) && (isOurs(row) || isOurs(before))
 }
 
+/** Whether an address has no owner only because its node is starting or restarting. The address has not moved. */
+function isAwaited({ vipOwners, gone }: AnnouncedAddress): boolean {
+  return vipOwners.length === 0 && gone !== undefined && isInRestart(gone)
+}
+
+function isInRestart({ record, status }: Member): boolean {
+  return status !== 'left' && record.restartLeaseMs > 0
+}
+
 function changeOf(row: AnnouncedAddress): VipOwnerChange {
   const { isAnycast, vipOwners, epoch, why } = row
   const address = shownAddress(row)
@@ -208,7 +217,8 @@ function whyNow(
 
 function ending(member: Member | undefined): string {
   if (member === undefined || member.status === 'left') return 'has left'
-  if (member.status === 'dead') return 'is dead'
+  if (isInRestart(member)) return 'began a restart'
+  if (member.status === 'dead') return 'stopped answering gossip'
   return member.record.draining ? 'is draining' : 'no longer announces it'
 }
 

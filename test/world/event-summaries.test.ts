@@ -22,7 +22,7 @@ test('a restart shows neither a join nor a policy change', () =>
   inCluster({}, async (cluster) => {
     await setPolicy(cluster)
     const texts = await summariesOf(cluster, () => cluster.terminate('h1')())
-    expect(texts).toContainEqual(expect.stringMatching(/^h1 is back up/u))
+    expect(texts).toContainEqual(expect.stringMatching(/^h1 was restarted/u))
     expect(texts.filter((text) => !text.startsWith('h1 '))).toEqual([])
   }))
 

@@ -24,7 +24,7 @@ import { keepIncarnation, nextIncarnation } from './incarnation-file.ts'
 import { TokenIssuer } from './join/issuer.ts'
 import { TokenStore } from './join/token-store.ts'
 import type { MdnsCounters } from '../../host/mdns/mdns.ts'
-import { eventLogEntry, logMembershipEvent, MemberCounts } from './member-events.ts'
+import { MemberCounts, MemberLog } from './member-events.ts'
 import { MembersFile } from './members-file.ts'
 import { isNamedSeed, resolveSeeds } from './seed-names.ts'
 import { SettingsFile } from './settings-file.ts'
@@ -75,7 +75,7 @@ export class Cluster {
   hashKey: ClusterKeys['hashKey']
   readonly #host: ClusterOptions['host']
   readonly #log: Logger
-  readonly #eventLog: EventLog
+  readonly #memberLog: MemberLog
   readonly #warnings: Warnings
   readonly #known: MembersFile
   readonly #incarnations: Saver
@@ -168,7 +168,7 @@ export class Cluster {
     this.#seeds = options.seeds ?? []
     this.hashKey = keys.hashKey
     this.#log = options.log
-    this.#eventLog = options.eventLog
+    this.#memberLog = new MemberLog(log, eventLog)
     this.#warnings = options.warnings
     this.#known = known
     this.knownBefore = known.ids()
@@ -202,6 +202,7 @@ export class Cluster {
     await Promise.all([this.#remember(leave), this.policy.stop(), this.#incarnations.stop({ once: true })])
     await this.#mdns?.stop()
     await this.membership.stop(leave)
+    this.#memberLog.stop()
   }
 
   /** The seeds, with host names resolved. */
@@ -313,10 +314,8 @@ export class Cluster {
   }
 
   #onEvent(event: MembershipEvent): void {
-    logMembershipEvent(this.#log, event)
+    this.#memberLog.note(event)
     this.#counts.note(event)
-    const entry = eventLogEntry(event)
-    if (entry !== undefined) this.#eventLog.note(entry)
     if (event.type !== 'twin') return
     this.#duplicateIdSeenMs = this.#host.clock.boottimeMs()
     const text = `another node (${event.address}) uses this node's identity: check whether the state directory was copied`

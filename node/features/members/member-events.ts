@@ -1,83 +1,117 @@
 /** Turns membership events into log lines, event log entries and metrics. */
 import type { Member, MembershipEvent, DeadReason, MemberStatus } from '../../../gossip/types.ts'
-import type { RecordedEvent } from '../../base/event-log.ts'
+import type { EventLog } from '../../base/event-log.ts'
 import { memberAddress } from '../../base/config/placeholder.ts'
+import { duration } from '../../base/format.ts'
 import type { Logger } from '../../base/log.ts'
 
 /**
- * Logs one line per member change or rejected peer. Members removed by `dpr peers forget` are logged in more detail by
- * forgetting.ts.
+ * Reports member changes and rejected peers. Gossip declares a restarting peer suspect and dead like any other, which is
+ * reported only if its restart lease expires. forgetting.ts reports the members that `dpr peers forget` removes.
  */
-export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
-  switch (event.type) {
-    case 'joined': {
-      const { name, id, incarnation } = event.member.record
-      log.info({ event: 'member-joined', member: name, id, incarnation }, `${name} joined`)
-      break
+export class MemberLog {
+  readonly #log: Logger
+  readonly #eventLog: Pick<EventLog, 'note'>
+  /** The peers that are away for a restart, by id, each with its latest state. */
+  readonly #restarting = new Map<string, { member: Member; timer: NodeJS.Timeout }>()
+
+  constructor(log: Logger, eventLog: Pick<EventLog, 'note'>) {
+    this.#log = log
+    this.#eventLog = eventLog
+  }
+
+  note(event: MembershipEvent): void {
+    switch (event.type) {
+      case 'joined':
+        return this.#joined(event.member)
+      case 'status':
+        return this.#changed(event.member, event.from)
+      case 'forgotten': {
+        const { name, id, reason } = event
+        this.#endRestart(id)
+        if (reason === 'dismissed') return
+        this.#log.info(
+          { event: 'member-forgotten', member: name, id, reason },
+          `${name} was removed from the member list`,
+        )
+        const why = reason === 'long gone' ? 'expired after a long absence' : 'is no longer on the allow-list'
+        return this.#eventLog.note({ type: 'member-forgotten', member: name, why: `${name} (${id}) ${why}` })
+      }
+      case 'stranger':
+        this.#log.warn(
+          { event: 'stranger', address: event.address, reason: event.reason },
+          'gossip connection rejected',
+        )
+        return this.#eventLog.note({ type: 'stranger', why: `${event.address}: ${event.reason}` })
+      case 'twin':
+        this.#log.error({ event: 'twin', address: event.address }, 'duplicate node id: another node uses this identity')
+        return this.#eventLog.note({ type: 'twin', why: `another node at ${event.address} uses this node's identity` })
+      case 'facts':
+        return this.#log.debug({ event: 'member-facts', member: event.member.record.name }, 'member record changed')
     }
-    case 'status': {
-      const { record, status, deadReason } = event.member
-      const { name, id, incarnation } = record
-      log.info(
-        { event: 'member-status', member: name, id, from: event.from, status, deadReason, incarnation },
-        `${name}: ${status}`,
-      )
-      break
+  }
+
+  stop(): void {
+    for (const id of this.#restarting.keys()) this.#endRestart(id)
+  }
+
+  #joined({ record, status, isRestored }: Member): void {
+    if (isRestored) return
+    const { name, id, incarnation, software } = record
+    const isHere = status === 'alive'
+    const why = `at ${memberAddress(record)}, version ${software}${isHere ? '' : ', but absent when first seen'}`
+    this.#log.info(
+      { event: 'member-joined', member: name, id, incarnation },
+      `${name} ${isHere ? 'joined' : 'is absent'}`,
+    )
+    this.#eventLog.note({ type: 'member-joined', member: name, why })
+  }
+
+  #changed(member: Member, from: MemberStatus): void {
+    const { name, id, restartLeaseMs, accepts } = member.record
+    const isAway = member.status === 'suspect' || member.status === 'dead'
+    const restart = this.#restarting.get(id)
+    if (isAway && restart !== undefined) restart.member = member
+    // A starting daemon has a lease too, but accepts no address, and has no reason to be away.
+    else if (isAway && from === 'alive' && restartLeaseMs > 0 && accepts.length > 0) {
+      const overdue = `did not return within ${duration(restartLeaseMs)} of its restart`
+      const timer = setTimeout(() => this.#report(this.#endRestart(id)!, 'restarting', overdue), restartLeaseMs)
+      this.#restarting.set(id, { member, timer })
+      this.#log.info({ event: 'member-restarting', member: name, id }, `${name} is restarting`)
+      this.#eventLog.note({ type: 'restarting', member: name, why: 'its daemon has announced a restart' })
+    } else {
+      const before = this.#endRestart(id) === undefined ? from : 'restarting'
+      this.#report(member, before, statusWhy(member, before))
     }
-    case 'forgotten':
-      if (event.reason === 'dismissed') break
-      log.info(
-        { event: 'member-forgotten', member: event.name, id: event.id, reason: event.reason },
-        `${event.name} was removed from the member list`,
-      )
-      break
-    case 'stranger':
-      log.warn({ event: 'stranger', address: event.address, reason: event.reason }, 'gossip connection rejected')
-      break
-    case 'twin':
-      log.error({ event: 'twin', address: event.address }, 'duplicate node id: another node uses this identity')
-      break
-    case 'facts':
-      log.debug({ event: 'member-facts', member: event.member.record.name }, 'member record changed')
-      break
+  }
+
+  #endRestart(id: string): Member | undefined {
+    const restart = this.#restarting.get(id)
+    clearTimeout(restart?.timer)
+    this.#restarting.delete(id)
+    return restart?.member
+  }
+
+  #report({ record: { name, id, incarnation }, status, deadReason }: Member, from: Before, why: string): void {
+    this.#log.info(
+      { event: 'member-status', member: name, id, from, status, deadReason, incarnation },
+      `${name}: ${why}`,
+    )
+    this.#eventLog.note({ type: `member-${status}`, member: name, why })
   }
 }
 
-/** Builds the event log entry. @returns undefined if the event is too frequent to log or is logged elsewhere */
-export function eventLogEntry(event: MembershipEvent): RecordedEvent | undefined {
-  if (event.type === 'facts') return undefined
-  if (event.type === 'stranger') return { type: 'stranger', why: `${event.address}: ${event.reason}` }
-  if (event.type === 'twin') return { type: 'twin', why: `another node at ${event.address} uses this node's identity` }
-  if (event.type === 'forgotten') {
-    if (event.reason === 'dismissed') return undefined
-    const why =
-      event.reason === 'long gone'
-        ? 'expired after being dead or departed for a long time'
-        : 'is no longer on the allow-list'
-    return { type: 'member-forgotten', member: event.name, why: `${event.name} (${event.id}) ${why}` }
-  }
-  const { member } = event
-  const { name } = member.record
-  if (event.type === 'joined') return { type: 'member-joined', member: name, why: joinedWhy(member) }
-  return { type: `member-${member.status}`, member: name, why: statusWhy(member, event.from) }
-}
+type Before = MemberStatus | 'restarting'
 
-function joinedWhy({ record, status }: Member): string {
-  const where = `at ${memberAddress(record)}, version ${record.software}`
-  return status === 'alive' ? where : `${where}, already ${status} when first seen`
-}
-
-function statusWhy({ record, status, deadReason }: Member, from: Member['status']): string {
-  if (status === 'alive') return from === 'suspect' ? 'refuted the suspicion' : `rejoined (previous status: ${from})`
-  if (status === 'suspect') return 'not responding to probes'
+function statusWhy({ record, status, deadReason }: Member, from: Before): string {
+  if (status === 'alive')
+    return from === 'restarting' ? 'back from its restart' : from === 'left' ? 'rejoined' : 'answers gossip again'
+  if (status === 'suspect') return 'missed a gossip probe'
   // `draining` alone does not prove a drain: a member that aborted its startup also sets it. Such a member is
   // recognized by its nonzero restart lease.
   const isAfterDrain = record.draining && record.restartLeaseMs === 0
   if (status === 'left') return `left gracefully${isAfterDrain ? ' after draining' : ''}`
-  if (deadReason === 'daemon-only' && record.restartLeaseMs > 0) return 'the daemon is restarting; the host is up'
-  return deadReason === 'daemon-only'
-    ? 'gossip port refuses connections: the host is up but the daemon is not running'
-    : `no response before the timeout (previous status: ${from})`
+  return `no gossip: ${deadReason === 'daemon-only' ? 'its gossip port refuses connections' : 'no response in time'}`
 }
 
 export type MemberChange = 'joined' | 'alive' | 'suspect' | 'dead' | 'left' | 'facts' | 'forgotten'

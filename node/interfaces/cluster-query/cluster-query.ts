@@ -224,12 +224,12 @@ export class ClusterQuery {
   }
 
   async #ask<About extends Subject>(
-    { id, status }: PeerJson,
+    { id, status, restarting }: PeerJson,
     about: About,
     params: QueryParams,
     timeoutMs: number,
   ): Promise<Answer<About>> {
-    if (status === 'dead') return { ok: false, why: 'node is dead' }
+    if (status === 'dead') return { ok: false, why: restarting ? 'node is restarting' : 'no gossip from the node' }
     if (status === 'left') return { ok: false, why: 'node has left the cluster' }
     try {
       const bytes = await this.#of.membership.ask(

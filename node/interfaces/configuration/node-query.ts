@@ -53,7 +53,7 @@ export async function queryNodes<Response>(
     const { id, name } = record
     const without = (state: 'away' | 'skipped' | 'too-old' | 'failed', why: string) => ({ name, id, self, state, why })
     if (!self && (skip.includes(name) || skip.includes(id))) return without('skipped', 'skipped')
-    if (status === 'dead' || status === 'left') return without('away', status === 'dead' ? 'down' : 'stopped')
+    if (status === 'dead' || status === 'left') return without('away', status === 'dead' ? 'no gossip' : 'stopped')
     if (isTooOld(record)) return without('too-old', 'too old for a shared document')
     try {
       const givenUp = new Promise<undefined>((resolve) => giveUps.set(id, () => resolve(undefined)))

@@ -52,7 +52,7 @@ async function testPaths({ membership, peers, newRun }: PathTestSources): Promis
 
   const ask = async <Name extends Step>(node: Node, step: Name, others: readonly Node[] = []) => {
     const what = { prepare: node.name, send: `probes from ${node.name}`, collect: `probes to ${node.name}` }[step]
-    if (node.status === 'dead') return skip(what, 'the node is down, unreachable or without a daemon')
+    if (node.status === 'dead') return skip(what, 'no gossip from the node; dpr status --cluster says what to check')
     if (node.status === 'left') return skip(what, 'the node is stopped')
     const request = Buffer.from(JSON.stringify({ step, run, peers: others.map(({ id }) => id) }))
     try {

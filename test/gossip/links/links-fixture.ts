@@ -78,7 +78,7 @@ export function makeLinks(): void {
       connected: tell('connected'),
       closed: tell('closed'),
       refused: tell('refused'),
-      hostSilent: () => undefined,
+      dialFailed: () => undefined,
       unreachable: tell('unreachable'),
       unknownPeer: (address, reason) => void told.push(`stranger ${address}: ${reason}`),
       duplicateId: tell('twin'),

@@ -3,8 +3,6 @@ import { beforeEach, describe, expect, test } from 'vitest'
 import type { EventJson } from '../../../node/base/schema/control-api.ts'
 import { EventLog, EVENTS_MAX } from '../../../node/base/event-log.ts'
 import { EventQueries } from '../../../node/interfaces/api/event-queries.ts'
-import { eventLogEntry } from '../../../node/features/members/member-events.ts'
-import { memberOf } from '../members.ts'
 
 let nowMs: number
 let wallMs: number
@@ -140,48 +138,5 @@ describe('over the control socket', () => {
     [{ type: 'path' }, 'unknown parameter type'],
   ])('refuses %j', (words, message) => {
     expect(() => new EventQueries(eventLog).answer(words)).toThrow(message)
-  })
-})
-
-describe('membership events', () => {
-  const h2 = memberOf('h2', { gossipAddress: '10.1.0.2', software: '1.2.3' })
-  const become = (status: 'alive' | 'suspect' | 'dead' | 'left', from: typeof status, deadReason?: 'daemon-only') => {
-    const member = { ...h2, status, ...(deadReason === undefined ? {} : { deadReason }) }
-    return eventLogEntry({ type: 'status', member, from })!
-  }
-  const leave = (record: Parameters<typeof memberOf>[1]) =>
-    eventLogEntry({ type: 'status', member: { ...memberOf('h2', record), status: 'left' }, from: 'alive' })
-
-  test.each([
-    [eventLogEntry({ type: 'joined', member: h2 }), 'member-joined h2: at 10.1.0.2, version 1.2.3'],
-    [become('suspect', 'alive'), 'member-suspect h2: not responding to probes'],
-    [become('alive', 'suspect'), 'member-alive h2: refuted the suspicion'],
-    [become('alive', 'dead'), 'member-alive h2: rejoined (previous status: dead)'],
-    [become('dead', 'suspect'), 'member-dead h2: no response before the timeout (previous status: suspect)'],
-    [
-      become('dead', 'alive', 'daemon-only'),
-      'member-dead h2: gossip port refuses connections: the host is up but the daemon is not running',
-    ],
-    [
-      eventLogEntry({
-        type: 'status',
-        member: { ...memberOf('h2', { restartLeaseMs: 10_000 }), status: 'dead', deadReason: 'daemon-only' },
-        from: 'alive',
-      }),
-      'member-dead h2: the daemon is restarting; the host is up',
-    ],
-    [become('left', 'alive'), 'member-left h2: left gracefully'],
-    [leave({ draining: true }), 'member-left h2: left gracefully after draining'],
-    [leave({ draining: true, restartLeaseMs: 10_000 }), 'member-left h2: left gracefully'],
-    [
-      eventLogEntry({ type: 'stranger', address: '10.9.9.9', reason: 'no key' }),
-      'stranger undefined: 10.9.9.9: no key',
-    ],
-  ])('%j', (event, text) => {
-    expect(`${event!.type} ${event!.member}: ${event!.why}`).toBe(text)
-  })
-
-  test('ignores routine record updates', () => {
-    expect(eventLogEntry({ type: 'facts', member: h2 })).toBeUndefined()
   })
 })

@@ -230,7 +230,7 @@ describe('the cluster state', () => {
     })
     cluster.members.push(old)
     expect(textsOf(cluster.look().conditions)).toContain(
-      '10.1.0.102 is configured on h2 and on a previous node named h2 that is dead; h2 currently announces it; ' +
+      '10.1.0.102 is configured on h2 and on a previous node named h2 that sends no gossip; h2 currently announces it; ' +
         'if h2 was reinstalled, run dpr peers forget h2 to remove the old entry',
     )
   })

@@ -84,7 +84,7 @@ describe('time and reason of an owner change', () => {
     const dead = claims('h1', 1, 'dead')
     expect(look([dead, idle], 3_000)).toMatchObject({
       row: { sinceMs: 3_000, gone: { record: { name: 'h1' } } },
-      changes: [{ address: P, why: 'h1 is dead' }],
+      changes: [{ address: P, why: 'h1 stopped answering gossip' }],
     })
     const heir = memberOf('h2', { announces: [{ address: P, epoch: 2 }] })
     expect(look([dead, heir, idle], 4_000).changes).toEqual([{ address: P, member: 'h2', epoch: 2, why: 'failover' }])
@@ -107,7 +107,7 @@ it('an alias address is reported as its node IP', () => {
     { address: '10.1.0.1', member: 'h1', epoch: 0, why: 'node IP' },
   ])
   expect(look([host([inner], { status: 'dead' })], 3_000).changes).toEqual([
-    { address: '10.1.0.1', why: 'h1 is dead, and a node IP cannot fail over' },
+    { address: '10.1.0.1', why: 'h1 stopped answering gossip, and a node IP cannot fail over' },
   ])
 })
 

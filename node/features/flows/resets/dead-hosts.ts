@@ -58,6 +58,8 @@ export class DeadHosts {
 
   readonly existing = (id: string): SnapshotMember['existing'] => this.#watch.existing(id)
 
+  readonly answers = (id: string): boolean | undefined => this.#watch.answers(id, this.#options.nowMs())
+
   /** Sets the test whether this node keeps a list of a peer's connections. */
   setListed(isListed: (id: string) => boolean): void {
     this.#isListed = isListed
@@ -313,8 +315,8 @@ export class DeadFlowEvents {
     told.add(type)
     const why =
       type === 'flows-reset'
-        ? `the host is confirmed down: ${reset(flows)}`
-        : `the host is not responding: ${flows} flows to it are held until it responds or is confirmed down`
+        ? `its host answers no probe: ${reset(flows)}`
+        : `no gossip, and no answer from its host so far: ${flows} flows to it are held`
     return [{ type, member, why }]
   }
 

@@ -167,6 +167,12 @@ export class HostWatch {
     return this.#byId.get(id)?.existing ?? 'forward'
   }
 
+  /** Whether a peer's host has answered the latest probe; undefined without a recent result. */
+  answers(id: string, nowMs: number): boolean | undefined {
+    const { finding = 'unknown', foundMs = -Infinity } = this.#byId.get(id) ?? {}
+    return finding === 'unknown' || nowMs - foundMs > 2 * PROBE_LIVE_EVERY_MS ? undefined : isReply(finding)
+  }
+
   /**
    * Whether a dead peer may still have flows that no other node knows about. A host that is up keeps its sockets
    * until its daemon returns. A host that has not been probed counts as up, because only held flow misses start the

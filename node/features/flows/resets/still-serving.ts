@@ -15,10 +15,10 @@ export function whyServing(
   if (found.isReturning) return 'is restarting'
   const flows = datapath.flowsByMember[found.index] ?? 0
   if (found.existing === 'forward' && flows > 0)
-    return `has no running daemon, but its host is up and serves ${flows} of this node's flows`
+    return `sends no gossip, but its host answers and serves ${flows} of this node's flows`
   // Other nodes may forward flows to the host, and a supervisor restarts a crashed daemon within seconds.
   const { deadReason, statusSinceMs, report } = found.member
   if (deadReason !== 'daemon-only' || report.load === 0 || nowMs - statusSinceMs >= HOLD_AFTER_REFUSAL_MS)
     return undefined
-  return `lost its daemon ${Math.ceil((nowMs - statusSinceMs) / 1_000)} s ago, but its host is up`
+  return `stopped gossiping ${Math.ceil((nowMs - statusSinceMs) / 1_000)} s ago, but its host answered`
 }

@@ -19,7 +19,7 @@ const REASONS = {
   recovered: 'its connections succeed again',
   expired: 'no recent connection has failed, so it is eligible again',
   restarted: 'it has restarted or rejoined, so it is eligible again',
-  removed: 'it is dead or has left the cluster',
+  removed: 'it sends no gossip or has left the cluster',
 } as const
 
 function subjectText({ service, family }: Subject): string {

@@ -290,7 +290,7 @@ export class DnsUpdates {
   #reportFailure(task: Task, error: unknown, isFirst: boolean): void {
     const { warnings, eventLog } = this.#options
     if (!this.#tasks.includes(task)) return
-    const text = `DNS update failed, so records may point to dead nodes: ${sentenceOf(error)}`
+    const text = `DNS update failed, so records may point to nodes that do not serve: ${sentenceOf(error)}`
     if (warnings.raise('dns-update-failed', text, { key: task.target }) || isFirst)
       eventLog.record({ type: 'names', why: text }, 'warn')
   }

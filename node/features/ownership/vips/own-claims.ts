@@ -463,7 +463,7 @@ export class OwnClaims {
   }
 }
 
-/** Describes why this node owns a VIP: "failover from h1, which is dead". */
+/** Describes why this node owns a VIP: "failover from h1, which has left". */
 export function reasonText(reason: ClaimReason, previous: PreviousVipOwner | undefined): string {
   if (previous === undefined) return reason === 'home' ? 'preferred owner' : 'no other host answered ARP for the VIP'
   const { name, why } = previous
@@ -473,7 +473,7 @@ export function reasonText(reason: ClaimReason, previous: PreviousVipOwner | und
     home: 'preferred owner',
     returned: `failback from ${name} to the preferred owner`,
     drained: `taken over from ${name}, which is draining`,
-    'took-over': `failover from ${name}, which ${why === 'dead' ? 'is dead' : 'has left'}`,
+    'took-over': `failover from ${name}, which ${why === 'dead' ? 'stopped answering gossip' : 'has left'}`,
   }
   return texts[reason]
 }

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { deathsInLog } from '../../../../lab/bench/members/malicious-node.ts'
 import { createLogger } from '../../../../node/base/log.ts'
-import { logMembershipEvent } from '../../../../node/features/members/member-events.ts'
+import { MemberLog } from '../../../../node/features/members/member-events.ts'
 import { memberOf } from '../../../node/members.ts'
 
 test.each([
@@ -11,6 +11,10 @@ test.each([
 ] as const)('%s as a death', (_title, id, status, deaths) => {
   const lines: string[] = []
   const log = createLogger({ level: 'info', format: 'json' }, { write: (line) => void lines.push(line) })
-  logMembershipEvent(log, { type: 'status', member: memberOf('h3', { id }, { status }), from: 'alive' })
+  new MemberLog(log, { note: () => undefined }).note({
+    type: 'status',
+    member: memberOf('h3', { id }, { status }),
+    from: 'alive',
+  })
   expect(deathsInLog(lines.join(''), ['honest'], 0)).toHaveLength(deaths)
 })

@@ -130,7 +130,7 @@ describe('status of the whole cluster', () => {
       ['h3', 'no response within 2000 ms'],
       ['h4', 'the daemon does not accept this request, and may be starting'],
       ['h5', 'node is unreachable'],
-      ['h6', 'node is dead'],
+      ['h6', 'no gossip from the node'],
       ['h7', 'invalid response'],
     ])
     expect(hosts[0]!.own).toMatchObject({

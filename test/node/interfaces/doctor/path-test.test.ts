@@ -174,7 +174,10 @@ describe('coverage', () => {
   const json = (value: unknown) => () => Buffer.from(JSON.stringify(value))
   it.each<[string, (cluster: Cluster) => unknown]>([
     ['h3: the daemon does not accept this request, and may be starting', ({ handlers }) => handlers.delete('h3')],
-    ['h3: the node is down, unreachable or without a daemon', ({ nodes }) => (nodes[2]!.status = 'dead')],
+    [
+      'h3: no gossip from the node; dpr status --cluster says what to check',
+      ({ nodes }) => (nodes[2]!.status = 'dead'),
+    ],
     ['h3: the node is stopped', ({ nodes }) => (nodes[2]!.status = 'left')],
     ['h3: steering is off', ({ notSteering }) => notSteering.add('h3')],
     ['h3: invalid response', ({ handlers }) => handlers.set('h3', json([]))],

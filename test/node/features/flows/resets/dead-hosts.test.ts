@@ -25,8 +25,8 @@ function eventSummary() {
   return { state, look }
 }
 
-const HELD = 'flows-held h2 the host is not responding: 7 flows to it are held until it responds or is confirmed down'
-const GONE = 'flows-reset h2 the host is confirmed down: 7 flows to it are reset'
+const HELD = 'flows-held h2 no gossip, and no answer from its host so far: 7 flows to it are held'
+const GONE = 'flows-reset h2 its host answers no probe: 7 flows to it are reset'
 
 describe('events about flows to a dead node', () => {
   it('are recorded once when the flows are held and once when they are reset', () => {

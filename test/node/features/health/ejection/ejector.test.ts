@@ -145,7 +145,7 @@ describe('an ejection', () => {
 
   it.each<[string, (member: Member) => Member, number, RegExp]>([
     ['the node restarts', (one) => ({ ...one, record: { ...one.record, incarnation: 2 } }), 100, /restarted/u],
-    ['the node dies', (one) => ({ ...one, status: 'dead' }), 100, /dead/u],
+    ['the node dies', (one) => ({ ...one, status: 'dead' }), 100, /no gossip/u],
     ['no flows are sent to the node', (one) => one, 26_000, /no recent connection/u],
   ])('ends when %s', async (_name, change, ms, why) => {
     const cluster = new Cluster()

@@ -145,7 +145,7 @@ describe.each([VIP, VIP6])('the VIP %s of a crashed daemon', (vip) => {
     node.arp.delete(vip)
     expect(node.untilOwner(vip)).toSatisfy((ms: number) => ms >= turnMs && ms < turnMs + 500)
     expect(node.failover.ownClaim(vip)).toMatchObject({ epoch: 2, reason: 'took-over', previous: { why: 'dead' } })
-    expect(node.events('claimed')).toEqual(['failover from h1, which is dead'])
+    expect(node.events('claimed')).toEqual(['failover from h1, which stopped answering gossip'])
   })
 
   it('is synced while its kernel answers, and then goes to the first candidate, even if the sync is slow', () => {
