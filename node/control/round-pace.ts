@@ -1,8 +1,8 @@
 /**
- * Decides how often the control loop must follow the loads. Traffic is *light* while every node has about one request
- * or flow in progress at most. No node is then above its threshold, and the datapath's own counts cover a sudden burst
- * until the next load report. With load source `requests`, heavy traffic needs frequent load reports but no more rounds,
- * because the routing tables do not depend on the loads. Pure.
+ * Decides how often the control loop must follow the loads. With load source `requests`, the datapath counts requests
+ * itself and the routing tables do not depend on the loads. Traffic is then *light* unless many flows start, so a server
+ * that falls behind gives the daemon no more work. Otherwise every node must also have about one flow at most, so that
+ * none is above its threshold. Pure.
  */
 import { LIGHT_FLOWS_PER_SECOND } from '../../datapath/counters.ts'
 import type { DatapathActivity } from '../../datapath/datapath.ts'
@@ -10,7 +10,9 @@ import type { LoadReport } from '../../gossip/types.ts'
 import { LOAD_SAMPLE_MS } from '../base/constants.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 
-const LIGHT_IN_PROGRESS = 1.5
+const LIGHT_FLOWS = 1.5
+/** A node is at rest after this time without a new flow, and with less than one request a second. */
+const REST_MS = 2_000
 /** Intervals between rounds and between load reports while traffic is light. Gossip probes are no more frequent. */
 const LIGHT_ROUND_MS = 10 * LOAD_SAMPLE_MS
 const LIGHT_REPORT_MS = 1.5 * LOAD_SAMPLE_MS
@@ -26,7 +28,8 @@ export class RoundPace {
   #changedMs = -Infinity
   #flowsMs = -Infinity
   #counted = { flowsStarted: 0, perSecond: 0, atMs: -Infinity }
-  #isNodeLight = false
+  #workedMs = -Infinity
+  #isLight = false
   #isNodeIdle = false
   #isClusterLight = false
   #hasRequests = false
@@ -38,9 +41,7 @@ export class RoundPace {
     this.#roundMs = nowMs
     this.#isClusterLight = members.every(
       ({ self, status, report, record }) =>
-        self ||
-        status !== 'alive' ||
-        (report.requests?.inFlight ?? report.load * record.capacityFlows) < LIGHT_IN_PROGRESS,
+        self || status !== 'alive' || (report.requests?.inFlight ?? report.load * record.capacityFlows) < LIGHT_FLOWS,
     )
   }
 
@@ -53,7 +54,10 @@ export class RoundPace {
       this.#counted = { flowsStarted, perSecond, atMs: nowMs }
     }
     const { perSecond } = this.#counted
-    this.#isNodeLight = perSecond <= LIGHT_FLOWS_PER_SECOND && (requests?.inFlight ?? activeFlows) < LIGHT_IN_PROGRESS
+    const hasWork = requests ? Math.max(requests.rate, requests.inFlight) >= 1 : activeFlows >= LIGHT_FLOWS
+    if (hasWork || perSecond > 0) this.#workedMs = nowMs
+    this.#isLight =
+      perSecond <= LIGHT_FLOWS_PER_SECOND && (requests !== undefined || (!hasWork && this.#isClusterLight))
     this.#isNodeIdle = perSecond === 0 && activeFlows === 0
     if (!this.#isNodeIdle) this.#flowsMs = nowMs
     this.#hasRequests = requests !== undefined
@@ -70,12 +74,17 @@ export class RoundPace {
     return nowMs - this.#changedMs >= AFTERMATH_MS
   }
 
+  /** Whether a burst of the daemon's own work would delay hardly any client. */
+  isAtRest(nowMs: number): boolean {
+    return nowMs - this.#workedMs >= REST_MS
+  }
+
   hasRecentFlows(nowMs: number): boolean {
     return nowMs - this.#flowsMs < AFTERMATH_MS
   }
 
   isLight(nowMs: number): boolean {
-    return this.#isNodeIdle || (this.#isNodeLight && this.#isClusterLight && this.isStable(nowMs))
+    return this.#isNodeIdle || (this.#isLight && this.isStable(nowMs))
   }
 
   /** Returns the work that the loads need now. */
