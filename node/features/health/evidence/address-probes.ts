@@ -16,12 +16,20 @@ import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import type { ClientRoutes } from './client-routes.ts'
 import type { EntryReports } from './entry-reports.ts'
 import { BATCH_MAX, type ServerFinding, type ServerRequest } from './messages.ts'
-import { batchOf, entryNodeOf, mustAnswer, probedBy, targetsAt, type ProbeTarget } from './probe-plan.ts'
+import { entryNodeOf, mustAnswer, probedBy, targetsAt, type ProbeTarget } from './probe-plan.ts'
 import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
 import { lacksEthernet } from '../../../host/links/vpn.ts'
 
 /** Interval between rounds. It and the repetitions, one per second, find an outage within 12 s. */
 const ROUND_MS = 4_900
+/** With more than `BATCH_MAX` targets, this many are in every round. The others take turns, at least as many per round. */
+const ALWAYS = BATCH_MAX / 2
+/** Every target of a page (`targetsAt`) is probed within this time. */
+export const PAGE_MS = 120_000
+/** The longest cycle of turns. It leaves the last target of a page time for a verdict. */
+const CYCLE_MS_MAX = PAGE_MS - 10_000
+/** Turns per tick. A full page needs 80, and more after a tick in which its address was still being probed. */
+const TURNS_MAX = 256
 const MISSES_MIN = 5
 const REPLY_MS = 800
 /** Longest pause for a target that does not answer probes, because a firewall may log each one. */
@@ -53,6 +61,8 @@ interface Tracked extends ProbeResult {
   misses: number
   silentSinceMs: number
   pausedUntilMs: number
+  /** Time of the next turn; undefined while the target takes no turns. */
+  turnMs?: number | undefined
 }
 
 export interface AddressProbesOptions {
@@ -74,8 +84,11 @@ export class AddressProbes {
   readonly #plan = new Memo<Tracked[]>()
   /** The targets outside the plan that are followed up, with the time of the request. */
   readonly #requested = new Map<Tracked, number>()
-  #round = 0
+  /** For the targets of other pages: one bit for each port that has answered, by address. */
+  readonly #provenPorts = new Memo<Map<string, Uint8Array>>()
+  #startedMs: number | undefined
   #roundMs = -Infinity
+  #cycleMs = CYCLE_MS_MAX
 
   constructor(options: AddressProbesOptions) {
     this.#options = options
@@ -94,19 +107,29 @@ export class AddressProbes {
   tick(): void {
     const clusterState = this.#options.clusterState()
     const { membershipState, services, config } = clusterState
-    const planned = this.#plan.get([membershipState, services.table, config], () => this.#replan(clusterState))
     const nowMs = this.#options.nowMs()
+    const page = Math.floor((nowMs - (this.#startedMs ??= nowMs)) / PAGE_MS)
+    const planned = this.#plan.get([membershipState, services.table, config, page], () =>
+      this.#replan(clusterState, page),
+    )
     for (const [one, atMs] of this.#requested) {
       if (nowMs - atMs < REQUESTED_MS || this.#running.has(one.target.vip.address)) continue
       this.#requested.delete(one)
       if (!planned.includes(one)) Object.assign(one, UNPROBED)
     }
-    const due = new Set([...planned, ...this.#requested.keys()].filter(isUrgent))
+    const due = new Set(followUps([...planned, ...this.#requested.keys()]))
     if (nowMs - this.#roundMs >= ROUND_MS && planned.length > 0) {
       this.#roundMs = nowMs
-      for (const one of batchOf(planned, this.#round++)) if (nowMs >= one.pausedUntilMs) due.add(one)
+      for (const one of planned.slice(0, alwaysOf(planned))) if (nowMs >= one.pausedUntilMs) due.add(one)
     }
-    if (due.size > 0) void this.#probe([...due].toSorted((a, b) => a.atMs - b.atMs || 0))
+    const waiting = planned.filter(
+      ({ turnMs = Infinity, target }) => turnMs <= nowMs && !this.#running.has(target.vip.address),
+    )
+    for (const one of waiting.toSorted((a, b) => a.turnMs! - b.turnMs!).slice(0, TURNS_MAX)) {
+      one.turnMs = nowMs + this.#cycleMs - ((nowMs - one.turnMs!) % this.#cycleMs)
+      if (nowMs >= one.pausedUntilMs) due.add(one)
+    }
+    if (due.size > 0) void this.#probe([...due])
   }
 
   /** Probes some addresses of peers now, whether or not they are this node's to probe. */
@@ -118,28 +141,49 @@ export class AddressProbes {
     await this.#probe(tracked)
   }
 
-  #replan(clusterState: ClusterState): Tracked[] {
+  #replan(clusterState: ClusterState, page: number): Tracked[] {
     const { addresses, members, self, services } = clusterState
     const mine = probedBy(self.member, members)
     const vips = addresses.filter((vip) => mine.has(entryNodeOf(vip)?.record.id ?? ''))
-    const planned = new Set(targetsAt(vips, clusterState).map((target) => this.#track(target)))
-    const current = new Map(addresses.map((vip) => [vip.address, entryNodeOf(vip)]))
+    const provenPorts = this.#provenPorts.get([services.table], () => new Map())
+    const listed = targetsAt(vips, clusterState, page).map((target) => this.#track(target))
+    const [always, nowMs] = [alwaysOf(listed), this.#options.nowMs()]
+    this.#cycleMs = Math.min(CYCLE_MS_MAX, (ROUND_MS * (listed.length - always)) / ALWAYS)
+    for (const [place, one] of listed.entries())
+      one.turnMs = place < always ? undefined : (one.turnMs ?? nowMs + one.target.turn * this.#cycleMs)
+    const planned = new Set(listed)
+    const current = new Map(addresses.map((vip) => [vip.address, vip]))
     for (const [key, one] of this.#tracked) {
       if (planned.has(one)) continue
-      const { vip, service } = one.target
-      const entry = current.get(vip.address)
-      if (!current.has(vip.address) || (service && !services.table.all.includes(service))) this.#tracked.delete(key)
-      else if (one.misses > 0 || entry?.record.id !== one.entry || entry?.status !== 'alive')
-        Object.assign(one, UNPROBED)
+      const { service, port } = one.target
+      const vip = current.get(one.target.vip.address)
+      const entry = vip && entryNodeOf(vip)
+      const isSameEntry = entry?.record.id === one.entry && entry?.status === 'alive'
+      one.turnMs = undefined
+      if (!vip || (service && services.table.all[services.table.placeOf(service.name)] !== service))
+        this.#tracked.delete(key)
+      else if (service && isSameEntry && mine.has(entry.record.id) && !this.#requested.has(one)) {
+        // The target is on another page.
+        if (isUrgent(one) && one.proven === 'syn') planned.add(this.#track({ ...one.target, vip }))
+        else {
+          const bits = provenPorts.getOrInsertComputed(vip.address, () => new Uint8Array(65_536 / 8))
+          bits[port >> 3] = (bits[port >> 3]! & ~bitOf(port)) | (one.proven === 'syn' ? bitOf(port) : 0)
+          this.#tracked.delete(key)
+        }
+      } else if (one.misses > 0 || !isSameEntry) Object.assign(one, UNPROBED)
     }
-    for (const address of this.#nextHops.keys()) if (!current.has(address)) this.#nextHops.delete(address)
+    for (const map of [this.#nextHops, provenPorts])
+      for (const address of map.keys()) if (!current.has(address)) map.delete(address)
     return [...planned]
   }
 
   #track(target: ProbeTarget): Tracked {
-    const key = `${target.vip.address} ${target.port}`
-    const entry = entryNodeOf(target.vip)?.record.id
-    const one = this.#tracked.getOrInsert(key, { ...UNPROBED, target, entry, proven: undefined })
+    const { vip, port } = target
+    const entry = entryNodeOf(vip)?.record.id
+    const one = this.#tracked.getOrInsertComputed(`${vip.address} ${port}`, () => {
+      const bits = this.#provenPorts.value?.get(vip.address)?.[port >> 3] ?? 0
+      return { ...UNPROBED, target, entry, proven: bits & bitOf(port) ? 'syn' : undefined }
+    })
     if (one.entry !== entry) {
       Object.assign(one, UNPROBED, { entry })
       this.#nextHops.delete(target.vip.address)
@@ -150,7 +194,7 @@ export class AddressProbes {
   }
 
   async #probe(due: readonly Tracked[]): Promise<void> {
-    for (const [address, some] of Map.groupBy(due.slice(0, BATCH_MAX), ({ target }) => target.vip.address)) {
+    for (const [address, some] of Map.groupBy(due, ({ target }) => target.vip.address)) {
       if (this.#running.has(address)) continue
       const done = this.#probeAddress(some).finally(() => this.#running.delete(address))
       this.#running.set(address, done)
@@ -203,7 +247,7 @@ export class AddressProbes {
     const due = silent.filter(({ misses }) => misses >= MISSES_MIN)
     for (const one of silent) if (!due.includes(one)) note(one, 'unknown', seen)
     if (due.length === 0) return
-    const services = due.map(({ target }) => target.service?.name ?? '')
+    const services = due.slice(0, BATCH_MAX).map(({ target }) => target.service?.name ?? '')
     const [witness, report] = await Promise.all([
       prober.router(route),
       reports.ask(entry, vip.address, services, true),
@@ -214,7 +258,7 @@ export class AddressProbes {
     const guess = isUnresolved
       ? 'a switch port or VLAN has probably failed'
       : 'the network or a firewall probably drops its packets'
-    const answeredMs = this.#answeredMs(vip.address)
+    const answeredMs = latestReplies(this.#tracked.values()).get(vip.address)?.atMs ?? -Infinity
     for (const [i, one] of due.entries()) {
       // The address has moved, or its entry node restarts.
       if (one.misses < MISSES_MIN) continue
@@ -226,6 +270,8 @@ export class AddressProbes {
         note(one, 'cut-off', `the router ${router} does not answer on ${link.name}`)
       else if (witness !== 'silent' && !isAddressUp && (wasAnswered || report.cause !== undefined))
         note(one, 'address-down', report.cause ?? `${seen}, so ${guess}`)
+      // The report had no space for this service. A follow-up gets its verdict.
+      else if (wasAnswered && i >= BATCH_MAX) one.misses = one.is === 'unknown' ? MISSES_MIN - 1 : one.misses
       else if (wasAnswered && !isUnresolved && !isServed(report.byService[i]))
         note(one, 'port-down', `${seen}, so a firewall probably drops ${portsOf(one.target)}`)
       else {
@@ -242,11 +288,6 @@ export class AddressProbes {
     if (one.proven !== 'syn' || one.misses % (2 * MISSES_MIN) !== MISSES_MIN || isIpv6Text(source)) return
     const request = { address: one.target.vip.address, port: one.target.port, prober: source }
     if ((await this.#options.inspect(entry.record.id, request)) === 'accepts') one.proven = undefined
-  }
-
-  #answeredMs(address: string): number {
-    const answered = this.results.filter(({ target, is }) => target.vip.address === address && isReply(is))
-    return Math.max(-Infinity, ...answered.map(({ atMs }) => atMs))
   }
 
   /** @returns the next hop's MAC, `silent` or `failed` */
@@ -268,6 +309,45 @@ export class AddressProbes {
 
 const NOT_SENT = 'the probe could not be sent'
 const UNPROBED = { is: 'unknown', why: '', atMs: -Infinity, misses: 0, silentSinceMs: 0, pausedUntilMs: 0 } as const
+
+/** Selects the silent targets to probe again, and forgets the outage of an address that has answered since. */
+function followUps(all: readonly Tracked[]): Tracked[] {
+  const silent = new Set(all.filter(isUrgent))
+  if (silent.size === 0) return []
+  const replies = latestReplies(all)
+  const addressOf = ({ target }: Tracked): string => target.vip.address
+  const replyAt = (one: Tracked) => replies.get(addressOf(one))
+  const outages = [...silent].filter(({ is }) => is === 'address-down')
+  const down = new Set(outages.map(addressOf))
+  const recovered = new Set(outages.filter((one) => (replyAt(one)?.atMs ?? -Infinity) > one.atMs).map(addressOf))
+  for (const one of silent) if (recovered.has(addressOf(one))) Object.assign(one, UNPROBED)
+  // What may be a new outage comes first, and the nearer to its verdict the sooner. Known outages get half of the places.
+  const rankOf = (one: Tracked): number => (one.proven && !down.has(addressOf(one)) ? 0 : MISSES_MIN) - one.misses
+  const urgent = [...silent].filter(isUrgent).toSorted((a, b) => a.atMs - b.atMs)
+  const suspects = urgent.filter(({ is }) => is === 'unknown').toSorted((a, b) => rankOf(a) - rankOf(b))
+  const known = urgent.filter(({ is }) => is !== 'unknown').slice(0, BATCH_MAX - Math.min(suspects.length, ALWAYS))
+  const chosen = [...known, ...suspects].slice(0, BATCH_MAX)
+  // Only a later reply from another port tells a filtered port from a dead address.
+  const controls = chosen.flatMap((one) => ((replyAt(one)?.atMs ?? Infinity) < one.silentSinceMs ? replyAt(one)! : []))
+  return [...chosen, ...controls]
+}
+
+/** Returns the target with the latest reply at each address. */
+function latestReplies(all: Iterable<Tracked>): Map<string, Tracked> {
+  const latest = new Map<string, Tracked>()
+  for (const one of all) {
+    const { address } = one.target.vip
+    if (isReply(one.is) && one.atMs > (latest.get(address)?.atMs ?? -Infinity)) latest.set(address, one)
+  }
+  return latest
+}
+
+const bitOf = (port: number): number => 1 << (port & 7)
+
+/** Returns the number of leading targets that are in every round. */
+function alwaysOf({ length }: readonly Tracked[]): number {
+  return length <= BATCH_MAX ? length : ALWAYS
+}
 
 export function isReply(is: Finding): boolean {
   return is === 'open' || is === 'closed'

@@ -1,23 +1,26 @@
 /** Decides which addresses and services a node probes. Pure. */
 import type { Member } from '../../../../gossip/types.ts'
 import { failsClosed } from '../../../base/config/gates.ts'
+import { hasPort, mergePorts } from '../../../base/config/ports.ts'
+import { FRONTENDS_MAX } from '../../../base/config/service-rules.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { stateOn } from '../../../state/service-state.ts'
 import { hasOtherSettings } from '../../../state/services/advertised.ts'
 import { singlePorts, type Service } from '../../../state/services/service.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
-import { BATCH_MAX } from './messages.ts'
 
 /** Number of peers that probe each address, so that an entry node's work does not grow with the cluster. */
 const PROBERS = 2
-/** A round of probes passes through this many targets in about 20 minutes. Further ones would prove little. */
-const TARGETS_MAX = 2_048
+/** A visit to an address may need a query and an ARP request. Beyond this many targets, several ports share a visit. */
+const VISITS_MAX = 1_024
 
 export interface ProbeTarget {
   vip: AnnouncedAddress
   /** Undefined if the address has no service that can be probed. ARP or NDP is then the only test. */
   service: Service | undefined
   port: number
+  /** The target's place in a cycle of probes, from 0 to 1. The ports of each address are spread over the cycle. */
+  turn: number
 }
 
 /** Returns the node at which the clients of an address arrive; undefined for anycast. */
@@ -62,31 +65,42 @@ export function probedBy({ record: own }: Member, members: readonly Member[]): S
   return new Set(entries.map(({ record }) => record.id))
 }
 
-/** Lists the targets at some addresses: the first port of every address, then the second, and so on. */
-export function targetsAt(vips: readonly AnnouncedAddress[], { services: { table } }: ClusterState): ProbeTarget[] {
-  const byVip = vips.map((vip): ProbeTarget[] => {
-    const found = [...table.listing('tcp', vip.address), ...table.listing('tcp')]
-      .values()
+/**
+ * Lists the targets at some addresses: the first port of every address, then the second, and so on. Services without
+ * `vips` can make more than `FRONTENDS_MAX` targets. Each page then has a part of them, and every address's first port.
+ */
+export function targetsAt(
+  vips: readonly AnnouncedAddress[],
+  { services: { table } }: ClusterState,
+  page = 0,
+): ProbeTarget[] {
+  const portsAt = (address?: string) =>
+    table
+      .listing('tcp', address)
       // An access list would drop the probe, and count it as a denied client.
       .filter(({ allow, deny }) => allow === undefined && deny === undefined)
-      .flatMap((service) => singlePorts(service).map((port) => ({ vip, service, port })))
-      .filter(
-        ({ service, port }) => service.vips !== undefined || table.addressesOf(service, [vip.address], port).length > 0,
-      )
-      .take(Math.ceil(TARGETS_MAX / vips.length))
-      .toArray()
-    return found.length > 0 ? found : [{ vip, service: undefined, port: 0 }]
-  })
-  const ranked = byVip.flatMap((some) => [...some.entries()])
-  return ranked.toSorted(([a], [b]) => a - b).map(([, target]) => target)
-}
-
-/** Selects the targets of a round. The first ones are in every round, and the others take turns. */
-export function batchOf<Target>(targets: readonly Target[], round: number): readonly Target[] {
-  if (targets.length <= BATCH_MAX) return targets
-  const half = BATCH_MAX / 2
-  const inTurn = Array.from({ length: half }, (_, i) => targets[half + ((round * half + i) % (targets.length - half))]!)
-  return [...targets.slice(0, half), ...inTurn]
+      .flatMap((service) => singlePorts(service).map((port) => ({ service, port })))
+  const [shared, listed] = [portsAt(), vips.map(({ address }) => portsAt(address))]
+  const total = listed.reduce((sum, own) => sum + own.length + shared.length, 0)
+  const pages = Math.max(1, Math.ceil(total / FRONTENDS_MAX))
+  const perVisit = Math.max(1, Math.ceil(total / pages / VISITS_MAX))
+  const byRank: ProbeTarget[][] = []
+  for (const [place, vip] of vips.entries()) {
+    const own = listed[place]!
+    const taken = mergePorts(table.listing('tcp', vip.address).flatMap(({ ports }) => ports))
+    const found: Pick<ProbeTarget, 'service' | 'port'>[] = []
+    for (let i = 0; i < own.length + shared.length; i += i === 0 ? 1 + (page % pages) : pages) {
+      const one = own[i] ?? shared[i - own.length]!
+      if (i < own.length || !hasPort(taken, one.port)) found.push(one)
+    }
+    if (found.length === 0) found.push({ service: undefined, port: 0 })
+    const visits = Math.ceil(found.length / perVisit)
+    for (const [rank, { service, port }] of found.entries()) {
+      const turn = (Math.floor(rank / perVisit) + place / vips.length) / visits
+      ;(byRank[rank] ??= []).push({ vip, service, port, turn })
+    }
+  }
+  return byRank.flat()
 }
 
 /** Whether the entry node must answer a SYN. It need not while its own server hangs, and other nodes serve the clients. */

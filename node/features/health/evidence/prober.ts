@@ -32,8 +32,8 @@ export const PROBES_PER_SECOND = {
   'dns-port': 1_024,
   /** 16 floating IPs every 150 ms. */
   'floating-ip': 128,
-  /** 16 ports every second, each with its next hop and two requests to the router. */
-  'client-path': 80,
+  /** 256 ports in turn and 48 others every second, with their next hops and requests to the router. */
+  'client-path': 512,
 } as const
 
 export type Purpose = keyof typeof PROBES_PER_SECOND

@@ -1,14 +1,6 @@
 import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
-import { BATCH_MAX } from '../../../../../node/features/health/evidence/messages.ts'
-import {
-  batchOf,
-  mustAnswer,
-  probedBy,
-  probersOf,
-  targetsAt,
-} from '../../../../../node/features/health/evidence/probe-plan.ts'
-import { ServiceTable } from '../../../../../node/state/services/table.ts'
+import { mustAnswer, probedBy, probersOf, targetsAt } from '../../../../../node/features/health/evidence/probe-plan.ts'
 import { memberOf } from '../../../members.ts'
 import { stateWith } from './states.ts'
 
@@ -22,24 +14,6 @@ it.each([
 ])('probes %s', (_title, services, ports) => {
   const state = stateWith(services)
   expect(targetsAt(state.addresses, state).map(({ port }) => port)).toEqual(ports)
-})
-
-it.each([
-  [1, 1_024, 1_024],
-  [1_024, 1, 1_024],
-  [1_024, 1_024, 2_048],
-])('%i VIPs with %i services have %i targets, which take turns in small rounds', (vipCount, serviceCount, count) => {
-  const state = stateWith([WEB])
-  const [vip, service] = [state.addresses[0]!, state.services.table.all[0]!]
-  const vips = Array.from({ length: vipCount }, (_, i) => ({ ...vip, address: `10.2.${i >> 8}.${i & 255}` }))
-  const table = new ServiceTable(
-    Array.from({ length: serviceCount }, (_, i) => ({ ...service, name: `s${i}`, port: i + 1 })),
-  )
-  const targets = targetsAt(vips, { ...state, services: { ...state.services, table } })
-  expect(new Set(targets.slice(0, vipCount).map((one) => one.vip)).size).toBe(vipCount)
-  const rounds = Array.from({ length: 256 }, (_, round) => batchOf(targets, round))
-  expect(rounds.every((batch) => batch.length === BATCH_MAX && batch[0] === targets[0])).toBe(true)
-  expect([targets.length, new Set(rounds.flat()).size]).toEqual([count, count])
 })
 
 it.each([
