@@ -139,7 +139,7 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     load: () => import('./datapath/sockets.ts'),
   },
   checks: {
-    measures: 'CPU cost of health checks for ten services',
+    measures: 'CPU cost of health checks for ten services; CPU time and stalls with 100 and 1,024',
     engines: TUN,
     load: () => import('./hosts/checks.ts'),
   },

@@ -4,12 +4,13 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { parse, stringify } from 'yaml'
-import { pauseRun, type RunContext } from '../context.ts'
+import { pauseRun, scoped, type RunContext } from '../context.ts'
 import { fixed, percentOfCore } from '../format.ts'
 import { cpuDuring } from '../kernel-counts.ts'
 import { benchLab, daemonPid, readPage, runOn } from '../labs.ts'
 import { median } from '../statistics.ts'
 import { type BenchResult, tableOf } from '../tables.ts'
+import { manyChecks } from './many-checks.ts'
 import type { Lab } from '../../lab.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
 
@@ -26,6 +27,12 @@ const KINDS = [1_000, 200].flatMap((intervalMs) => ['tcp', 'http'].map((type) =>
 type Kind = (typeof KINDS)[number]
 
 export async function bench(context: RunContext): Promise<BenchResult> {
+  const few = await scoped(context, fewChecks)
+  const many = await manyChecks(context)
+  return { sections: [few.table, ...many.sections], raw: [...few.runs, ...many.runs] }
+}
+
+async function fewChecks(context: RunContext) {
   const lab = await benchLab(context, { segments: 1, hostsPerSegment: 1, server: SERVER })
   await pauseRun(context, SETTLE_MS)
   const runs: Awaited<ReturnType<typeof measure>>[] = []
@@ -55,7 +62,7 @@ export async function bench(context: RunContext): Promise<BenchResult> {
         'time of nginx.',
     ],
   })
-  return { sections: [table], raw: runs }
+  return { table, runs }
 }
 
 /** Reloads the daemon with one kind of checks, or with none, and measures its CPU time. */
