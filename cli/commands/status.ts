@@ -255,7 +255,15 @@ function checkRows({ checks, ignoredChecks = [], services }: StatusJson, paint: 
     ...rows,
     ...ignored,
     ...others('other checks', odd.length - rows.length, checks.length - odd.length, 'healthy'),
+    ...stretchRows([...checks, ...ignoredChecks]),
   ]
+}
+
+function stretchRows(checks: readonly Pick<CheckJson, 'stretchedIntervalMs'>[]): [string, string][] {
+  const all = checks.flatMap(({ stretchedIntervalMs }) => stretchedIntervalMs ?? [])
+  if (all.length === 0) return []
+  const to = [...new Set([Math.min(...all), Math.max(...all)].map(duration))].join(' to ')
+  return [['check intervals', `stretched to ${to} for ${all.length} of ${checks.length} checks, to limit CPU time`]]
 }
 
 const WARNINGS_MAX = 32

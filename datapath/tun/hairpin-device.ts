@@ -63,6 +63,8 @@ export class HairpinDevice {
   readonly #portProbes = new Map<number, PendingProbe>()
   #probed = 0
   #device: Promise<number | undefined> | undefined
+  /** Checks that are refused together share one test. */
+  #isTracking: Promise<boolean> | undefined
   #users = 0
   #timer: NodeJS.Timeout | undefined
   #quietMs = Infinity
@@ -76,7 +78,10 @@ export class HairpinDevice {
    * @returns undefined if the device is unnecessary (conntrack is inactive, so there is no DNAT) or cannot be created
    */
   async use<T>(vip: string, connect: (addresses: HairpinAddresses) => Promise<T>): Promise<T | undefined> {
-    if (this.#device === undefined && !(await isTracking())) return undefined
+    if (this.#device === undefined) {
+      this.#isTracking ??= isTracking().finally(() => (this.#isTracking = undefined))
+      if (!(await this.#isTracking)) return undefined
+    }
     const fd = await this.#open()
     if (fd === undefined) return undefined
     const address = formatIpv4(this.#neighbourOf(parseIpv4(vip)))

@@ -235,6 +235,8 @@ export interface CheckJson {
   why: string | null
   /** The server's response to the latest check. Absent before the first check. */
   answer?: string
+  /** The interval in force, if the node's budget for checks has made it longer than `intervalMs`. */
+  stretchedIntervalMs?: number
   /** The normal response of a `web` check, such as `status 200`. Absent until it is learned. */
   normal?: string
   /** Set if the service's `web` check passes, but has only seen the response of a proxy without a route. */
@@ -242,7 +244,7 @@ export interface CheckJson {
 }
 
 /** An implied check whose latest result does not count, so that only the listener test applies at its address. */
-export interface IgnoredCheckJson {
+export interface IgnoredCheckJson extends Pick<CheckJson, 'stretchedIntervalMs'> {
   service: string
   address: string
   /** The latest result, such as `status 503`. */

@@ -53,6 +53,8 @@ export interface CheckSpec {
   /** HTTP status codes that pass. Defaults to 200 to 399. */
   readonly statuses?: readonly number[] | undefined
   readonly intervalMs: number
+  /** The factor by which `intervalMs` is stretched. The scheduler sets it. */
+  readonly stretch?: number
   readonly timeoutMs: number
   readonly rise: number
   readonly fall: number

@@ -24,8 +24,8 @@ const LINGER_BYTES = 8
 export const ADDRESS_BYTES = 28
 /** Results of connect(2) while the handshake is in progress. */
 const PENDING = new Set(['EINPROGRESS', 'EALREADY'])
-/** Poll interval, far below the delay of the ACK. Over loopback, the response is there at the first poll. */
-const POLL_MS = 10
+/** The poll interval doubles, and stays below the delay of the ACK. Over loopback, the response is there at once. */
+const POLL_MS = { first: 10, max: 120 }
 
 /** Reversed, so that EAGAIN replaces its alias EWOULDBLOCK. */
 const ERRNO_NAMES = new Map(
@@ -61,7 +61,8 @@ export async function halfOpenCheck(
     if (calls === 0) continue
     if (signal?.aborted === true || performance.now() >= endMs) return timedOut(spec)
     // A check that cannot be aborted must not delay the exit of the process.
-    await sleep(POLL_MS, undefined, { ref: signal !== undefined })
+    const pollMs = Math.min(POLL_MS.first * 2 ** (calls - 1), POLL_MS.max, Math.ceil(endMs - performance.now()))
+    await sleep(Math.max(1, pollMs), undefined, { ref: signal !== undefined })
   }
   return { outcome: 'passed', answer: 'SYN-ACK received' }
 }

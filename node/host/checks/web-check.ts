@@ -125,7 +125,7 @@ export class WebCheck {
     if (generation > target.generation) Object.assign(target, { generation, running: undefined, last: undefined })
     this.#targets.set(key, target)
     const nowMs = this.#options.now()
-    target.expiresMs = Math.max(target.expiresMs, nowMs + 2 * spec.intervalMs + UNUSED_MS)
+    target.expiresMs = Math.max(target.expiresMs, nowMs + 2 * (spec.stretch ?? 1) * spec.intervalMs + UNUSED_MS)
     if (nowMs - this.#prunedMs >= UNUSED_MS) this.#prune(nowMs)
     return target
   }

@@ -8,12 +8,6 @@ import type { CheckedService } from './health-checks.ts'
 import { localServices } from './service-addresses.ts'
 
 /**
- * Further services of a node have only the listener test, unless their check is written. A hundred checks take a tenth
- * of a core, which nobody has asked for.
- */
-export const IMPLIED_CHECKS_MAX = 64
-
-/**
  * Returns the services that this node runs, with their check defaults applied and CA certificates loaded.
  * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
  */
@@ -23,13 +17,11 @@ export function checkedServices(
   services: ServiceTable,
 ): CheckedService[] {
   const { names } = config
-  let impliedCount = 0
   return localServices(config, services).map((service) => {
     const { name, protocol, port, mode, backups } = service
     const check = checkOf(service)
     if (check === undefined || check.type === 'none' || check.type === 'missing') return { name, protocol, port }
     const implied = service.check === undefined && { implied: { hasRoles: (mode ?? backups) !== undefined } }
-    if (implied && ++impliedCount > IMPLIED_CHECKS_MAX) return { name, protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
     const timeoutMs = timeoutMsOf(check)
@@ -41,6 +33,7 @@ export function checkedServices(
       protocol,
       port,
       ...(hasGate(service) && { isAtNodeIp: true }),
+      ...(hasGate({ ...service, targetPort: undefined }) && { hasRoles: true }),
       check: { type, path, host, statuses, insecure, authority, ...others, timeoutMs, ...payloads, ...dns, ...implied },
     }
   })

@@ -4,14 +4,18 @@
  *
  *   tick ─▶ due? ─▶ run ─▶ result ─▶ state (`afterResult`) ─▶ service health: the worst of its addresses
  *
- * Runs of the same check never overlap, however long one takes.
+ * Runs of the same check never overlap, however long one takes, and a running check delays no other. Many checks are
+ * spread over their intervals, which may be stretched (check-budget.ts). A stretched check still runs early for its
+ * first result, to confirm a change, while its server is unhealthy, and when its server's socket opens or closes.
  *
  * An implied check may not suit the server, so its results are ignored until it has passed (`#counts`). The listener
  * test (listener-states.ts) runs beside it in any case.
  */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { TokenBucket } from '../../../../system/token-bucket.ts'
 import { parseIp } from '../../../base/config/ip.ts'
 import type { CheckSpec, CheckResult } from '../../../host/checks/check-basics.ts'
+import { costMsOf, hasFailed, RESERVE, stretchFactors, TICK_BUDGET_MS, type BudgetedCheck } from './check-budget.ts'
 import { reachesServicePort } from './checked-port.ts'
 import type { PassedChecks } from './passed-checks.ts'
 import type { AddressesOf } from './service-addresses.ts'
@@ -22,6 +26,8 @@ export interface CheckedService extends OwnService {
   readonly check?: CheckSpec | undefined
   /** Set if the check connects to the node IP, whichever service address it stands for. */
   readonly isAtNodeIp?: true
+  /** See `BudgetedCheck`. */
+  readonly hasRoles?: true
 }
 
 export interface HealthChange {
@@ -50,6 +56,8 @@ export interface CheckStatus {
   answer: string | undefined
   /** Whether the check is implied, and has no result that counts. `health` is then `healthy`. */
   isIgnored: boolean
+  /** The interval in force, if it is longer than the configured one. */
+  stretchedIntervalMs?: number
 }
 
 /** Runs one health check of a service on an address. Never rejects. */
@@ -83,11 +91,10 @@ export interface HealthChecksOptions {
   ) => Pick<CheckState, 'health' | 'isInherited'> | undefined
 }
 
-interface Check {
+interface Check extends BudgetedCheck {
   readonly service: string
   readonly target: CheckedService
   readonly address: string
-  readonly spec: CheckSpec
   readonly generation: number
   state: CheckState
   /** Summary of the latest check result. */
@@ -98,16 +105,14 @@ interface Check {
   isIgnored: boolean
   /** Consecutive runs before the first pass that the server did not answer in the check's protocol. */
   misses: number
+  /** The factor by which the interval is stretched. */
+  stretch: number
+  /** Time of the next regular run. Infinity before the first run. */
   dueMs: number
+  /** Time of a run ahead of the regular one, or Infinity. */
+  earlyMs: number
   running: AbortController | undefined
 }
-
-/**
- * Limits the checks that one tick starts, so that a thousand checks cannot stall the control loop. Further checks wait
- * for the next tick. Starting a program takes about as long as `PROGRAM_COST` network checks.
- */
-export const STARTS_MAX = 384
-const PROGRAM_COST = 24
 
 export class HealthChecks {
   readonly #run: RunServiceCheck
@@ -120,6 +125,10 @@ export class HealthChecks {
   #services: readonly CheckedService[]
   /** Checks by service and address. */
   #checks = new Map<string, Check>()
+  #byService = new Map<string, Check[]>()
+  readonly #reserve = new TokenBucket(RESERVE.msPerSecond, RESERVE.msMax)
+  /** False if the costs of the checks have changed since the intervals were computed. */
+  #isFitted = false
   #announced: readonly string[] = []
   #addressesOf: AddressesOf = () => []
   #dueMs = Infinity
@@ -150,12 +159,21 @@ export class HealthChecks {
   /** Runs a service's checks again at the next tick. Their results then apply immediately. */
   restart(name: string): void {
     this.#generation++
-    for (const [key, { service, target, spec, address, state, running }] of this.#checks) {
-      if (service !== name) continue
+    const checks = this.#checksOf(name)
+    for (const [place, { target, spec, address, hasRoles, state, running, stretch }] of checks.entries()) {
       running?.abort()
-      this.#checks.set(key, this.#newCheck(target, spec, address, { ...untested(state.sinceMs), health: state.health }))
+      const first = { ...untested(state.sinceMs), health: state.health }
+      checks[place] = { ...this.#newCheck({ ...target, ...(hasRoles && { hasRoles }) }, spec, address, first), stretch }
+      this.#checks.set(keyOf(target, address), checks[place])
     }
-    this.#planNext()
+    this.#dueMs = -Infinity
+  }
+
+  /** Runs a service's stretched checks soon, because its server may have changed. */
+  expedite(name: string): void {
+    for (const check of this.#checksOf(name))
+      if (check.stretch > 1 && check.misses === 0 && check.earlyMs === Infinity) check.earlyMs = this.#nowMs
+    this.#dueMs = -Infinity
   }
 
   /**
@@ -170,15 +188,27 @@ export class HealthChecks {
       this.#addressesOf = addressesOf
       this.#adopt(nowMs)
     }
+    if (!this.#isFitted) this.#fit()
     if (nowMs < this.#dueMs) return
-    const due = [...this.#checks.values()].filter(({ dueMs, running }) => dueMs <= nowMs && running === undefined)
-    let cost = 0
-    for (const check of due.toSorted((a, b) => a.dueMs - b.dueMs)) {
-      if (cost >= STARTS_MAX) break
-      cost += check.spec.type === 'program' ? PROGRAM_COST : 1
-      this.#start(check, nowMs)
+    const due: Check[] = []
+    this.#dueMs = Infinity
+    for (const check of this.#checks.values()) {
+      if (check.running !== undefined) continue
+      if (nextMsOf(check) <= nowMs) due.push(check)
+      else this.#dueMs = Math.min(this.#dueMs, nextMsOf(check))
     }
-    this.#planNext()
+    // Neither a backlog of stretched checks nor their first runs may delay the others.
+    const rankOf = ({ stretch, dueMs }: Check): number =>
+      (stretch === 1 ? 0 : 2) + (dueMs <= nowMs ? 0 : dueMs < Infinity ? 1 : 2)
+    let leftMs = TICK_BUDGET_MS
+    for (const check of due.toSorted((a, b) => rankOf(a) - rankOf(b) || nextMsOf(a) - nextMsOf(b))) {
+      const isExtra = check.stretch > 1 && nowMs < check.dueMs && check.dueMs < Infinity
+      if (leftMs <= 0 || (isExtra && !this.#reserve.take(nowMs, costMsOf(check)))) this.#dueMs = nowMs
+      else {
+        leftMs -= costMsOf(check)
+        this.#start(check, nowMs)
+      }
+    }
   }
 
   /** Returns the IPv4 health of each checked service; the same map as long as nothing changes. */
@@ -207,34 +237,33 @@ export class HealthChecks {
 
   states(): CheckStatus[] {
     return [...this.#checks.values()].map(
-      ({ service, address, answer, isIgnored, state: { health, tested, sinceMs, why } }) => ({
-        service,
-        address,
-        health,
-        tested,
-        sinceMs,
-        why,
-        answer,
-        isIgnored,
-      }),
+      ({ service, address, answer, isIgnored, spec, stretch, state: { health, tested, sinceMs, why } }) => {
+        const status: CheckStatus = { service, address, health, tested, sinceMs, why, answer, isIgnored }
+        if (stretch > 1) status.stretchedIntervalMs = Math.round(stretch * spec.intervalMs)
+        return status
+      },
     )
   }
 
-  /** Returns the states of the written checks that connect to the service port. Other services still need a listener scan. */
-  servicePortStates(): Pick<CheckStatus, 'service' | 'address' | 'health'>[] {
-    return [...this.#checks.values()]
+  /**
+   * Returns the states of a service's written checks that connect to the service port, and do not wait for their first
+   * turn. Other services still need a listener scan.
+   */
+  servicePortStates(name: string): Pick<CheckStatus, 'address' | 'health'>[] {
+    return this.#checksOf(name)
       .filter(({ spec, target }) => spec.implied === undefined && reachesServicePort(spec, target))
-      .map(({ service, address, state: { health } }) => ({ service, address, health }))
+      .filter(({ stretch, dueMs }) => stretch === 1 || dueMs < Infinity)
+      .map(({ address, state: { health } }) => ({ address, health }))
   }
 
   /** Returns the addresses at which a TCP port's check has just passed, and would fail within three of these intervals. */
   passingAt({ name, port }: OwnService, intervalMs: number): string[] {
     const addresses = []
-    for (const { target, spec, latest, address, isIgnored } of this.#checks.size <= BATCHED_MAX
-      ? this.#checks.values()
-      : []) {
-      if (target.name !== name || target.port !== port || target.protocol !== 'tcp') continue
-      const isFast = spec.intervalMs * spec.fall <= 3 * intervalMs && !isIgnored && spec.implied?.hasRoles !== true
+    const checks = this.#checks.size <= BATCHED_MAX ? this.#checksOf(name ?? '') : []
+    for (const { target, spec, latest, address, isIgnored, stretch } of checks) {
+      if (target.port !== port || target.protocol !== 'tcp') continue
+      const isFast =
+        stretch * spec.intervalMs * spec.fall <= 3 * intervalMs && !isIgnored && spec.implied?.hasRoles !== true
       if (isFast && latest?.outcome === 'passed' && reachesServicePort(spec, target)) addresses.push(address)
     }
     return addresses
@@ -257,15 +286,12 @@ export class HealthChecks {
 
   /** Returns the latest result of a service's first check in an address family. */
   latestOf(name: string, isIpv6: boolean): CheckResult | undefined {
-    return this.#checks
-      .values()
-      .find(({ service, address, isIgnored }) => service === name && !isIgnored && isIpv6Text(address) === isIpv6)
-      ?.latest
+    return this.#checksOf(name).find(({ address, isIgnored }) => !isIgnored && isIpv6Text(address) === isIpv6)?.latest
   }
 
   /** Whether every check of a service has a result. */
   isTested(name: string): boolean {
-    return this.#checks.values().every(({ service, state }) => service !== name || state.tested)
+    return this.#checksOf(name).every(({ state }) => state.tested)
   }
 
   /** Returns the number of results by outcome, for metrics. */
@@ -278,11 +304,27 @@ export class HealthChecks {
     this.#adopt(this.#nowMs)
   }
 
+  #checksOf(name: string): Check[] {
+    return this.#byService.get(name) ?? []
+  }
+
+  /** Applies the budget. Each check keeps its place in its interval, so the checks stay spread. */
+  #fit(): void {
+    this.#isFitted = true
+    const checks = [...this.#checks.values()]
+    for (const [place, stretch] of stretchFactors(checks).entries()) {
+      const check = checks[place]!
+      if (stretch === check.stretch) continue
+      if (check.misses === 0) check.dueMs = this.#nowMs + ((check.dueMs - this.#nowMs) * stretch) / check.stretch
+      check.stretch = stretch
+      this.#dueMs = -Infinity
+    }
+  }
+
   #adopt(nowMs: number): void {
     this.#generation++
     const known = this.#checks
     const before = this.#conclude()
-    const previous = Map.groupBy(known.values(), ({ service }) => service)
     const checked = this.#services.filter(({ check }) => check !== undefined)
     const announcedMax = announcedPerService(checked.length)
     const chosen = new Map<readonly string[], string[]>()
@@ -294,7 +336,7 @@ export class HealthChecks {
       const all = this.#addressesOf(service)
       const addresses = chosen.getOrInsertComputed(all, () => addressesToCheck(this.#announced, all, announcedMax))
       for (const address of spec.type === 'program' || service.isAtNodeIp ? firstOfEachFamily(addresses) : addresses) {
-        const key = `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
+        const key = keyOf(service, address)
         const old = known.get(key)
         if (old !== undefined && isSame(old)) {
           this.#checks.set(key, old)
@@ -304,7 +346,7 @@ export class HealthChecks {
         // A new check, for example on another address, inherits the service's known health until its first result.
         const [name, isIpv6] = [serviceName(service), isIpv6Text(address)]
         const health = before[isIpv6 ? 1 : 0].get(name)
-        const initial = this.#initial?.(name, isIpv6, health !== undefined && previous.get(name)!.some(isSame))
+        const initial = this.#initial?.(name, isIpv6, health !== undefined && this.#checksOf(name).some(isSame))
         this.#checks.set(
           key,
           this.#newCheck(service, spec, address, { ...untested(nowMs), health: health ?? 'healthy', ...initial }),
@@ -312,8 +354,10 @@ export class HealthChecks {
       }
     }
     for (const { running } of known.values()) running?.abort()
+    this.#byService = Map.groupBy(this.#checks.values(), ({ service }) => service)
     this.#health = undefined
-    this.#planNext()
+    this.#fit()
+    this.#dueMs = -Infinity
   }
 
   #newCheck(service: CheckedService, spec: CheckSpec, address: string, state: CheckState): Check {
@@ -331,7 +375,10 @@ export class HealthChecks {
       hasPassed,
       isIgnored: !hasPassed,
       misses: 0,
-      dueMs: state.sinceMs,
+      hasRoles: service.hasRoles === true,
+      stretch: 1,
+      dueMs: Infinity,
+      earlyMs: state.sinceMs,
       running: undefined,
     }
   }
@@ -339,21 +386,34 @@ export class HealthChecks {
   #start(check: Check, nowMs: number): void {
     const running = new AbortController()
     check.running = running
-    const isBatched = this.#checks.size <= BATCHED_MAX && check.spec.type !== 'program'
-    check.dueMs = nowMs + waitMs(check.spec.intervalMs, `${this.#seed} ${isBatched ? '' : check.service}`, nowMs)
-    void this.#finish(check, running.signal)
+    const { spec, stretch, service, dueMs } = check
+    const isSpread = this.#checks.size > BATCHED_MAX
+    const batch = `${this.#seed} ${isSpread || spec.type === 'program' ? service : ''}`
+    if (isSpread && dueMs === Infinity) check.dueMs = nowMs + (stretch * spec.intervalMs * (1 + noise(batch))) / 2
+    else if (stretch === 1 || dueMs <= nowMs || dueMs === Infinity)
+      check.dueMs = nowMs + waitMs(stretch * spec.intervalMs, batch, nowMs)
+    check.earlyMs = Infinity
+    void this.#finish(check, running.signal, nowMs)
   }
 
-  async #finish(check: Check, signal: AbortSignal): Promise<void> {
-    const { spec, generation, service, state, latest, hasPassed } = check
+  async #finish(check: Check, signal: AbortSignal, startedMs: number): Promise<void> {
+    const { spec, generation, service, state, latest, hasPassed, stretch } = check
     const isPassing = state.health === 'healthy' && latest?.outcome === 'passed'
     const reuse = spec.type === 'web' && this.#isIdle?.(service, this.#nowMs) === true && isPassing
     const implied = spec.implied && { ...spec.implied, hasPassed }
-    const result = await this.#run({ ...spec, generation, reuse, implied }, check.address, check.target, signal)
+    const run = { ...spec, generation, reuse, implied, stretch }
+    const result = await this.#run(run, check.address, check.target, signal)
     check.running = undefined
     if (signal.aborted) return
+    if (hasFailed(result) !== hasFailed(latest)) this.#isFitted = false
     this.#applyResult(check, result)
-    this.#dueMs = Math.min(this.#dueMs, check.dueMs)
+    // The runs that count toward `rise` or `fall` have the configured interval. So have those of an unhealthy server,
+    // which leave half of the reserve to the former.
+    const isLeaning = check.state.leaning !== undefined
+    const isRetried = check.state.health !== 'healthy' && this.#reserve.has(this.#nowMs, RESERVE.msMax / 2)
+    if (isLeaning) check.dueMs = Math.max(check.dueMs, startedMs + spec.intervalMs * (1 - 1.5 * SPREAD))
+    if (check.stretch > 1 && (isLeaning || isRetried)) check.earlyMs = startedMs + spec.intervalMs * (1 - SPREAD / 2)
+    this.#dueMs = Math.min(this.#dueMs, nextMsOf(check))
   }
 
   #applyResult(check: Check, result: CheckResult): void {
@@ -402,14 +462,11 @@ export class HealthChecks {
       worstByService([...this.#checks.values()].filter(({ address }) => isIpv6Text(address) === isIpv6))
     return (this.#health ??= [of(false), of(true)])
   }
-
-  #planNext(): void {
-    this.#dueMs = Infinity
-    for (const { dueMs, running } of this.#checks.values()) {
-      if (running === undefined) this.#dueMs = Math.min(this.#dueMs, dueMs)
-    }
-  }
 }
+
+const keyOf = (service: OwnService, address: string): string =>
+  `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
+const nextMsOf = ({ dueMs, earlyMs }: Check): number => Math.min(dueMs, earlyMs)
 
 /**
  * The pause of an implied check that has never passed, after each run that the server did not answer. The port may have
@@ -432,12 +489,8 @@ function worstByService(checks: readonly Check[]): Map<string, Health> {
 
 // -- address selection -----------------------------------------------------------------------------------------------
 
-/**
- * Maximum number of announced addresses on which a service is checked. Ten services then need fifty checks per second
- * and address family, which costs 1.3 % of a core for TCP and 3 % for HTTP (`dpr bench checks`: 260 and 590 µs of
- * daemon CPU per check).
- */
-export const ANNOUNCED_CHECKED_MAX = 4
+/** Maximum number of announced addresses on which a service is checked. */
+const ANNOUNCED_CHECKED_MAX = 4
 /** With more checked services than this, each is checked on fewer addresses. */
 const FULLY_CHECKED_SERVICES = 64
 
@@ -550,7 +603,7 @@ export function afterResult(
 const SPREAD = 0.1
 /** A check waits for the next tick, so it becomes due this much earlier. */
 export const TICK_ALLOWANCE_MS = 50
-/** Up to this many network checks run in the same tick. With more, only the checks of one service do. */
+/** Up to this many network checks run in the same tick. With more, each service has its own place in the interval. */
 const BATCHED_MAX = 16
 
 /**
@@ -559,13 +612,13 @@ const BATCHED_MAX = 16
  * and web checks that reach one server share a request.
  */
 function waitMs(intervalMs: number, batch: string, nowMs: number): number {
-  const random = Math.imul(hash32(`${Math.round(nowMs)} ${batch}`), 0x9e3779b1) / 2 ** 31
+  const random = noise(`${Math.round(nowMs)} ${batch}`)
   return intervalMs * (1 + SPREAD * random) - Math.min(TICK_ALLOWANCE_MS, (SPREAD * intervalMs) / 2)
 }
 
-/** FNV-1a hash, so that similar texts get very different values. */
-function hash32(text: string): number {
+/** Returns a number from -1 to 1. It is an FNV-1a hash, so similar texts get very different values. */
+function noise(text: string): number {
   let hash = 0x811c9dc5
   for (let i = 0; i < text.length; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193)
-  return hash >>> 0
+  return Math.imul(hash, 0x9e3779b1) / 2 ** 31
 }

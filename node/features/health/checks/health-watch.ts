@@ -142,6 +142,7 @@ export class HealthWatch {
         addressesOf: servers.addressesOf.accepted,
       }),
       report: (faults) => this.setFaults('listeners', faults.map(servers.atAlias)),
+      changed: (service) => this.#checks.expedite(service),
       failed: (error) =>
         log.warn(
           { event: 'listeners', error },
@@ -338,10 +339,9 @@ export class HealthWatch {
   #listen(): void {
     const nowMs = this.#nowMs()
     if (!this.#listeners.isDue(nowMs, this.#isCovered)) return
-    const checks = Map.groupBy(this.#checks.servicePortStates(), ({ service }) => service)
     const table = this.#servers.table
     const isChecked = (service: OwnService, address: string): boolean => {
-      const ofIt = checks.get(serviceName(service)) ?? []
+      const ofIt = this.#checks.servicePortStates(serviceName(service))
       // If all checks are refused, the server is down, and per-address faults would add nothing.
       const isDead = ofIt.length > 0 && ofIt.every(({ health }) => health === 'refused')
       // If a health check on an alias address is refused, report the listener fault too, because its remedy explains
@@ -376,17 +376,19 @@ export class HealthWatch {
     this.#idle.reset()
     this.#checks.update(checked, this.#servers.addressesOf.accepted)
     this.#containers.update(this.#servers.services, config.docker?.socket)
-    for (const { name, transition } of this.#servers.services) if (transition) this.#rescan(name, transition.aliases)
+    this.#rescan(this.#servers.services.filter(({ transition }) => transition))
     this.#advertise()
   }
 
   /**
-   * Scans the listeners of a changing service at once. Until then, it keeps the faults of its former names. Unlike
+   * Scans the listeners of changing services at once. Until then, each keeps the faults of its former names. Unlike
    * after a container start, the server is the same, so its unchanged checks keep their results.
    */
-  #rescan(name: string, aliases: readonly string[]): void {
-    this.#listeners.restart(name)
-    const renamed = (fault: Fault): Fault => (aliases.includes(fault.service) ? { ...fault, service: name } : fault)
+  #rescan(changing: readonly Service[]): void {
+    if (changing.length === 0) return
+    for (const { name } of changing) this.#listeners.restart(name)
+    const names = new Map(changing.flatMap(({ name, transition }) => transition!.aliases.map((alias) => [alias, name])))
+    const renamed = (fault: Fault): Fault => ({ ...fault, service: names.get(fault.service) ?? fault.service })
     this.#faults.set('listeners', this.#faults.get('listeners')?.map(renamed) ?? [])
   }
 
@@ -477,8 +479,10 @@ export class HealthWatch {
   ignoredChecks(): IgnoredCheckJson[] {
     return this.#log
       .shown(this.#checks.states())
-      .flatMap(({ service, address, answer, isIgnored }) =>
-        isIgnored && answer !== undefined ? { service, address, answer } : [],
+      .flatMap(({ service, address, answer, isIgnored, stretchedIntervalMs }) =>
+        isIgnored && answer !== undefined
+          ? { service, address, answer, ...(stretchedIntervalMs && { stretchedIntervalMs }) }
+          : [],
       )
   }
 

@@ -111,6 +111,7 @@ export class ListenerStates {
   /** By `portKey`, with one entry per address family. */
   #ports = new Map<string, Port[]>()
   #portsByService = new Map<string, Port[]>()
+  #portsByNumber = new Map<string, Port[]>()
   /** How each port's server was found, by `portKey`. */
   readonly #seenBy = new Map<string, 'socket' | 'probe'>()
   #last: Pick<ListenerScan, 'services' | 'addressesOf' | 'isChecked'> | undefined
@@ -174,7 +175,8 @@ export class ListenerStates {
 
   /** Whether the server of a port has ever had a socket on that port. */
   hadSocket({ protocol, port }: OwnService): boolean {
-    return this.#seenBy.entries().some(([key, by]) => by === 'socket' && key.endsWith(` ${protocol}/${port}`))
+    const ports = this.#portsByNumber.get(serviceName({ protocol, port })) ?? []
+    return ports.some(({ key }) => this.#seenBy.get(key) === 'socket')
   }
 
   /** Applies a change of the services or addresses. Remaining ports keep their state. */
@@ -190,7 +192,9 @@ export class ListenerStates {
       )
       this.#ports.set(key, families)
     }
-    this.#portsByService = Map.groupBy([...this.#ports.values()].flat(), ({ service }) => serviceName(service))
+    const ports = [...this.#ports.values()].flat()
+    this.#portsByService = Map.groupBy(ports, ({ service }) => serviceName(service))
+    this.#portsByNumber = Map.groupBy(ports, ({ service: { protocol, port } }) => serviceName({ protocol, port }))
     for (const key of this.#seenBy.keys()) if (!this.#ports.has(key)) this.#seenBy.delete(key)
   }
 

@@ -2,9 +2,11 @@
  * Scans the listening sockets once a second, and probes the service ports that have no listener (port-probe.ts). This
  * is the I/O shell around listener-states.ts, which turns the results into faults.
  */
+import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { ListenerSource } from '../../../host/sockets.ts'
+import { serviceName } from '../../../state/services/service.ts'
 import type { Fault } from './faults.ts'
 import { TICK_ALLOWANCE_MS } from './health-checks.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
@@ -26,6 +28,8 @@ export interface ListenerWatchOptions {
   /** Returns the servers that may be bound to a node IP. */
   subject?: () => NodeIpSubject
   report: (faults: readonly Fault[]) => void
+  /** Called when a socket on a service's port has opened or closed. */
+  changed?: (service: string) => void
   /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void
 }
@@ -36,8 +40,8 @@ export class ListenerWatch {
   readonly #rules: NatRules
   readonly #states = new ListenerStates()
   /** The services that the next scan restarts, and those that the current scan has restarted. */
-  readonly #toRestart: string[] = []
-  #restarted: string[] = []
+  #toRestart = new Set<string>()
+  #restarted = new Set<string>()
   #dueMs = -Infinity
   /** Time of the last scan, if it found only wildcard listeners of the host itself. */
   #plainMs = -Infinity
@@ -45,7 +49,7 @@ export class ListenerWatch {
   /** Set while check results wait for the next scan. */
   #releaseChecks: (() => void) | undefined
   #isClosed = false
-  #listeners: ListenerScan['listeners'] | undefined
+  #listeners: Listeners | undefined
   conditions: readonly Condition[] = []
 
   constructor(options: ListenerWatchOptions) {
@@ -61,7 +65,7 @@ export class ListenerWatch {
    */
   isDue(nowMs: number, isCovered: (intervalMs: number) => boolean): boolean {
     if (this.#running !== undefined || nowMs < this.#dueMs || this.#isClosed) return false
-    if (nowMs - this.#plainMs >= COVERED_SCAN_MS || this.#toRestart.length > 0 || !isCovered(SCAN_MS)) return true
+    if (nowMs - this.#plainMs >= COVERED_SCAN_MS || this.#toRestart.size > 0 || !isCovered(SCAN_MS)) return true
     this.#dueMs = nowMs + SCAN_MS - TICK_ALLOWANCE_MS
     return false
   }
@@ -69,8 +73,10 @@ export class ListenerWatch {
   /** Starts a scan. Call it only if `isDue` is true. */
   scan(what: Omit<ListenerScan, 'listeners'>, nowMs: number): void {
     this.#dueMs = nowMs + SCAN_MS - TICK_ALLOWANCE_MS
-    this.#restarted = this.#toRestart.splice(0)
-    for (const name of this.#restarted) for (const part of [this.#states, this.published]) part.restart(name)
+    this.#restarted = this.#toRestart
+    this.#toRestart = new Set()
+    for (const name of this.#restarted) this.#states.restart(name)
+    this.published.restart(this.#restarted)
     const releaseChecks = this.#releaseChecks
     this.#releaseChecks = undefined
     this.#running = this.#scan(what)
@@ -88,15 +94,15 @@ export class ListenerWatch {
 
   /** Makes a scan due, whose results for this service apply immediately. */
   restart(name: string): void {
-    this.#toRestart.push(name)
+    this.#toRestart.add(name)
     this.#releaseChecks ??= this.published.holdChecks()
     this.#dueMs = -Infinity
   }
 
   /** Whether the results that `restart` has requested have been reported. */
   isTested(name: string): boolean {
-    const isScanning = this.#running !== undefined && this.#restarted.includes(name)
-    return !isScanning && !this.#toRestart.includes(name) && this.#states.isTested(name)
+    const isScanning = this.#running !== undefined && this.#restarted.has(name)
+    return !isScanning && !this.#toRestart.has(name) && this.#states.isTested(name)
   }
 
   /** Resolves when the current scan has ended. */
@@ -127,6 +133,10 @@ export class ListenerWatch {
     const listeners = await this.#options.table.read(protocols, (found, protocol) =>
       this.#states.isCoveredByIpv4(what, found, protocol),
     )
+    const before = this.#listeners ?? listeners
+    for (const one of what.services)
+      if (before.idOf(one.protocol, one.port) !== listeners.idOf(one.protocol, one.port))
+        this.#options.changed?.(serviceName(one))
     this.#listeners = listeners
     const scan = await this.published.scan(what, listeners, this.#options.nowMs())
     const targets = this.#states.scan(scan, this.#options.nowMs())

@@ -15,8 +15,8 @@ import type { OwnService } from '../../../state/services/service.ts'
 
 const FILE = 'passed-checks.json'
 const BYTES_MAX = 1_048_576
-/** Addresses per port. The oldest is dropped, and returns when its check passes again. */
-const ADDRESSES_MAX = 256
+/** Addresses that the ports share, which fit into `BYTES_MAX`. The oldest returns when its check passes again. */
+const ADDRESSES_MAX = 16_384
 
 const fileSchema = z.object({ version: z.literal(1), ports: z.array(z.tuple([z.string(), z.array(z.string())])) })
 
@@ -40,7 +40,10 @@ export class PassedChecks {
     const { value, problem } = readJsonFile(files, path, BYTES_MAX, fileSchema)
     if (problem !== undefined) log.warn({ event: 'state-file' }, problem)
     this.#ports = new Map(value?.ports)
-    const write = () => files.replace(path, `${JSON.stringify({ version: 1, ports: [...this.#ports] })}\n`, 0o600)
+    const write = () => {
+      for (const all of this.#ports.values()) all.splice(0, all.length - Math.floor(ADDRESSES_MAX / this.#ports.size))
+      return files.replace(path, `${JSON.stringify({ version: 1, ports: [...this.#ports] })}\n`, 0o600)
+    }
     this.#saver = new Saver({ write, about: FILE, harm: `${FILE} is out of date`, log, warnings })
   }
 
@@ -50,8 +53,7 @@ export class PassedChecks {
 
   add(service: CheckedService, address: string): void {
     if (this.has(service, address)) return
-    const known = this.#ports.get(portOf(service)) ?? []
-    this.#ports.set(portOf(service), [...known, placeOf(service, address)].slice(-ADDRESSES_MAX))
+    this.#ports.getOrInsert(portOf(service), []).push(placeOf(service, address))
     void this.#saver.save()
   }
 

@@ -106,10 +106,10 @@ export class PublishedPorts {
     return resolve
   }
 
-  /** Makes the next scan repeat a service's failed searches, which may have run while its container was starting. */
-  restart(name: string): void {
+  /** Makes the next scan repeat these services' failed searches, which may have run while a container was starting. */
+  restart(names: ReadonlySet<string>): void {
     for (const [key, { endpoint, socketsId, isInherited, target }] of this.#entries)
-      if (target === undefined && serviceName(endpoint) === name)
+      if (target === undefined && names.has(serviceName(endpoint)))
         this.#entries.set(key, { endpoint, socketsId, isInherited })
   }
 

@@ -214,7 +214,7 @@ export class ResponseWatch {
     // An implied check is compared only with its own past.
     const isNamed = isBalanced && spec.host !== undefined && spec.implied === undefined
     const isUnusual = this.#baselines.get(latest) ? this.#isChanged(latest) : isNamed && mayBorrow(latest.response)
-    const all = isUnusual ? await this.#peers.of(latest.service, spec.intervalMs) : []
+    const all = isUnusual ? await this.#peers.of(latest.service, (spec.stretch ?? 1) * spec.intervalMs) : []
     if (signal.aborted) return undefined
     const reports = all.filter(({ isIpv6 }) => isIpv6 === latest.isIpv6)
     const isStarting = isUnusual && reports.length === 0 && nowMs() - this.#startedMs! < STARTUP_MS

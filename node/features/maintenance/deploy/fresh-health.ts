@@ -7,6 +7,7 @@
  *                            the service must stay healthy until the port probes would have found it closed
  *     with a `web` check     also its normal response, whatever its health was before. A proxy keeps the port open if
  *                            the release crashes, so the check must pass for `WATCH_MS`, and after another restart
+ *     with a stretched one   also a second restart after `WATCH_MS`, because its next regular result may come much later
  *     with a written one     a response that is not that of a proxy without a route, if it has never given another
  *
  * An implied check whose results do not count is like no check, and the deploy reports that.
@@ -97,8 +98,11 @@ export class FreshHealth {
     const changed = learning.filter((name) => changes.some(({ service }) => service === name))
     const mayAccept = changed.some((name) => !this.#parts.watch.containerFault(name))
     const advice = mayAccept ? acceptAdvice(changed) : phase === 'checking' && this.#unverified(services)[0]?.remedy
-    if (phase !== 'done')
-      return { ...(learning.length > 0 && { watchMs: WATCH_MS + STABLE_MS }), ...(advice && { advice }) }
+    if (phase !== 'done') {
+      const stretchedMs = this.#parts.watch.status().map(({ stretchedIntervalMs = 0 }) => stretchedIntervalMs)
+      const watchMs = WATCH_MS + STABLE_MS + Math.max(0, ...stretchedMs)
+      return { ...(learning.length > 0 && { watchMs }), ...(advice && { advice }) }
+    }
     const warnings = [...changes.map(({ warning }) => warning), ...this.#listenerOnly(services)]
     for (const name of services ?? this.#local().map(({ service }) => service.name)) {
       const why = this.#parts.watch.containerFault(name)
@@ -135,10 +139,9 @@ export class FreshHealth {
   #restartChecks(among?: readonly string[]): void {
     const { clusterState, watch } = this.#parts
     const { config, services } = clusterState()
+    const isAmong = amongTest(among)
     const unchecked = new ServiceTable(
-      services.table.all.map((service) =>
-        among?.includes(service.name) === false ? service : { ...service, check: NO_CHECK },
-      ),
+      services.table.all.map((service) => (isAmong(service.name) ? { ...service, check: NO_CHECK } : service)),
     )
     // The first update fails before the second can remove the checks.
     for (const each of [services.table, unchecked, services.table]) watch.update(config, each)
@@ -168,11 +171,14 @@ export class FreshHealth {
     return learning
   }
 
+  /** Returns the services whose checks must pass for `WATCH_MS`, and after another restart. */
   #learning(among: readonly string[] | undefined): string[] {
-    const checked = new Set(this.#parts.watch.status().map(({ service }) => service))
+    const checks = new Map(this.#parts.watch.status().map((check) => [check.service, check]))
+    const isWatched = (service: Service, check = checks.get(service.name)): boolean =>
+      check !== undefined && (checkOf(service)?.type === 'web' || check.stretchedIntervalMs !== undefined)
     return this.#local()
-      .filter(({ service }) => checkOf(service)?.type === 'web' && checked.has(service.name))
-      .flatMap(({ service: { name } }) => (among?.includes(name) === false ? [] : name))
+      .flatMap(({ service }) => (isWatched(service) ? service.name : []))
+      .filter(amongTest(among))
   }
 
   /** Maps the services that are not yet as healthy as before to the reason, or to undefined if they only need time. */
@@ -182,8 +188,9 @@ export class FreshHealth {
     stepMs: number,
     among: readonly string[] | undefined,
   ): Map<string, string | undefined> {
+    const isAmong = amongTest(among)
     const services = this.#local()
-      .filter(({ service }) => among?.includes(service.name) ?? true)
+      .filter(({ service }) => isAmong(service.name))
       .filter((local) => requiredOf(local, gaps.get(local.service.name)).length > 0)
     // The socket of a published port proves nothing about the server in the container.
     const unconfirmed = this.#parts.watch.unconfirmed(this.#sockets.listeners, this.#restartedMs + STABLE_MS)
@@ -246,6 +253,11 @@ export class FreshHealth {
       return state?.runs === true && addresses.length > 0 ? { service, state, addresses } : []
     })
   }
+}
+
+function amongTest(among: readonly string[] | undefined): (name: string) => boolean {
+  const names = among && new Set(among)
+  return (name) => names?.has(name) ?? true
 }
 
 /** Whether every check has a new result, and one has passed. `isRestored` judges the addresses that are unhealthy. */

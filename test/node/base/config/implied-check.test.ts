@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { parseConfig } from '../../../../node/base/config/config.ts'
 import { parseServicesFile } from '../../../../node/base/config/services-file.ts'
 import { resolveServices, shareableServices } from '../../../../node/base/config/shared-services.ts'
-import { checkedServices, IMPLIED_CHECKS_MAX } from '../../../../node/features/health/checks/checked-services.ts'
+import { checkedServices } from '../../../../node/features/health/checks/checked-services.ts'
 import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { hashesOf } from '../../../../node/state/services/advertised.ts'
 import { serviceTableOf } from '../../../../node/state/services/table.ts'
@@ -41,13 +41,6 @@ test.each<[keys: string, check?: string]>([
 ])('the check of %s is %s', (keys, check) => {
   expect(checksOf(`{ protocol: ${keys} }`)).toEqual(check === undefined ? [] : [check])
 })
-
-test('the number of implied checks is limited, and that of written checks is not', () => {
-  const services = Array.from({ length: IMPLIED_CHECKS_MAX + 1 }, (_, i) => `{ protocol: tcp, port: ${1_000 + i} }`)
-  const checks = checksOf([...services, '{ protocol: tcp, port: 25, check: {} }'].join())
-  expect([checks.length, checks.at(-1)]).toEqual([IMPLIED_CHECKS_MAX + 1, 'tcp 25 1000'])
-})
-
 test.each([
   ['check: ', /check has no nested keys; .*write check: none/u],
   ['check: true', /use a mapping .*, or none/u],
