@@ -15,7 +15,7 @@ export const TICK_BUDGET_MS = 30
 const ROLES_BUDGET_MS = 250
 
 /** The daemon's CPU time for one run among many, ms. A failure adds a probe from outside, or polls until the timeout. */
-const COST_MS = { halfOpen: 0.1, exchange: 0.6, http: 1, tls: 3, program: 2, failure: 0.3 }
+export const COST_MS = { halfOpen: 0.1, exchange: 0.6, http: 1, tls: 3, program: 2, failure: 0.3 }
 
 export interface BudgetedCheck {
   readonly spec: CheckSpec
