@@ -107,12 +107,13 @@ function rulesOf(
   addresses: readonly Address[],
   decisionAt: (address: Address) => Decision,
 ): RoutedRule[] {
-  const groups = Map.groupBy(addresses, (one) => JSON.stringify(decisionAt(one)))
-  return [...groups.values()].map((some) => ({
-    ...shared,
-    ...decisionAt(some[0]!),
-    addresses: some.map(({ address }) => address),
-  }))
+  const rules = new Map<string, RoutedRule & { addresses: string[] }>()
+  for (const one of addresses) {
+    const decision = decisionAt(one)
+    const rule = rules.getOrInsertComputed(JSON.stringify(decision), () => ({ ...shared, ...decision, addresses: [] }))
+    rule.addresses.push(one.address)
+  }
+  return [...rules.values()]
 }
 
 function decide(state: ServiceState, { vip, awaitsStart }: Address, inputs: RoutedInputs): Decision {

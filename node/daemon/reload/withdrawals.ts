@@ -156,10 +156,11 @@ export async function endWithdrawn(
 
 function scopesOf({ services, addresses }: Expired, { services: { table }, own }: ClusterState): SocketScope[] {
   // A service that lists a VIP takes precedence there, port by port.
-  const listing: typeof table.listing = (protocol, vip) => (vip === undefined ? [] : table.listing(protocol, vip))
+  const overlapping: typeof table.overlapping = (protocol, range, vip) =>
+    vip === undefined ? [] : table.overlapping(protocol, range, vip)
   const scopes = services
     .filter(({ protocol }) => protocol === 'tcp')
-    .flatMap((service) => (service.vips ? service : uncovered({ ...service, vips: [...own.accepts] }, { listing })))
+    .flatMap((service) => (service.vips ? service : uncovered({ ...service, vips: [...own.accepts] }, { overlapping })))
     .map((service) => new SocketScope(table.addressesOf(service, own.accepts).map(ipNumber), eachPort(service.ports)))
   if (addresses.length > 0) scopes.push(new SocketScope(addresses.map(ipNumber), eachPort(table.ports('tcp'))))
   return scopes

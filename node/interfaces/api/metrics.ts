@@ -2,6 +2,7 @@
  * Renders the metrics defined in metrics-table.ts in the Prometheus text format. Values are read at scrape time;
  * between scrapes, only the control loop delay is recorded.
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Counter, Gauge, Histogram, Registry } from 'prom-client'
 import { LOOP_LATE, METRICS, RESPONSE_TIME, type MetricRow, type MetricSource } from './metrics-table.ts'
 
@@ -36,7 +37,10 @@ export class Metrics {
   async text(): Promise<string> {
     this.#countLate()
     const current = (this.#current = this.#source())
-    return (await this.#registry.metrics()) + responseTimeText(current.control)
+    const responseTimes = responseTimeText(current.control)
+    // With a thousand services, reading the values and rendering them would together stall gossip.
+    await nextTurn()
+    return (await this.#registry.metrics()) + responseTimes
   }
 
   #countLate(): void {

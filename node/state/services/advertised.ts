@@ -5,7 +5,7 @@
  * A record lists services twice. `offers` has every service, by name. `services` has plain port numbers, for
  * peers that have the same port under another name, as during a rolling configuration change.
  */
-import { createHash } from 'node:crypto'
+import { hash } from 'node:crypto'
 import { PORT_SERVICES_MAX } from '../../../gossip/members/member-record.ts'
 import { UNSERVED_MAX } from '../../../gossip/members/unserved-fields.ts'
 import {
@@ -191,7 +191,7 @@ export function byAnyId<T>(service: Service, find: (id: number) => T | undefined
 }
 
 function sha256(text: string): Buffer {
-  return createHash('sha256').update(text).digest()
+  return hash('sha256', text, 'buffer')
 }
 
 function byText(a: string, b: string): number {

@@ -7,10 +7,42 @@
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import { hasGate } from '../../base/config/gates.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
-import { hasPort, mergePorts, nameOfEntry, portsOfEntry, type PortRange } from '../../base/config/ports.ts'
+import { mergePorts, nameOfEntry, portsOfEntry, type PortRange } from '../../base/config/ports.ts'
 import type { Service } from './service.ts'
 
 type Protocol = Service['protocol']
+
+/** The port ranges of services by protocol and VIP, for binary search. Ranges at the same VIP must not overlap. */
+export class PortIndex {
+  readonly #byScope = new Map<string, { range: PortRange; service: Service }[]>()
+
+  add(service: Service): void {
+    for (const vip of service.vips ?? [undefined]) {
+      const sorted = this.#byScope.getOrInsertComputed(scopeKey(service.protocol, vip), () => [])
+      for (const range of service.ports) sorted.splice(placeFrom(sorted, range.first), 0, { range, service })
+    }
+  }
+
+  /** Returns what overlaps a range, of the services that list this VIP or, without a VIP, of those that list none. */
+  overlapping(protocol: Protocol, { first, last }: PortRange, vip?: string) {
+    const sorted = this.#byScope.get(scopeKey(protocol, vip)) ?? []
+    const from = placeFrom(sorted, first)
+    let to = from
+    while (to < sorted.length && sorted[to]!.range.first <= last) to++
+    return sorted.slice(from, to)
+  }
+}
+
+/** Returns the place of the first range that does not end before a port. */
+function placeFrom(sorted: readonly { range: PortRange }[], port: number): number {
+  let [low, high] = [0, sorted.length]
+  while (low < high) {
+    const middle = (low + high) >>> 1
+    if (sorted[middle]!.range.last < port) low = middle + 1
+    else high = middle
+  }
+  return low
+}
 
 export class ServiceTable {
   readonly all: readonly Service[]
@@ -24,6 +56,7 @@ export class ServiceTable {
   readonly #places: ReadonlyMap<string, number>
   readonly #ports: Partial<Record<Protocol, PortRange[]>> = {}
   #vips: ReadonlyMap<number, string> | undefined
+  #index: PortIndex | undefined
 
   /** @param all services with unique names, and without overlapping ports at the same VIP */
   constructor(all: readonly Service[]) {
@@ -57,9 +90,18 @@ export class ServiceTable {
     return this.#byScope.get(scopeKey(protocol, vip)) ?? []
   }
 
+  /** See `PortIndex`. */
+  overlapping(protocol: Protocol, range: PortRange, vip?: string): ReturnType<PortIndex['overlapping']> {
+    if (this.#index === undefined) {
+      this.#index = new PortIndex()
+      for (const service of this.all) this.#index.add(service)
+    }
+    return this.#index.overlapping(protocol, range, vip)
+  }
+
   /** Returns the service of a connection. Without an address, only services without `vips` are considered. */
   find(protocol: Protocol, port: number, address?: string): Service | undefined {
-    const at = (vip?: string) => this.listing(protocol, vip).find(({ ports }) => hasPort(ports, port))
+    const at = (vip?: string) => this.overlapping(protocol, { first: port, last: port }, vip)[0]?.service
     return (address === undefined ? undefined : at(address)) ?? at()
   }
 
@@ -67,7 +109,7 @@ export class ServiceTable {
   addressesOf(service: Service, addresses: readonly string[], port = service.port): string[] {
     const { protocol, vips } = service
     if (vips !== undefined) return addresses.filter((address) => vips.includes(address))
-    return addresses.filter((address) => !this.listing(protocol, address).some(({ ports }) => hasPort(ports, port)))
+    return addresses.filter((address) => this.overlapping(protocol, { first: port, last: port }, address).length === 0)
   }
 
   /** Returns the ports of all services of a protocol, at any VIP. */
@@ -82,12 +124,13 @@ function scopeKey(protocol: Protocol, vip: string | undefined): string {
   return vip === undefined ? protocol : `${protocol} ${vip}`
 }
 
-/** Returns the services that a configuration file lists. */
+const tables = new WeakMap<ConfigFile['services'], ServiceTable>()
+
+/** Returns the services that a configuration file lists; the same table for the same list. */
 export function serviceTableOf({ services }: Pick<ConfigFile, 'services'>): ServiceTable {
-  return new ServiceTable(
-    services.map((entry) => {
-      const ports = portsOfEntry(entry)
-      return { ...entry, name: nameOfEntry(entry), port: ports[0]!.first, ports }
-    }),
-  )
+  const serviceOf = (entry: (typeof services)[number]): Service => {
+    const ports = portsOfEntry(entry)
+    return { ...entry, name: nameOfEntry(entry), port: ports[0]!.first, ports }
+  }
+  return tables.getOrInsertComputed(services, () => new ServiceTable(services.map(serviceOf)))
 }

@@ -1,16 +1,13 @@
 /** Keeps the ports and VIPs that a reload has removed from a service in the table while they have connections. Pure. */
 import { OFFERS_MAX } from '../../../gossip/offers.ts'
-import { formatPortRange, overlaps, withoutPorts, type PortRange } from '../../base/config/ports.ts'
+import { formatPortRange, withoutPorts, type PortRange } from '../../base/config/ports.ts'
 import type { Service } from './service.ts'
-import { ServiceTable } from './table.ts'
+import { PortIndex, ServiceTable } from './table.ts'
 
 /** Returns the parts of a service that no service in the table covers, as one service for each distinct set of ports. */
-export function uncovered(service: Service, table: Pick<ServiceTable, 'listing'>): Service[] {
+export function uncovered(service: Service, table: Pick<ServiceTable, 'overlapping'>): Service[] {
   const without = (ports: readonly PortRange[], vip?: string) => {
-    // This runs for each pair of services, so it must not allocate for those that do not overlap.
-    const covered: PortRange[] = []
-    for (const other of table.listing(service.protocol, vip))
-      for (const range of other.ports) if (ports.some((own) => overlaps(own, range))) covered.push(range)
+    const covered = ports.flatMap((own) => table.overlapping(service.protocol, own, vip).map(({ range }) => range))
     return withoutPorts(ports, covered)
   }
   const ports = without(service.ports)
@@ -27,18 +24,18 @@ export function uncovered(service: Service, table: Pick<ServiceTable, 'listing'>
 
 /** Returns the table with the uncovered parts of removed services added, as far as they fit in the member record. */
 export function withWithdrawn(table: ServiceTable, removed: readonly Service[], suffix = 'removed'): ServiceTable {
+  if (removed.length === 0) return table
   const added: Service[] = []
   const names = new Set(table.all.map(({ name }) => name))
-  const listing: ServiceTable['listing'] = (protocol, vip) => [
-    ...table.listing(protocol, vip),
-    ...added.filter((one) => one.protocol === protocol && (one.vips?.some((own) => own === vip) ?? vip === undefined)),
-  ]
+  const index = new PortIndex()
+  const overlapping: PortIndex['overlapping'] = (...at) => [...table.overlapping(...at), ...index.overlapping(...at)]
   for (const service of removed) {
-    for (const part of uncovered(service, { listing })) {
+    for (const part of uncovered(service, { overlapping })) {
       if (names.size >= OFFERS_MAX) break
       const name = unusedName(part.name, names, suffix)
       names.add(name)
       added.push({ ...part, name })
+      index.add(part)
     }
   }
   return added.length === 0 ? table : new ServiceTable([...table.all, ...added])
