@@ -12,7 +12,6 @@ import { mostImportant, type Paint } from '../node/base/format.ts'
 import { hostTable } from './host-columns.ts'
 import { serviceTable } from './service-table.ts'
 import { factTable, paragraph, textTable, type TextColumn } from './tables.ts'
-import { clusterConditions } from '../node/interfaces/display/cluster-conditions.ts'
 
 const COLUMNS: readonly HostColumnName[] = [
   'host',
@@ -47,7 +46,7 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   return [
     paragraph(summary.join('; '), width),
     ...problemLines(cluster, paint).map((line) => paragraph(line, width)),
-    ...notes(clusterConditions(cluster)).map((text) => paragraph(`note: ${text}`, width)),
+    ...notes(cluster.conditions).map((text) => paragraph(`note: ${text}`, width)),
     '',
     hostTable(COLUMNS, hosts, paint, width),
     '',

@@ -19,7 +19,6 @@ import { servicePanelLines } from './services.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { TopData, Sort, TopState } from './state.ts'
 import { vipOwnerSpan, timeText } from './format.ts'
-import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 
 const COLUMNS: readonly (HostColumnName | 'balance')[] = [
   ...MAIN_COLUMNS.flatMap((name): (HostColumnName | 'balance')[] =>
@@ -112,7 +111,7 @@ const NAMES = 9
  */
 function panels(clusterState: TopData, columns: number, availableRows: number): ScreenLine[] {
   const wrong = problems(clusterState.cluster).map((one): ScreenLine => [{ text: problemText(one), style: one.tone }])
-  const noted = notes(clusterConditions(clusterState.cluster)).map((text): ScreenLine => [{ text, style: 'quiet' }])
+  const noted = notes(clusterState.cluster.conditions).map((text): ScreenLine => [{ text, style: 'quiet' }])
   // `availableRows` is Infinity when the output is not a terminal.
   const third = Math.floor(availableRows / 3)
   const quarter = Math.floor(availableRows / 4)

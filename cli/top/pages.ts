@@ -17,7 +17,6 @@ import { serviceLines, servicesSheet } from './services.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { FlowRow, FlowsPageState, Opened, Page, TopData, PageResponse, TopState } from './state.ts'
 import { eventText, timeText } from './format.ts'
-import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 
 /** Maximum number of peers listed under "redirects to" and "receives from". */
 const SENT_MAX = 8
@@ -252,7 +251,7 @@ function addressLines({ cluster }: TopData, filter: string, columns: number): Sc
 function warningLines(clusterState: TopData, filter: string, columns: number): ScreenLine[] {
   return [
     ...problems(clusterState.cluster).map((one) => ({ style: one.tone, text: problemText(one) })),
-    ...notes(clusterConditions(clusterState.cluster)).map((text) => ({
+    ...notes(clusterState.cluster.conditions).map((text) => ({
       style: 'quiet' as const,
       text: `note: ${text}`,
     })),

@@ -69,7 +69,7 @@ export const EVENT_TYPES = [
   'policy',
   'ban',
   'document',
-  // Conditions that have no event type of their own.
+  // Conditions.
   'condition-raised',
   'condition-cleared',
 ] as const

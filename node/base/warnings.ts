@@ -7,6 +7,12 @@ type Identity = Pick<Condition, 'subject' | 'key'>
 
 export class Warnings {
   readonly #active = new Map<string, Condition>()
+  readonly #onRaise: ((condition: Condition) => void) | undefined
+
+  /** @param onRaise called if a condition is new or its text has changed */
+  constructor(onRaise?: (condition: Condition) => void) {
+    this.#onRaise = onRaise
+  }
 
   get conditions(): Condition[] {
     return [...this.#active.values()]
@@ -16,11 +22,13 @@ export class Warnings {
     return this.conditions.map(({ text }) => text)
   }
 
-  /** @returns whether the condition is new or its text has changed, and it should be logged */
-  raise(code: ConditionCode, error: unknown, which: Identity = {}): boolean {
+  /** @returns whether the condition is new or its text has changed */
+  raise(code: ConditionCode, error: unknown, which: Identity & Pick<Condition, 'event'> = {}): boolean {
     const text = typeof error === 'string' ? error : (errorLines(error)[0] ?? String(error))
     if (this.#active.get(idOf(code, which))?.text === text) return false
-    this.#active.set(idOf(code, which), { code, ...which, text })
+    const condition = { code, ...which, text }
+    this.#active.set(idOf(code, which), condition)
+    this.#onRaise?.(condition)
     return true
   }
 

@@ -1,4 +1,5 @@
 /** What all stages of one daemon share, from its start to its exit. */
+import type { ConditionLog } from '../base/conditions/condition-log.ts'
 import type { ConfigFile } from '../base/config/keys.ts'
 import type { EventLog } from '../base/event-log.ts'
 import type { Logger } from '../base/log.ts'
@@ -24,6 +25,7 @@ export interface DaemonContext {
   readonly exits: ExitRequests
   readonly undo: UndoList
   readonly eventLog: EventLog
+  readonly conditionLog: ConditionLog
   readonly log: Logger
   readonly warnings: Warnings
 }

@@ -15,6 +15,8 @@ import type { Host } from '../host/host.ts'
 import type { ConfigSource, DaemonContext } from './context.ts'
 import { chooseDatapath } from './start/datapath-settings.ts'
 import type { EarlyStart } from './start/early-start.ts'
+import { ConditionLog } from '../base/conditions/condition-log.ts'
+import { conditionJson } from '../base/conditions/condition.ts'
 import { errnoOf } from '../base/errors.ts'
 import { EventLog } from '../base/event-log.ts'
 import type { HostFollower } from '../control/host-follower.ts'
@@ -68,6 +70,8 @@ export async function runDaemon(
 ): Promise<number> {
   const log = early?.log ?? host.process.createLogger(config.log)
   const exits = new ExitRequests(host.clock.boottimeMs)
+  const eventLog = new EventLog({ log, now: host.clock.boottimeMs })
+  const conditionLog = new ConditionLog(log, eventLog, host.clock.boottimeMs)
   const context = {
     host,
     reloader: new Reloader(host, config, configSource.read, log),
@@ -75,9 +79,10 @@ export async function runDaemon(
     early,
     exits,
     undo: new UndoList(log),
-    eventLog: new EventLog({ log, now: host.clock.boottimeMs }),
+    eventLog,
+    conditionLog,
     log,
-    warnings: new Warnings(),
+    warnings: new Warnings((condition) => conditionLog.raise(conditionJson(condition, 0, config.name))),
   }
   const daemon = new Daemon(context, supervised)
   catchStopSignals(host.process, exits, supervised, () => daemon.checkUninstalled())
@@ -144,7 +149,7 @@ class Daemon {
     await this.#lock()
     await this.#openSource()
     const joined = await joinCluster(this.#context, this.#owners, this.#supervised)
-    const { bringUp, parts, metrics, clients } = await this.#assemble(joined)
+    const { bringUp, parts, servers, clients } = await this.#assemble(joined)
     exits.asked.throwIfAborted()
     await parts.awaitDocument()
     await parts.hashKey.start()
@@ -154,7 +159,7 @@ class Daemon {
     this.#access = this.#createAccessFollower(parts.bans)
     const followers = { follower: this.#follower, access: this.#access, owners: this.#owners }
     const datapathFailed = (error: unknown) => this.die('engine-failed', error)
-    startTasks(this.#rounds, { ...this.#context, ...followers, joined, parts, metrics, clients, datapathFailed })
+    startTasks(this.#rounds, { ...this.#context, ...followers, ...servers, joined, parts, clients, datapathFailed })
     this.#followSource(joined, parts)
     const { aliveEveryMs } = this.#supervisor
     if (aliveEveryMs !== undefined) this.#rounds.every(aliveEveryMs, () => this.#supervisor.alive())
@@ -239,8 +244,8 @@ class Daemon {
     this.#bringUp = bringUp
     const steering = () => bringUp.steering
     const isHostUpdated = () => this.#follower?.isUpdated === true
-    const metrics = await startServers({ ...wiring, parts, steering, isHostUpdated, startedMs: this.#startedMs })
-    return { bringUp, parts, metrics, clients }
+    const servers = await startServers({ ...wiring, parts, steering, isHostUpdated, startedMs: this.#startedMs })
+    return { bringUp, parts, servers, clients }
   }
 
   #createAccessFollower(bans: AccessFollowerOptions['bans']): AccessFollower | undefined {

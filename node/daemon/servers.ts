@@ -36,6 +36,8 @@ import { pathTestRoutes } from '../interfaces/doctor/path-test.ts'
 import { PathTestResponder } from '../interfaces/doctor/path-test-responder.ts'
 import { VERSION } from '../base/version.ts'
 import { ConditionTracker } from '../base/conditions/tracker.ts'
+import type { ConditionLog } from '../base/conditions/condition-log.ts'
+import { ConditionWatch } from './watches/condition-watch.ts'
 import type { Warnings } from '../base/warnings.ts'
 import { DaemonConsole } from './console.ts'
 import type { ExitRequests } from '../host/process/exits.ts'
@@ -56,6 +58,7 @@ export interface ServerSources {
   choice: DatapathChoice
   exits: ExitRequests
   eventLog: EventLog
+  conditionLog: ConditionLog
   warnings: Warnings
   undo: UndoList
   steering: () => 'on' | 'open'
@@ -66,23 +69,26 @@ export interface ServerSources {
 
 interface Sources extends ServerSources {
   tracker: ConditionTracker
+  conditionWatch: ConditionWatch
   tables: TableWatch
   overloadedSinceMs?: number | undefined
 }
 
-/** Starts the servers. @returns the metrics registry, which exists even without a TCP listener */
-export async function startServers(given: ServerSources): Promise<Metrics> {
-  const tracker = new ConditionTracker((change, condition) => recordChange(given.eventLog, change, condition))
+/** Starts the servers. The metrics registry exists even without a TCP listener. */
+export async function startServers(
+  given: ServerSources,
+): Promise<{ metrics: Metrics; conditionWatch: ConditionWatch }> {
+  const status = () => statusOf(sources)
+  const conditionWatch = new ConditionWatch({ ...given, ...given.parts, status, nowMs: given.host.clock.boottimeMs })
   const tables = new TableWatch(() => ({
     flow: given.parts.datapath.state().limits.protectedEntries,
     translation: given.choice.transparent?.table.usage(),
   }))
-  const sources = { ...given, tracker, tables }
+  const sources: Sources = { ...given, tracker: new ConditionTracker(), conditionWatch, tables }
   const { reloader, undo } = sources
   const { files, servers } = sources.host
   const metrics = makeMetrics(sources)
-  // The event of an outage must not wait for the next status.
-  sources.parts.evidence.onChange(() => conditionsOf(sources, sources.parts.control.clusterState))
+  sources.parts.evidence.onChange(status)
   const socketPath = `${reloader.config.runtimeDirectory}/${CONTROL_SOCKET}`
   const { clusterQuery, watch } = clusterQueryOf(sources)
   const routes = {
@@ -108,7 +114,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
     undo.add('metrics server', () => scraped.stop())
   }
   await console.start({ files, createListener: servers.console, routes, watch, warnings: sources.warnings, undo })
-  return metrics
+  return { metrics, conditionWatch }
 }
 
 function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
@@ -120,15 +126,6 @@ function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
     events: new EventQueries(sources.eventLog),
     metrics,
   })
-}
-
-/** Only critical conditions are logged. Most others are logged where they arise. */
-function recordChange(eventLog: EventLog, change: 'raised' | 'cleared', condition: ConditionJson): void {
-  const { code, severity, about, subject, text } = condition
-  const why = change === 'raised' ? `${code}: ${text}` : `${code} has ended (was: ${text})`
-  const event = { type: `condition-${change}` as const, ...(about === 'address' && { address: subject }), why }
-  if (severity === 'critical') eventLog.record(event, change === 'raised' ? 'warn' : 'info')
-  else eventLog.note(event)
 }
 
 /** Collects the conditions of all producers, and returns the active ones. */
@@ -189,6 +186,7 @@ function statusOf(sources: Sources): StatusJson {
   const { programs, reason } = choice
   const { datapath, control, health } = parts
   const clusterState = control.now()
+  const conditions = conditionsOf(sources, clusterState)
   const status = statusJson(
     clusterState,
     control.published,
@@ -208,19 +206,21 @@ function statusOf(sources: Sources): StatusJson {
       isReachLearned: reloader.isReachLearned,
       loadSourceReason: control.requests.fallback,
       requests: control.requests.figuresOf(control.clusterState),
-      conditions: conditionsOf(sources, clusterState),
+      conditions,
     },
     startedMs,
   )
   const nowMs = host.clock.boottimeMs()
   const sinceMs = isNodeOverloaded(status) ? (sources.overloadedSinceMs ?? nowMs) : undefined
   sources.overloadedSinceMs = sinceMs
-  return {
+  const whole = {
     ...status,
     evidence: parts.evidence.json(),
     configuration: parts.documents.status(),
     overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs),
   }
+  sources.conditionWatch.follow(whole, conditions)
+  return whole
 }
 
 function encryptionStatus({ mesh, encryption }: Sources['parts']): StatusJson['encryption'] {
@@ -260,11 +260,7 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
   const { control } = parts
   const { boottimeMs } = sources.host.clock
   const history = new HostHistory()
-  const sampling = setInterval(() => {
-    history.note(sample(control.clusterState), boottimeMs())
-    // Compute the status periodically, so that conditions are tracked even without status requests.
-    statusOf(sources)
-  }, SAMPLE_MS)
+  const sampling = setInterval(() => history.note(sample(control.clusterState), boottimeMs()), SAMPLE_MS)
   undo.add('history', () => clearInterval(sampling))
   const querySources = {
     compression: sources.host.compression,
@@ -376,6 +372,10 @@ function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Ro
 function makeMetrics(sources: Sources): Metrics {
   const { host, parts, cluster, reloader, steering, startedMs } = sources
   const { prober, control, sockets, health, handoff, failover, names } = parts
+  const currentConditions = () => {
+    statusOf(sources)
+    return sources.conditionWatch.conditions
+  }
   return new Metrics(() => ({
     version: VERSION,
     name: reloader.config.name,
@@ -386,7 +386,7 @@ function makeMetrics(sources: Sources): Metrics {
       control.now(),
       control.published,
       {
-        conditions: conditionsOf(sources, control.clusterState),
+        conditions: currentConditions(),
         requests: control.requests.figuresOf(control.clusterState),
       },
       sockets.counters(),

@@ -13,6 +13,7 @@ import type { Rounds } from './rounds.ts'
 import type { Metrics } from '../interfaces/api/metrics.ts'
 import { HELLO_INTERVAL_MS, OtherClusters } from '../features/ownership/vips/other-clusters.ts'
 import { UNANNOUNCED } from '../host/links/routing-daemon.ts'
+import { CONDITION_TICK_MS, type ConditionWatch } from './watches/condition-watch.ts'
 import { DeviceWatch } from './watches/datapath-watch.ts'
 import { type ClientResets, servedOf } from './graceful-stop.ts'
 import type { OwnersWatch } from './watches/owners-watch.ts'
@@ -31,6 +32,7 @@ interface TaskContext extends DaemonContext {
   joined: Joined
   parts: DaemonParts
   metrics: Metrics
+  conditionWatch: ConditionWatch
   clients: ClientResets
   follower: HostFollower
   access: AccessFollower | undefined
@@ -50,6 +52,7 @@ export function startTasks(rounds: Rounds, context: TaskContext): void {
   rounds.every(OWNERS_MS, () => owners.check(reloader.config))
   rounds.every(REACH_MS, () => joined.reach.poll(() => redirectedFlows(parts.control.clusterState)))
   detectOtherClusters(rounds, context)
+  rounds.every(CONDITION_TICK_MS, () => context.conditionWatch.tick())
 }
 
 /** Starts the periodic tasks that track changes in the cluster, the host and the configuration. */

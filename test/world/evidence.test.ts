@@ -4,7 +4,6 @@ import { TCP_SYN } from '../../datapath/packet/ip-view.ts'
 import { DESTINATION_AT, hasPort, isIpv4, L4_AT, NO_DATA, tcpFrame } from '../../lab/world/network/frames.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import type { EvidenceJson } from '../../node/base/schema/evidence-api.ts'
-import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 import { headline } from '../../node/interfaces/display/headline.ts'
 import { u32 } from '../../system/ip/bytes.ts'
 import { parseIpv4 } from '../../system/ip/ip-text.ts'
@@ -136,7 +135,7 @@ it.for([
   inCluster({ nodes: 2, mode: 'floating-ip', services: ['web', 'db'], database: 'single-primary' }, async (cluster) => {
     cluster.drop(({ from }) => from === name)
     await cluster.pass(2 * LIMIT_MS)
-    const codes = clusterConditions(await cluster.get<ClusterJson>('h2', 'cluster/status')).map(({ code }) => code)
+    const codes = (await cluster.get<ClusterJson>('h2', 'cluster/status')).conditions!.map(({ code }) => code)
     expect(codes).toContain(shown)
     expect(codes).not.toContain(omitted)
   }),

@@ -6,7 +6,6 @@ import { DESTINATION_AT, hasPort, PROTOCOL_AT } from '../../lab/world/network/fr
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
-import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 import { u32 } from '../../system/ip/bytes.ts'
 import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
@@ -357,8 +356,7 @@ firstInCi().each(['node-ip', 'routed'] as const)(
 
 it('an address without an owner is reported only while no node receives it', LONG, () =>
   inCloud({}, async (c) => {
-    const codes = async () =>
-      clusterConditions(await c.get<ClusterJson>('h2', 'cluster/status')).map(({ code }) => code)
+    const codes = async () => (await c.get<ClusterJson>('h2', 'cluster/status')).conditions!.map(({ code }) => code)
     c.site.api.faults.add({ kind: 'down' })
     const boot = c.powerOff('h1')
     await c.pass(15_000)

@@ -25,6 +25,8 @@ export interface Condition {
   related?: { [Kind in NamedKind]?: readonly string[] | undefined }
   /** Start of the condition in ms of CLOCK_BOOTTIME, if the producer knows it. The default is its first sighting. */
   sinceMs?: number
+  /** The `event` of the log line for its start, if the manual has a name for that line. */
+  event?: string
 }
 
 /** An active condition in the control API. Field names are stable. */
@@ -34,6 +36,9 @@ export interface ConditionJson {
   about: SubjectKind
   /** Empty for the cluster. */
   subject: string
+  /** As in `Condition`. Only the log gets these two fields. */
+  key?: string
+  event?: string
   text: string
   /** Empty if `text` includes the advice. */
   remedy: string
@@ -47,13 +52,15 @@ export interface ConditionJson {
 }
 
 export function conditionJson(condition: Condition, forMs: number | null, reportedBy?: string): ConditionJson {
-  const { code, text, reason, related } = condition
+  const { code, key, event, text, reason, related } = condition
   const { severity, about, remedy, textAdvises } = CONDITIONS[code]
   return {
     code,
     severity,
     about,
     subject: condition.subject ?? (about === 'node' ? reportedBy : undefined) ?? '',
+    ...(key !== undefined && { key }),
+    ...(event !== undefined && { event }),
     text,
     remedy: condition.remedy ?? (textAdvises ? '' : remedy),
     forMs,

@@ -42,8 +42,10 @@ export interface ConditionType {
   category: (typeof WARNING_CATEGORIES)[number] | 'none'
   /** The text includes the advice, so the remedy is not appended. */
   textAdvises?: true
-  /** Another event type already reports the condition. */
+  /** Another event type also reports the condition, so the timeline omits it. */
   hasEvent?: true
+  /** The node cannot log this derived condition about itself. */
+  isLoggedByPeers?: true
   /** A check of `dpr doctor` already reports the condition. */
   hasDoctorCheck?: true
 }
@@ -726,25 +728,25 @@ export const DERIVED_CONDITIONS = {
     'node',
     'A host is down or unreachable; its servers may still run',
     'check the host and its network',
-    { explainedBy: { 'node-isolated': [] } },
+    { explainedBy: { 'node-isolated': [] }, hasEvent: true, isLoggedByPeers: true },
   ),
   'daemon-down': critical(
     'node',
     'A host responds, but its daemon does not',
     'run `systemctl start dpr` on that node, or restart its DPR container',
-    { explainedBy: { 'node-isolated': [] } },
+    { explainedBy: { 'node-isolated': [] }, hasEvent: true, isLoggedByPeers: true },
   ),
   'node-unhealthy': critical(
     'node',
     'All services on a node refuse connections or fail their checks',
     'check the backend server on that node; `dpr status` shows the health check results',
-    { explainedBy: { 'server-refusing': ['node', 'service'] } },
+    { explainedBy: { 'server-refusing': ['node', 'service'] }, hasEvent: true },
   ),
   'node-partly-unhealthy': warning(
     'node',
     'Some services on a node refuse connections or fail their checks',
     'check the backend server on that node; `dpr status` shows the health check results',
-    { explainedBy: { 'server-refusing': ['node', 'service'] } },
+    { explainedBy: { 'server-refusing': ['node', 'service'] }, hasEvent: true },
   ),
   'node-fail-open': critical('node', 'Load balancing is off on a node', 'run `dpr doctor` on that node'),
   'node-overloaded': warning(
@@ -761,12 +763,22 @@ export const DERIVED_CONDITIONS = {
     'node',
     'The queried node redirects no connections to a live peer',
     'run `dpr status` on the queried node',
-    { explainedBy: { 'path-down': ['node'] } },
+    { explainedBy: { 'path-down': ['node'] }, hasEvent: true, isLoggedByPeers: true },
   ),
-  'node-suspect': warning('node', 'A node misses its probes', 'it will recover or be declared dead shortly'),
-  'node-stalled': warning('node', 'A daemon stalled', 'if this recurs, check what is using the CPU on that node'),
+  'node-suspect': warning('node', 'A node misses its probes', 'it will recover or be declared dead shortly', {
+    hasEvent: true,
+    isLoggedByPeers: true,
+  }),
+  'node-stalled': warning('node', 'A daemon stalled', 'if this recurs, check what is using the CPU on that node', {
+    hasEvent: true,
+  }),
   'node-unresponsive': warning('node', 'A live node did not report its status', 'run `dpr status` on that node'),
-  'node-draining': warning('node', 'A node is drained', 'to return it to service, run `dpr node undrain` on that node'),
+  'node-draining': warning(
+    'node',
+    'A node is drained',
+    'to return it to service, run `dpr node undrain` on that node',
+    { hasEvent: true },
+  ),
   'mixed-versions': warning(
     'node',
     'A node runs another version than most nodes',

@@ -112,9 +112,9 @@ export interface ClusterJson {
   /** Settings of the queried node's services. */
   services: ServiceSettingsJson[]
   hosts: ClusterHostJson[]
-  /** The conditions of all nodes, VIPs and services. Absent in the live stream. */
+  /** The conditions of all nodes, VIPs and services. */
   conditions?: ConditionJson[]
-  /** The merged evidence of all nodes. Absent like `conditions`. */
+  /** The merged evidence of all nodes. Absent in the live stream. */
   evidence?: EvidenceJson
 }
 

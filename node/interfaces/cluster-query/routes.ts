@@ -5,7 +5,7 @@ import { NodeError } from '../../base/errors.ts'
 import { readWhole } from './messages.ts'
 import type { ClusterQuery } from './cluster-query.ts'
 import type { ClusterWatch } from './watch.ts'
-import { clusterConditions } from '../display/cluster-conditions.ts'
+import { withConditions } from '../status/cluster-conditions.ts'
 import { clusterEvidence } from '../display/cluster-evidence.ts'
 
 const NDJSON = 'application/x-ndjson'
@@ -16,8 +16,7 @@ export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWat
       get(params) {
         only(params)
         return clusterQuery.status().then((cluster) => ({
-          ...cluster,
-          conditions: clusterConditions(cluster),
+          ...withConditions(cluster),
           evidence: clusterEvidence(cluster).evidence,
         }))
       },

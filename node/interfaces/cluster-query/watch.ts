@@ -5,6 +5,7 @@
 import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson } from '../../base/schema/cluster-api.ts'
 import { NodeError } from '../../base/errors.ts'
 import { packServices } from '../display/packed-services.ts'
+import { withConditions } from '../status/cluster-conditions.ts'
 import { mergeEvents } from './merged-events.ts'
 import { ratesBetween } from './history.ts'
 import type { ClusterQuery } from './cluster-query.ts'
@@ -160,7 +161,7 @@ export class ClusterWatch {
     const hosts = cluster.hosts.map((host) => this.#known(host))
     const before = this.#moment
     const hasNewEvents = (await this.#fetchEvents(cluster.hosts)) || before === undefined
-    const live = { cluster: packServices({ ...cluster, hosts }) }
+    const live = { cluster: packServices(withConditions({ ...cluster, hosts })) }
     const events = hasNewEvents ? mergeEvents(this.#events.toSorted((a, b) => a.at - b.at)) : before.whole.events!
     this.#moment = {
       live,

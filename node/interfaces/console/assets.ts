@@ -20,7 +20,6 @@ export const SHARED_MODULES = [
   'base/format.ts',
   'base/role-texts.ts',
   'interfaces/display/announcing.ts',
-  'interfaces/display/cluster-conditions.ts',
   'interfaces/display/cluster-evidence.ts',
   'interfaces/display/columns.ts',
   'interfaces/display/dns.ts',

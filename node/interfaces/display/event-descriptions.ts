@@ -2,6 +2,7 @@
  * Short description and severity of each event type. docs/reference/events.md has details. This module does no I/O and
  * also runs in the browser.
  */
+import { conditionType } from '../../base/conditions/table.ts'
 import type { MergedEventJson } from '../../base/schema/cluster-api.ts'
 import type { EventType } from '../../base/event-log.ts'
 import { firstWord, type Severity } from '../../base/format.ts'
@@ -71,6 +72,11 @@ export function healthChangeOf({ type, why }: EventFields): { service: string; c
       ? /^(\S+(?: \(removed[ \d]*\))?) is ((?:healthy|failing|refused|not selected)\b.*)$/su.exec(why)
       : null
   return parts === null ? undefined : { service: parts[1]!, change: parts[2]! }
+}
+
+/** Whether an event is about a condition that an event of another type reports too. */
+export function repeatsEvent({ type, why }: EventFields): boolean {
+  return type.startsWith('condition-') && conditionType(firstWord(why).replace(':', ''))?.hasEvent === true
 }
 
 /** Returns the service whose health or roles an event is about. */

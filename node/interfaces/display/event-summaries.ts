@@ -10,7 +10,7 @@
  */
 import type { MergedEventJson } from '../../base/schema/cluster-api.ts'
 import { someOf, type Severity } from '../../base/format.ts'
-import { checkedText, healthChangeOf, severityOfEvent } from './event-descriptions.ts'
+import { checkedText, healthChangeOf, repeatsEvent, severityOfEvent } from './event-descriptions.ts'
 
 export interface EventSummary {
   /** Time of the first event, in Unix milliseconds. */
@@ -73,7 +73,7 @@ interface Draft {
 export function eventSummariesOf(events: readonly MergedEventJson[]): EventSummary[] {
   const drafts: Draft[] = []
   for (const event of events) {
-    if (isFirstOwner(event, events)) continue
+    if (isFirstOwner(event, events) || repeatsEvent(event)) continue
     const turn = transitionOf(event)
     const host = turn && (isDiscovery(event, events) ? event.host : subjectOf(event))
     const recent = drafts.filter((one) => event.at - one.events.at(-1)!.at <= PAUSE_MS)

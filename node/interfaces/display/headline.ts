@@ -2,22 +2,22 @@
  * One-line summary of cluster health, with the most important facts first. It is the first line of `dpr status
  * --cluster`, `dpr top` and the console. This module does no I/O and also runs in the browser.
  */
-import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
+import type { ClusterJson, ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import { someOf, type Severity } from '../../base/format.ts'
 import { activeTextOf } from '../../base/role-texts.ts'
 import { healthyCountText, rivalsText, serviceTone, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
-import { clusterConditions, knownOutages, type ConditionSources } from './cluster-conditions.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
 import { conditionType } from '../../base/conditions/table.ts'
-import { isOutageReport } from './cluster-evidence.ts'
+import { isOutageReport, type ServiceSources } from './cluster-evidence.ts'
 
 /** Maximum number of services named in one phrase, and of phrases about services that are down. */
 const SERVICES_MAX = 3
 /** Maximum number of phrases about nodes. */
 const NODE_PHRASES_MAX = 6
+const OUTAGES = new Set(['service-down', 'service-partly-down'])
 
 /** One part of the summary. Parts are joined with `; `. */
 export interface Phrase {
@@ -29,7 +29,7 @@ export interface Phrase {
  * Builds the summary: `mail is down (0 of 2 healthy)`, `3 of 5 nodes serving`, `refusing mail: h1, h2`, `overloaded: h5
  * (load 2.27)`. Each node is listed once, under its most severe state.
  */
-export function headline(cluster: ConditionSources): Phrase[] {
+export function headline(cluster: ServiceSources & Pick<ClusterJson, 'conditions'>): Phrase[] {
   const hosts = withStates(withoutReplacedNodes(cluster.hosts)).filter(({ status }) => status !== 'left')
   const groups = Map.groupBy(
     hosts.filter(({ states: [{ word }] }) => word !== 'alive'),
@@ -39,9 +39,10 @@ export function headline(cluster: ConditionSources): Phrase[] {
     .toSorted(([, [a]], [, [b]]) => rankOf(a!.states[0]) - rankOf(b!.states[0]))
     .map(([what, some]): Phrase => ({ text: `${what}: ${namesOf(some)}`, tone: some[0]!.states[0].tone }))
   const services = serviceStatuses(cluster)
-  const conditions = clusterConditions(cluster)
+  const { conditions = [] } = cluster
+  const named = new Set(conditions.flatMap(({ code, subject }) => (OUTAGES.has(code) ? subject : [])))
   const down = [
-    ...outages(knownOutages(cluster, services)),
+    ...outages(services.filter(({ service }) => named.has(service))),
     ...criticalSubjects(conditions),
     ...unconfirmedSubjects(conditions, hosts),
   ]

@@ -4,8 +4,8 @@
  * browser.
  */
 import { withRemedy, type ConditionJson } from '../../base/conditions/condition.ts'
+import type { ClusterJson } from '../../base/schema/cluster-api.ts'
 import { duration, someOf, type Severity } from '../../base/format.ts'
-import { clusterConditions, type ConditionSources } from './cluster-conditions.ts'
 import { rankOf, type HostWithStates } from './states.ts'
 
 export interface Problem {
@@ -24,13 +24,13 @@ export interface Problem {
 }
 
 /** Lists the warnings and critical conditions that no other condition explains. */
-export function problems(cluster: ConditionSources): Problem[] {
-  const shown = clusterConditions(cluster).filter(({ severity, explainedBy }) => severity !== 'info' && !explainedBy)
+export function problems({ conditions = [] }: Pick<ClusterJson, 'conditions'>): Problem[] {
+  const shown = conditions.filter(({ severity, explainedBy }) => severity !== 'info' && !explainedBy)
   return together(shown.map(problemOf)).toSorted((a, b) => Number(b.tone === 'bad') - Number(a.tone === 'bad'))
 }
 
 /** Formats the `info` conditions: one line per code, however many nodes and subjects have it. */
-export function notes(conditions: readonly ConditionJson[]): string[] {
+export function notes(conditions: readonly ConditionJson[] = []): string[] {
   const shown = conditions.filter(({ severity, explainedBy }) => severity === 'info' && !explainedBy)
   return [...Map.groupBy(shown, ({ code }) => code).values()].map((some) => {
     const { text, remedy } = some[0]!

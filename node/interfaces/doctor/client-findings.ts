@@ -1,12 +1,13 @@
 /** Turns the evidence about the clients' path into findings of `dpr doctor --cluster`. Pure. */
 import { someOf } from '../../base/format.ts'
+import type { ClusterJson } from '../../base/schema/cluster-api.ts'
 import type { EvidenceJson } from '../../base/schema/evidence-api.ts'
-import { clusterConditions, type ConditionSources } from '../display/cluster-conditions.ts'
 import {
   clusterEvidence,
   isOutageReport,
   mostInformative,
   verdictsOf,
+  type ServiceSources,
   type SubjectVerdict,
 } from '../display/cluster-evidence.ts'
 import { ok, problem, type CheckResult, type Finding } from './check.ts'
@@ -15,8 +16,11 @@ import { ok, problem, type CheckResult, type Finding } from './check.ts'
 const FINDINGS_MAX = 8
 
 /** @param probed the response to `POST /v1/evidence`, from just before the cluster query */
-export function clientFindings(probed: EvidenceJson, cluster: ConditionSources): Finding[] {
-  const outages = clusterConditions(cluster).filter(isOutageReport)
+export function clientFindings(
+  probed: EvidenceJson,
+  cluster: ServiceSources & Pick<ClusterJson, 'conditions'>,
+): Finding[] {
+  const outages = cluster.conditions?.filter(isOutageReport) ?? []
   const codes = new Set(outages.map(({ code }) => code))
   const shown = outages
     .filter(({ explainedBy = '' }) => !codes.has(explainedBy))

@@ -43,14 +43,7 @@ import {
   type RequestMetrics,
 } from './request-status.ts'
 import { serviceSettingsJson, servicesJson } from './service-status.ts'
-import {
-  isWarning,
-  withCode,
-  withExplanations,
-  type Condition,
-  type ConditionJson,
-} from '../../base/conditions/condition.ts'
-import { clusterConditions } from '../display/cluster-conditions.ts'
+import { isWarning, withCode, type Condition, type ConditionJson } from '../../base/conditions/condition.ts'
 
 /** Status fields that are not part of the cluster state. */
 export type HostStatus = Pick<
@@ -252,7 +245,7 @@ export function statusJson(
     events: counters.events,
     warnings: warnings.map(({ text }) => text),
     warningsForMs: warnings.map(({ forMs }) => forMs ?? 0),
-    conditions: host.conditions,
+    conditions: host.conditions.map(({ key: _key, event: _event, ...one }) => one),
   }
 }
 
@@ -369,7 +362,7 @@ export function controlFigures(
         isReceiver: row.receiver?.self === true,
         lastMoveMs: floatingIpJson(row, clusterState).lastMoveMs,
       })),
-    conditions: withExplanations([...conditions, ...clusterConditions(cluster)]),
+    conditions,
     sockets,
     uptimeMs: nowMs - startedMs,
     paths: countPaths(clusterState),

@@ -11,6 +11,7 @@ import type {
 import type { RequestsJson } from '../../../node/base/schema/control-api.ts'
 import { hostJson } from '../../../node/interfaces/cluster-query/responder.ts'
 import { peer, requests, status, WEB } from '../../node/interfaces/api/control-fixtures.ts'
+import { withConditions } from '../../../node/interfaces/status/cluster-conditions.ts'
 
 export const AT = new Date(2026, 10, 23, 3, 12, 7).getTime()
 
@@ -77,7 +78,7 @@ export function live(hosts: readonly ClusterHostJson[], events: MergedEventJson[
     why: 'its home',
   }))
   return {
-    cluster: {
+    cluster: withConditions({
       by: 'h1',
       at: AT,
       policy: 'above-average',
@@ -85,7 +86,7 @@ export function live(hosts: readonly ClusterHostJson[], events: MergedEventJson[
       addresses,
       services: [WEB],
       hosts: [...hosts],
-    },
+    }),
     events,
   }
 }

@@ -36,17 +36,11 @@ test.each([
   expect(withExplanations(reported(effect, ...causes))[0]!.explainedBy).toBe(expected)
 })
 
-function tracking(delayMs = 0) {
-  const changes: string[] = []
-  const types = { ...CONDITIONS, 'file-unsaved': { ...CONDITIONS['file-unsaved'], delayMs } }
-  const tracker = new ConditionTracker((change, { text }) => changes.push(`${change} ${text}`), types)
-  const ages = (nowMs: number, ...some: Condition[]) => tracker.update(some, 'h1', nowMs).map(({ forMs }) => forMs)
-  return { changes, ages }
-}
 const unsaved = (text: string): Condition => ({ code: 'file-unsaved', text })
 
 test('a condition appears after its delay, keeps its age when its text changes, and starts over after a gap', () => {
-  const { changes, ages } = tracking(5)
+  const tracker = new ConditionTracker({ ...CONDITIONS, 'file-unsaved': { ...CONDITIONS['file-unsaved'], delayMs: 5 } })
+  const ages = (nowMs: number, ...some: Condition[]) => tracker.update(some, 'h1', nowMs).map(({ forMs }) => forMs)
   expect([
     ages(0, unsaved('a')),
     ages(5, unsaved('b')),
@@ -55,14 +49,7 @@ test('a condition appears after its delay, keeps its age when its text changes, 
     ages(9, unsaved('d')),
     ages(10),
   ]).toEqual([[], [5], [7], [], [], []])
-  expect(changes).toEqual(['raised b', 'cleared b'])
   expect(ages(20, { ...unsaved('e'), sinceMs: 12 })).toEqual([8])
-})
-
-test('a flapping condition is reported a few times, and one with its own event type never', () => {
-  const { changes, ages } = tracking()
-  for (let ms = 0; ms < 100; ms++) ages(ms, ...(ms % 2 === 0 ? [unsaved('a'), refusing('h1', 'a')] : []))
-  expect(changes).toEqual(Array.from({ length: 8 }, () => ['raised a', 'cleared a']).flat())
 })
 
 test('dpr doctor shows a critical condition as a warning, and skips what its own checks find', () => {

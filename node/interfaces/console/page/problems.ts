@@ -5,7 +5,6 @@ import { notes, problems, type Problem } from '../../display/problems.ts'
 import type { ClusterJson } from '../../../base/schema/cluster-api.ts'
 import { duration, SEVERITY_LABELS } from '../../../base/format.ts'
 import { AddressLink, Advice, Badge, HostLink, ServiceLink, withCommas, type View } from './parts.ts'
-import { clusterConditions } from '../../display/cluster-conditions.ts'
 
 /** Number of problems shown before "Show all". Nodes with the same problem share one line. */
 const SHOWN_MAX = 8
@@ -31,7 +30,7 @@ export function Problems({ cluster }: { cluster: ClusterJson }): View | null {
 }
 
 export function Notes({ cluster }: { cluster: ClusterJson }): View[] {
-  return notes(clusterConditions(cluster)).map((text) => h('p', { key: text, class: 'quiet' }, `Note: ${text}`))
+  return notes(cluster.conditions).map((text) => h('p', { key: text, class: 'quiet' }, `Note: ${text}`))
 }
 
 function Line({ one: { tone, who, about, what, forMs, remedy } }: { one: Problem }): View {

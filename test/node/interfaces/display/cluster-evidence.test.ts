@@ -6,13 +6,13 @@ import type { ClusterJson } from '../../../../node/base/schema/cluster-api.ts'
 import type { EvidenceJson, VerdictJson } from '../../../../node/base/schema/evidence-api.ts'
 import { readClusterQueryResponse } from '../../../../node/interfaces/cluster-query/messages.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
-import { clusterConditions } from '../../../../node/interfaces/display/cluster-conditions.ts'
 import { clusterEvidence, verdictsOf } from '../../../../node/interfaces/display/cluster-evidence.ts'
 import { headline } from '../../../../node/interfaces/display/headline.ts'
 import { notes, problems } from '../../../../node/interfaces/display/problems.ts'
 import { serviceCountsText, stateText } from '../../../../node/interfaces/display/service-texts.ts'
 import { serviceStatuses } from '../../../../node/interfaces/display/services.ts'
 import { clientFindings } from '../../../../node/interfaces/doctor/client-findings.ts'
+import { withConditions } from '../../../../node/interfaces/status/cluster-conditions.ts'
 import { reported } from '../../base/conditions.ts'
 import { A } from '../../state/services/fixtures.ts'
 import { status } from '../api/control-fixtures.ts'
@@ -46,7 +46,7 @@ function clusterOf(conditions: Record<string, Condition>, evidence = [ALL_ANSWER
       Buffer.from(JSON.stringify(hostJson(own, [], { packets: 0, lastEvent: 0 }))),
     )!
   }
-  return cluster
+  return withConditions(cluster)
 }
 
 test.each<[name: string, conditions: Record<string, Condition>, isConfirmed: boolean, by: string]>([
@@ -64,7 +64,7 @@ test.each<[name: string, conditions: Record<string, Condition>, isConfirmed: boo
   const tone = isConfirmed ? 'bad' : 'warning'
   expect(headline(cluster)).toMatchObject([{ tone }])
   expect(problems(cluster)).toMatchObject([{ tone, who: [by] }])
-  expect(notes(clusterConditions(cluster))).toEqual([])
+  expect(notes(cluster.conditions)).toEqual([])
   expect(verdictsOf(clusterEvidence(cluster).evidence!)).toContainEqual(
     expect.objectContaining({ subject: conditions[by]!.subject, state: isConfirmed ? 'failing' : 'unverified' }),
   )
@@ -99,7 +99,7 @@ test('what no node has verified is one note, and a peer with other services veri
   const other = { addresses: [], services: [{ service: 'other', ...ANSWERING }] }
   const own = because('this node has not probed it')
   const cluster = clusterOf({}, [own, because('no reply'), other])
-  expect(notes(clusterConditions(cluster))).toEqual([`${A}, s0 unverified: h2 reports: no reply`])
+  expect(notes(cluster.conditions)).toEqual([`${A}, s0 unverified: h2 reports: no reply`])
   expect([headline(cluster)[0]!.text, problems(cluster)]).toEqual(['all 4 nodes serving', []])
   expect(clientFindings(own, cluster)).toMatchObject([{ status: 'ok', unverified: true }])
 })

@@ -2,6 +2,7 @@
 import { expect, test } from 'vitest'
 import type { ClusterHostJson, HostJson } from '../../../../node/base/schema/cluster-api.ts'
 import { headline } from '../../../../node/interfaces/display/headline.ts'
+import { withConditions } from '../../../../node/interfaces/status/cluster-conditions.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
 import { peer, status, WEB } from '../api/control-fixtures.ts'
 
@@ -85,6 +86,6 @@ test.each<[name: string, hosts: Changes[], text: string]>([
     'bad: h1 cannot reach any of its 99 peers; warning: 1 of 100 nodes serving; bad: dead: h2, h3, h4, h5, h6 and 94 more',
   ],
 ])('%s', (_name, hosts, text) => {
-  const phrases = headline({ hosts: clusterOf(hosts), addresses: [], services: [WEB] })
+  const phrases = headline(withConditions({ hosts: clusterOf(hosts), addresses: [], services: [WEB] }))
   expect(phrases.map(({ tone, text: part }) => `${tone}: ${part}`).join('; ')).toBe(text)
 })

@@ -8,8 +8,8 @@ import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts
 import { peer, status, WEB } from '../api/control-fixtures.ts'
 import { reported } from '../../base/conditions.ts'
 import { headline } from '../../../../node/interfaces/display/headline.ts'
-import { clusterConditions } from '../../../../node/interfaces/display/cluster-conditions.ts'
 import { readClusterQueryResponse } from '../../../../node/interfaces/cluster-query/messages.ts'
+import { withConditions } from '../../../../node/interfaces/status/cluster-conditions.ts'
 
 type Changes = Partial<Omit<ClusterHostJson, 'own'>> & { own?: Partial<HostJson> | null }
 const SERVICE = { service: 'tcp/80', health: 'healthy', sinceMs: null, checked: true }
@@ -20,7 +20,7 @@ function raising(code: Condition['code'], text: string, forMs: number | null, mo
 }
 
 function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
-  return {
+  return withConditions({
     by: 'h1',
     addresses,
     services: [WEB],
@@ -38,7 +38,7 @@ function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
       silent: own === null ? 'no response within 700 ms' : null,
       ...changes,
     })),
-  }
+  })
 }
 
 const NOBODY: AddressJson = {
@@ -205,7 +205,7 @@ test.each([
   const floatingIp = { provider: 'hook', receiver, observed: isKnown, movingMs: null, lastMoveMs: null }
   const address = { ...NOBODY, announcer: 'h1', floatingIp }
   const cluster = clusterOf([{ services: unhealthy('failing') }, { status: 'dead' }], [address])
-  expect(clusterConditions(cluster).some(({ code }) => code === 'service-down')).toBe(isKnown)
+  expect(cluster.conditions.some(({ code }) => code === 'service-down')).toBe(isKnown)
 })
 
 const FUTURE = {
@@ -235,7 +235,7 @@ test('info of several nodes is one note, and neither a problem nor a warning', (
     { own: { conditions, evidence: undefined } },
     { own: { conditions, evidence: undefined } },
   ])
-  expect([problems(cluster), notes(clusterConditions(cluster))]).toEqual([[], ['lost (also b)']])
+  expect([problems(cluster), notes(cluster.conditions)]).toEqual([[], ['lost (also b)']])
   expect(hostJson(status({ conditions }), [], { packets: 0, lastEvent: 0 }).warnings).toEqual([])
 })
 

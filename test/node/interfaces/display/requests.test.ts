@@ -6,6 +6,7 @@ import { headline } from '../../../../node/interfaces/display/headline.ts'
 import { loadSourceText, mixedSourcesText, responseTime } from '../../../../node/interfaces/display/requests.ts'
 import { statesText, withStates } from '../../../../node/interfaces/display/states.ts'
 import { problems, problemText } from '../../../../node/interfaces/display/problems.ts'
+import { withConditions } from '../../../../node/interfaces/status/cluster-conditions.ts'
 import { host, requestHost } from '../../../cli/top/fake-cluster.ts'
 
 const HIGH = { load: 3 }
@@ -46,7 +47,7 @@ test.each<[name: string, queried: ClusterHostJson, other: ClusterHostJson, state
 test('admission control is reported once for all nodes', () => {
   const hosts = [requestHost(1, REFUSING), requestHost(2, REFUSING)]
   expect(headline({ hosts, addresses: [], services: [] }).at(-1)!.text).toBe('overloaded: h1, h2 (admission control)')
-  expect(problems({ hosts, addresses: [], services: [] }).map(problemText)).toEqual([
+  expect(problems(withConditions({ hosts, addresses: [], services: [] })).map(problemText)).toEqual([
     expect.stringMatching(/^h1, h2: admission control is refusing .*load\.refuseAboveMs$/u),
   ])
 })

@@ -4,6 +4,7 @@ import type { ClusterHostJson, ClusterJson } from '../../../../node/base/schema/
 import { serviceSettingsJson } from '../../../../node/interfaces/status/service-status.ts'
 import { peersJson } from '../../../../node/interfaces/status/status.ts'
 import { ServiceStore, type SourcedService } from '../../../../node/state/services/store.ts'
+import { withConditions } from '../../../../node/interfaces/status/cluster-conditions.ts'
 import { status } from '../api/control-fixtures.ts'
 import { clusterStateOf } from '../../cluster-states.ts'
 import { memberOf } from '../../members.ts'
@@ -43,7 +44,7 @@ export function clusterWith(
     return { ...peer, eligible, own: null, silent: null, ...nodes[at]!.seen }
   })
   const addresses = vips.map((address) => ({ ...status().addresses[0]!, address }))
-  return {
+  return withConditions({
     by: 'h1',
     at: 0,
     policy: 'ring',
@@ -51,7 +52,7 @@ export function clusterWith(
     addresses,
     services: serviceSettingsJson(stored.table),
     hosts,
-  }
+  })
 }
 
 /** A node on which these services fail their health checks. */

@@ -6,6 +6,7 @@ import type { Health } from '../../../../../node/state/services/service.ts'
 import { ServiceStore } from '../../../../../node/state/services/store.ts'
 import type { ClusterState } from '../../../../../node/state/cluster-state.ts'
 import { peersJson, statusJson } from '../../../../../node/interfaces/status/status.ts'
+import { withConditions } from '../../../../../node/interfaces/status/cluster-conditions.ts'
 import { status } from '../../../interfaces/api/control-fixtures.ts'
 import { clusterStateOf, found, factsOf } from '../../../cluster-states.ts'
 import { A, memberWith, servicesFrom } from '../../../state/services/fixtures.ts'
@@ -54,5 +55,13 @@ export function statusOf(state: ClusterState): StatusJson {
 export function clusterOf(state: ClusterState): ClusterJson {
   const { addresses, serviceSettings } = statusOf(state)
   const hosts = peersJson(state).map((peer) => ({ ...peer, own: null, silent: null }))
-  return { by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses, services: serviceSettings, hosts }
+  return withConditions({
+    by: 'h1',
+    at: 0,
+    policy: 'ring',
+    clusterLoad: 0,
+    addresses,
+    services: serviceSettings,
+    hosts,
+  })
 }

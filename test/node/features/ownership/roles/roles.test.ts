@@ -13,6 +13,7 @@ import { splitBrainText } from '../../../../../node/base/role-texts.ts'
 import { SERVICE_STATUS_COLUMNS } from '../../../../../node/interfaces/display/service-texts.ts'
 import { serviceStatuses } from '../../../../../node/interfaces/display/services.ts'
 import type { ClusterJson } from '../../../../../node/base/schema/cluster-api.ts'
+import { withConditions } from '../../../../../node/interfaces/status/cluster-conditions.ts'
 import { manyServices } from '../../../interfaces/display/service-clusters.ts'
 import { clusterOf, PATRONI, PG, PRIMARY, REPLICA, stateWith, statusOf, type RoleNode } from './role-clusters.ts'
 import { reported } from '../../../base/conditions.ts'
@@ -175,7 +176,7 @@ describe('a fault is visible', () => {
     const cluster = clusterOf(state)
     const conditions = reported({ code: 'split-brain', subject: 'pg', text: splitBrainText('pg', ['h1', 'h2'], 'h1') })
     const own = hostJson({ ...statusOf(state), conditions }, [], { packets: 0, lastEvent: 0 })
-    const found = problems({ ...cluster, hosts: cluster.hosts.map((host) => ({ ...host, own })) })
+    const found = problems(withConditions({ ...cluster, hosts: cluster.hosts.map((host) => ({ ...host, own })) }))
     expect(found).toMatchObject([{ tone: 'bad', who: ['h1', 'h2'], what: expect.stringContaining('no fencing') }])
   })
 })

@@ -1,78 +1,91 @@
 /**
  * Lists the conditions of a cluster: those that its nodes report, and those that follow from the states of its nodes,
- * VIPs and services. This module does no I/O and also runs in the browser.
+ * VIPs and services. Only daemons compute them, and clients display the result. Pure.
  */
 import { conditionJson, withExplanations, type Condition, type ConditionJson } from '../../base/conditions/condition.ts'
 import { conditionType, DERIVED_CONDITIONS } from '../../base/conditions/table.ts'
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import type { AddressJson } from '../../base/schema/control-api.ts'
 import { someOf } from '../../base/format.ts'
-import { announcing } from './announcing.ts'
-import { hasOutage, notesText, stateText } from './service-texts.ts'
-import { serviceStatuses } from './services.ts'
-import { servicesRunBy, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'
-import { groupByVersion } from './versions.ts'
+import { announcing } from '../display/announcing.ts'
+import { hasOutage, notesText, stateText } from '../display/service-texts.ts'
+import { serviceStatuses } from '../display/services.ts'
+import {
+  servicesRunBy,
+  withStates,
+  withoutReplacedNodes,
+  type StateLabel,
+  type HostWithStates,
+} from '../display/states.ts'
+import { groupByVersion } from '../display/versions.ts'
 import {
   clusterEvidence,
   isOutageReport,
   mostInformative,
   verdictsOf,
   type ServiceSources,
-} from './cluster-evidence.ts'
+} from '../display/cluster-evidence.ts'
 
-export interface ConditionSources extends ServiceSources {
+interface ConditionSources extends ServiceSources {
   readonly addresses: readonly AddressJson[]
 }
 
 /** Maximum number of outages, and of one node's refusing servers, that are described one by one. */
 const DETAILED_MAX = 3
 
-/** Several parts of a view need the conditions of the same cluster state. */
-const known = new WeakMap<ConditionSources, ConditionJson[]>()
+/** Adds the conditions to the result of a cluster query. */
+export function withConditions<Cluster extends ConditionSources>(
+  cluster: Cluster,
+): Cluster & { conditions: ConditionJson[] } {
+  const hosts = withStates(withoutReplacedNodes(cluster.hosts))
+  const { critical = [], warning = [] } = Object.groupBy(clusterEvidence(cluster).outages, ({ severity }) => severity)
+  const found = [...derived(cluster, hosts, critical), ...hosts.flatMap(reported)]
+  // An unconfirmed report explains nothing, or a malicious node could hide an outage behind a warning.
+  const unconfirmed = warning.length === 0 ? [] : withExplanations([...found, ...warning]).slice(found.length)
+  const listed = [...withExplanations(found), ...unconfirmed]
+  return { ...cluster, conditions: [...listed, ...unverified(cluster, listed)] }
+}
 
-export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
-  const cached = known.get(cluster)
-  if (cached !== undefined) return cached
+/** Lists the derived conditions, and all that the queried node has raised. Only that node needs a status report. */
+export function conditionsOfNode(cluster: ConditionSources): ConditionJson[] {
+  const hosts = withStates(withoutReplacedNodes(cluster.hosts))
+  const self = hosts.find((host) => host.self)!
+  return withExplanations([...derived(cluster, hosts), ...self.own!.conditions.map((one) => graded(one, self))])
+}
+
+/** @param confirmed reported outages, which are listed between the derived outages and the states of nodes */
+function derived(
+  cluster: ConditionSources,
+  all: readonly HostWithStates[],
+  confirmed: readonly ConditionJson[] = [],
+): ConditionJson[] {
   const services = serviceStatuses(cluster)
-  const all = withStates(withoutReplacedNodes(cluster.hosts))
   const hosts = all.filter(({ status }) => status !== 'left')
   const unseen = all.filter(({ status, restarting }) => status !== 'alive' || restarting)
   const by = hosts.find(({ self }) => self)?.name ?? 'the queried node'
   const remedies = services.some(({ kubernetes }) => kubernetes) ? KUBERNETES_REMEDIES : {}
-  const { critical = [], warning = [] } = Object.groupBy(clusterEvidence(cluster).outages, ({ severity }) => severity)
-  const found = [
-    ...knownOutages(cluster, services).map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
+  const down = isCutOff(cluster) ? [] : services.filter(hasOutage)
+  return [
+    ...down.map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
     ...cluster.addresses.filter(isUnannounced).map((one) => unannounced(one, hosts)),
-    ...critical,
+    ...confirmed,
     ...isolation(by, hosts),
     ...hosts.flatMap((host) => ofStates(host, by, remedies)),
     ...mixedVersions(hosts),
     ...hosts.flatMap(failedChecks),
-    ...hosts.flatMap(reported),
   ].filter(isDue)
-  // An unconfirmed report explains nothing, or a malicious node could hide an outage behind a warning.
-  const unconfirmed = warning.length === 0 ? [] : withExplanations([...found, ...warning]).slice(found.length)
-  const listed = [...withExplanations(found), ...unconfirmed]
-  const conditions = [...listed, ...unverified(cluster, listed)]
-  known.set(cluster, conditions)
-  return conditions
 }
 
 /**
- * Lists the services that are down. If no reachable node gets clients while some nodes are unreachable, those may serve
- * all of them, so nothing is known. After a stall of the queried node, they may have returned unnoticed.
+ * Whether the queried node cannot know which services are down. If no reachable node gets clients while some nodes are
+ * unreachable, those may serve all of them. After a stall of the queried node, they may have returned unnoticed.
  */
-export function knownOutages(
-  { hosts, addresses }: ConditionSources,
-  services: readonly ServiceStatusJson[],
-): ServiceStatusJson[] {
-  const isCutOff = hosts.some(
+export function isCutOff({ hosts, addresses }: ConditionSources): boolean {
+  const isAlone = hosts.some(
     ({ self, own }) => self && (own?.unsure || own?.conditions.some(({ code }) => code === 'announcing-passive')),
   )
-  const getsNoClients = isCutOff || (addresses.length > 0 && !addresses.some(bringsClients))
+  const getsNoClients = isAlone || (addresses.length > 0 && !addresses.some(bringsClients))
   return getsNoClients && withoutReplacedNodes(hosts).some(({ status }) => status === 'dead')
-    ? []
-    : services.filter(hasOutage)
 }
 
 /** Whether an address leads to a reachable node. A claim to a floating IP moves no clients until the provider acts. */
@@ -280,18 +293,20 @@ function mixedVersions(hosts: readonly HostWithStates[]): ConditionJson[] {
 }
 
 function reported(host: HostWithStates): ConditionJson[] {
-  const isUnhealthy = host.states.some(({ services }) => services.length > 0)
   let refusing = 0
   const conditions = (host.own?.conditions ?? []).map((one) => ({ ...one, reportedBy: host.name }))
   return conditions.flatMap((one): ConditionJson | [] => {
     // A malicious node could otherwise hide problems by reporting their supposed cause.
     if (Object.hasOwn(DERIVED_CONDITIONS, one.code)) return []
     if (isOutageReport(one)) return []
-    if (one.code !== 'server-refusing') return one
-    if (++refusing > DETAILED_MAX) return []
-    // Stopping the server during a drain is normal.
-    return isUnhealthy ? one : { ...one, severity: 'warning' }
+    return one.code === 'server-refusing' && ++refusing > DETAILED_MAX ? [] : graded(one, host)
   })
+}
+
+/** Stopping the server during a drain is normal. */
+function graded(one: ConditionJson, { states }: HostWithStates): ConditionJson {
+  const isHarmless = one.code === 'server-refusing' && states.every(({ services }) => services.length === 0)
+  return isHarmless ? { ...one, severity: 'warning' } : one
 }
 
 /**

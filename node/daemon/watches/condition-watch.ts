@@ -1,0 +1,82 @@
+/**
+ * Computes every condition that this node can see without asking its peers, for the log, the events and the metric.
+ * It does so with each status, and by itself soon after a change.
+ */
+import type { ConditionLog } from '../../base/conditions/condition-log.ts'
+import type { ConditionJson } from '../../base/conditions/condition.ts'
+import { conditionType } from '../../base/conditions/table.ts'
+import { STARTUP_HOLD_MS } from '../../base/constants.ts'
+import type { EventLog } from '../../base/event-log.ts'
+import { isSameList } from '../../base/memo.ts'
+import type { StatusJson } from '../../base/schema/control-api.ts'
+import type { ControlPlane } from '../../control/control-plane.ts'
+import type { ExitRequests } from '../../host/process/exits.ts'
+import { hostJson } from '../../interfaces/cluster-query/responder.ts'
+import { conditionsOfNode, isCutOff } from '../../interfaces/status/cluster-conditions.ts'
+import { peersJson } from '../../interfaces/status/status.ts'
+
+export const CONDITION_TICK_MS = 1_000
+/** Some conditions begin or end only because time passes. After a change, the interval doubles up to this limit. */
+const INTERVAL_MS_MAX = 10_000
+
+export interface ConditionWatchOptions {
+  control: Pick<ControlPlane, 'clusterState'>
+  /** Builds the status, and passes it to `follow`. */
+  status: () => unknown
+  conditionLog: ConditionLog
+  eventLog: Pick<EventLog, 'last'>
+  exits: Pick<ExitRequests, 'request'>
+  nowMs: () => number
+}
+
+export class ConditionWatch {
+  /** The result of the last `follow`. */
+  conditions: ConditionJson[] = []
+  readonly #options: ConditionWatchOptions
+  #inputs: readonly unknown[] = []
+  #changedMs = 0
+  #followedMs = 0
+  #servingSinceMs = Infinity
+
+  constructor(options: ConditionWatchOptions) {
+    this.#options = options
+  }
+
+  get #isStarting(): boolean {
+    return this.#options.nowMs() - this.#servingSinceMs < STARTUP_HOLD_MS
+  }
+
+  /** Call it every `CONDITION_TICK_MS` while the daemon serves. */
+  tick(): void {
+    const { control, eventLog, status } = this.#options
+    const { membershipState, services, pathsKey, ejections, isStale } = control.clusterState
+    const inputs = [membershipState, services, pathsKey, ejections, isStale, this.#isStarting, eventLog.last]
+    const nowMs = this.#options.nowMs()
+    if (!isSameList(inputs, this.#inputs)) this.#changedMs = nowMs
+    this.#inputs = inputs
+    this.#servingSinceMs = Math.min(this.#servingSinceMs, nowMs)
+    if (nowMs - this.#followedMs >= Math.min(this.#followedMs - this.#changedMs, INTERVAL_MS_MAX)) status()
+  }
+
+  /** @param conditions those that this node has raised */
+  follow(status: StatusJson, conditions: ConditionJson[]): void {
+    const { control, conditionLog, exits, nowMs } = this.#options
+    const { clusterState } = control
+    const { name, addresses, serviceSettings: services } = status
+    const peers = peersJson(clusterState)
+    const own = { ...hostJson(status, peers, { packets: 0, lastEvent: 0 }), conditions, evidence: undefined }
+    const cluster = { hosts: peers.map((peer) => (peer.self ? { ...peer, own } : peer)), addresses, services }
+    this.conditions = conditionsOfNode(cluster)
+    this.#followedMs = nowMs()
+    // A starting node has not met all peers, and the peers of an exiting node report what it leaves behind.
+    if (this.#isStarting || exits.request !== undefined) return
+    const seesServices = !isCutOff(cluster)
+    conditionLog.follow(this.conditions, ({ code, about, subject, reportedBy }) => {
+      if (clusterState.isStale) return code === 'node-stalled'
+      if (reportedBy !== undefined) return true
+      // A node that runs logs its own state.
+      if (about === 'node') return subject === name || conditionType(code)!.isLoggedByPeers === true
+      return about !== 'service' || seesServices
+    })
+  }
+}
