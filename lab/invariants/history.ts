@@ -88,6 +88,24 @@ export interface Alarm extends Pick<ConditionJson, 'code' | 'about' | 'severity'
   node: string
 }
 
+/** All conditions that `dpr status --cluster` showed on a node. */
+export interface ConditionReading {
+  atMs: number
+  node: string
+  conditions: readonly ConditionJson[]
+  /** The uptime of each daemon that responded, by node. */
+  uptimesMs: ReadonlyMap<string, number>
+}
+
+/** A line of a daemon's log. */
+export interface LogLine {
+  atMs: number
+  node: string
+  level: string
+  event: string
+  fields: Readonly<Record<string, string | undefined>>
+}
+
 export class History {
   readonly connections: Connection[] = []
   readonly attempts: Attempt[] = []
@@ -98,6 +116,8 @@ export class History {
   readonly moves: Move[] = []
   readonly statuses: StatusReading[] = []
   readonly alarms: Alarm[] = []
+  readonly readings: ConditionReading[] = []
+  readonly logLines: LogLine[] = []
   /** The services that have one active node and `shutdown-sessions`. */
   readonly exclusiveServices = new Set<string>()
   /** Time that a target needs in addition to `SERVED_WITHIN_MS`, such as a provider's time for a move. */

@@ -1,7 +1,8 @@
-/** Conditions of whole daemons, in the status, the cluster status and the events. */
+/** Conditions of whole daemons, in the status, the cluster status, the events and the log. */
 import { expect, test } from 'vitest'
+import { logLineOf } from '../../lab/world/timeline.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
-import { inCluster } from './cluster.ts'
+import { inCluster, type Cluster, type Setup } from './cluster.ts'
 
 test('a condition is raised without a status request, reaches the peers, and is cleared', () =>
   inCluster({}, async (cluster) => {
@@ -32,3 +33,77 @@ test('a new node warns until it meets a seed', () => {
     expect((await cluster.events('condition-raised', ['h1', 'h2'])).join()).not.toContain('seeds-unreachable')
   })
 })
+
+/** Returns the lines about conditions in a node's log, without asking the node for anything. */
+function logOf(cluster: Cluster, name: string): string[] {
+  return cluster.site.world.timeline.entries
+    .flatMap(logLineOf)
+    .filter(({ node, fields }) => node === name && fields['code'] !== undefined)
+    .map(
+      ({ level, event, fields }) =>
+        `${event === 'condition-cleared' ? 'end' : level} ${fields['code']} ${fields['subject']}`,
+    )
+}
+
+/** Time for the daemons to stop waiting for their peers. */
+const STARTUP_MS = 8_000
+const ON_H2 = { config: { services: [{ name: 'web', protocol: 'tcp', port: 80, nodes: ['h2'] }] } }
+
+function all(...ends: (() => void)[]): () => void {
+  return () => ends.forEach((end) => end())
+}
+
+test.for<[string, Setup, (cluster: Cluster) => () => void, string[]]>([
+  ['the only server node dies', ON_H2, (c) => c.powerOff('h2'), ['error service-down web', 'error node-dead h2']],
+  ['the only server stops', ON_H2, (c) => c.node('h2').kill('server'), ['error service-down web']],
+  ['a daemon crashes', {}, (c) => c.crash('h3'), ['error daemon-down h3']],
+  ['a node IP dies', { mode: 'node-ip' }, (c) => c.powerOff('h2'), ['error node-dead h2']],
+  ['the primary dies', { services: ['db'], prepare: promoteH2 }, (c) => c.powerOff('h2'), ['error service-down db']],
+  [
+    'the quorum is lost with the owner of a VIP',
+    { hooks: true, moves: { moveMs: 300 }, vips: 2 },
+    (c) => all(c.powerOff('h2'), c.powerOff('h3')),
+    ['warn majority-lost h1', 'warn address-owner-unknown 10.1.0.102', 'error node-isolated h1'],
+  ],
+])('a survivor logs by itself that %s, and the end', ([, setup, fail, lines]) =>
+  inCluster(setup, async (cluster) => {
+    await cluster.pass(STARTUP_MS)
+    expect(logOf(cluster, 'h1')).toEqual([])
+    const repair = fail(cluster)
+    await cluster.within(15_000, () => lines.every((line) => logOf(cluster, 'h1').includes(line)))
+    const ends = lines.map((line) => line.replace(/^\w+/u, 'end'))
+    expect(logOf(cluster, 'h1').filter((line) => ends.includes(line))).toEqual([])
+    repair()
+    await cluster.within(30_000, () => ends.every((line) => logOf(cluster, 'h1').includes(line)))
+  }),
+)
+
+function promoteH2(cluster: Cluster): void {
+  for (const name of cluster.names) cluster.node(name).isPrimary = name === 'h2'
+}
+
+test('only the node itself logs that its server has stopped', () =>
+  inCluster({}, async (cluster) => {
+    await cluster.pass(STARTUP_MS)
+    cluster.node('h2').kill('server')
+    await cluster.pass(12_000)
+    expect(logOf(cluster, 'h2')).toContain('error server-refusing h2')
+    expect([logOf(cluster, 'h1'), logOf(cluster, 'h3')]).toEqual([[], []])
+  }))
+
+test('a node that starts before its peers, or wakes from a stall, logs no outage of theirs', () =>
+  inCluster(ON_H2, async (cluster) => {
+    const [first, ...others] = cluster.names.map((name) => cluster.powerOff(name))
+    first!()
+    await cluster.within(30_000, () => cluster.node('h1').daemon?.isReady === true && cluster.running.length === 1)
+    await cluster.status('h1')
+    all(...others)()
+    await cluster.pass(20_000)
+    const resume = cluster.stall('h1')
+    await cluster.pass(10_000)
+    resume()
+    await cluster.pass(12_000)
+    expect(
+      logOf(cluster, 'h1').filter((line) => /^\w+ (?:service|node-dead|node-isolated|daemon)/u.test(line)),
+    ).toEqual([])
+  }))

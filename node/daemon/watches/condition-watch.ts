@@ -11,9 +11,8 @@ import { isSameList } from '../../base/memo.ts'
 import type { StatusJson } from '../../base/schema/control-api.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import type { ExitRequests } from '../../host/process/exits.ts'
-import { hostJson } from '../../interfaces/cluster-query/responder.ts'
 import { conditionsOfNode, isCutOff } from '../../interfaces/status/cluster-conditions.ts'
-import { peersJson } from '../../interfaces/status/status.ts'
+import { ownView } from '../../interfaces/status/own-view.ts'
 
 export const CONDITION_TICK_MS = 1_000
 /** Some conditions begin or end only because time passes. After a change, the interval doubles up to this limit. */
@@ -62,10 +61,7 @@ export class ConditionWatch {
   follow(status: StatusJson, conditions: ConditionJson[]): void {
     const { control, conditionLog, exits, nowMs } = this.#options
     const { clusterState } = control
-    const { name, addresses, serviceSettings: services } = status
-    const peers = peersJson(clusterState)
-    const own = { ...hostJson(status, peers, { packets: 0, lastEvent: 0 }), conditions, evidence: undefined }
-    const cluster = { hosts: peers.map((peer) => (peer.self ? { ...peer, own } : peer)), addresses, services }
+    const cluster = ownView(clusterState, status, conditions)
     this.conditions = conditionsOfNode(cluster)
     this.#followedMs = nowMs()
     // A starting node has not met all peers, and the peers of an exiting node report what it leaves behind.
@@ -75,7 +71,7 @@ export class ConditionWatch {
       if (clusterState.isStale) return code === 'node-stalled'
       if (reportedBy !== undefined) return true
       // A node that runs logs its own state.
-      if (about === 'node') return subject === name || conditionType(code)!.isLoggedByPeers === true
+      if (about === 'node') return subject === status.name || conditionType(code)!.isLoggedByPeers === true
       return about !== 'service' || seesServices
     })
   }

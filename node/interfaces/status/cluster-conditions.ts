@@ -26,7 +26,7 @@ import {
   type ServiceSources,
 } from '../display/cluster-evidence.ts'
 
-interface ConditionSources extends ServiceSources {
+export interface ConditionSources extends ServiceSources {
   readonly addresses: readonly AddressJson[]
 }
 

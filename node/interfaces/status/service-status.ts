@@ -48,12 +48,16 @@ export function serviceSettingsJson(table: ServiceTable): ServiceSettingsJson[] 
 }
 
 /** Returns the state of every service on one node, in configuration order. */
-export function servicesJson(known: KnownMember, cluster: ClusterState): ServiceJson[] {
-  const { services, addresses, nowMs } = cluster
+export function servicesJson(
+  known: KnownMember,
+  cluster: ClusterState,
+  states = cluster.services.states,
+): ServiceJson[] {
+  const { addresses, nowMs } = cluster
   const hasIpv6 = addresses.some(({ address }) => isIpv6Text(address))
   const shown = (address: string): string =>
     shownAddress(addresses.find((one) => one.address === address) ?? { address })
-  return services.states.map((one) => {
+  return states.map((one) => {
     const [{ service }, state, { health, sinceMs: changedMs }] = [one, stateOn(one, known), shownHealth(one, known)]
     const json: ServiceJson = {
       service: service.name,

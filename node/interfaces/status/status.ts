@@ -6,7 +6,7 @@ import type { DatapathState } from '../../../datapath/datapath.ts'
 import type { SocketCounters } from '../../../system/sockets/socket-reader.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { MemberRecord } from '../../../gossip/types.ts'
-import { stateOn } from '../../state/service-state.ts'
+import { stateOn, type ServiceState } from '../../state/service-state.ts'
 import { claimsOf, floatingIpOf, latestSighting } from '../../state/floating-ips.ts'
 import { isFloatingIpHere, type AnnouncedAddress } from '../../state/vip-owners.ts'
 import { present, shownAddress } from '../../state/claims.ts'
@@ -72,18 +72,18 @@ export type HostStatus = Pick<
   requests?: readonly ServiceFigures[]
 }
 
-/** Lists the nodes for `dpr peers`. */
-export function peersJson(clusterState: ClusterState): PeerJson[] {
-  return clusterState.known.map((known) => peerJson(known, clusterState))
+/** Lists the nodes for `dpr peers`. @param statesOn selects the services to list for a node; the default is all */
+export function peersJson(clusterState: ClusterState, statesOn?: (node: KnownMember) => ServiceState[]): PeerJson[] {
+  return clusterState.known.map((known) => peerJson(known, clusterState, statesOn?.(known)))
 }
 
-function peerJson(known: KnownMember, clusterState: ClusterState): PeerJson {
+function peerJson(known: KnownMember, clusterState: ClusterState, states?: ServiceState[]): PeerJson {
   const { engine: datapath, nowMs } = clusterState
   const ejections = ejectionsJson(clusterState).filter(({ id }) => id === known.id)
   const { member, mode, allowedPaths, index, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
   const requests = nodeRequestsJson(known, clusterState)
-  const services = servicesJson(known, clusterState)
+  const services = servicesJson(known, clusterState, states)
   return {
     name: record.name,
     id: record.id,
