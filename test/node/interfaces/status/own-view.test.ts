@@ -27,7 +27,7 @@ const node = fc.record({
   ejected: fc.array(service, { maxLength: 1 }),
 })
 
-test('omitting the healthy services changes no condition', () => {
+test('omitting the healthy services changes no condition', async () => {
   const nodes = fc.array(node, { minLength: 1, maxLength: 3 })
   const property = fc.property(nodes, fc.subarray([A, B, IPV6]), (some, homes) => {
     const members = some.map(({ status, draining, ...serving }, at): Member => {
@@ -57,7 +57,7 @@ test('omitting the healthy services changes no condition', () => {
     const hosts = peersJson(state).map((peer, at) => ({ ...view.hosts[at], ...peer }))
     expect(conditionsOfNode(view)).toEqual(conditionsOfNode({ ...view, hosts, services: status.serviceSettings }))
   })
-  fc.assert(property, { seed: 1, numRuns: 200 })
+  await fc.assert(property, { seed: 1, numRuns: 200 })
 })
 
 test('healthy services do not add to the view', () => {
