@@ -45,11 +45,12 @@ nodeSelector:
 # DPR must run on every node that has pods of its Services.
 tolerations:
   - operator: Exists
-priorityClassName: ''
+# With this class, the kubelet neither evicts nor swaps the daemon, and the OOM killer takes other pods first.
+priorityClassName: system-node-critical
 
 # At a memory limit, the kernel kills all processes of the container, including the guard that removes the steering
-# filters. A CPU limit delays failure detection.
+# filters. A CPU limit delays failure detection. On a saturated node, the daemon gets about its CPU request.
 resources:
   requests:
-    cpu: 100m
+    cpu: 250m
     memory: 200Mi

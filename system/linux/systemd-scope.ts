@@ -11,6 +11,8 @@ const STOP_TIMEOUT_MS = 5_000
 const OUTPUT_BYTES_MAX = 65_536
 /** With the default dependencies, a system shutdown would stop the scope while the node still drains. */
 const PROPERTIES = ['DefaultDependencies=no', 'KillSignal=SIGKILL', 'CollectMode=inactive-or-failed']
+/** The cgroup settings of dpr.service. The program inherits the OOM score and the nice value. */
+const PROTECTION = ['MemorySwapMax=0', 'CPUWeight=1000']
 
 /**
  * First kills what an earlier call with this name has left in this network namespace, because it may hang.
@@ -20,7 +22,7 @@ const PROPERTIES = ['DefaultDependencies=no', 'KillSignal=SIGKILL', 'CollectMode
 export async function startInScope(name: string, command: readonly string[], path: string): Promise<boolean> {
   if (!process.env['NOTIFY_SOCKET']) return false
   await stopScope(name, path, START_TIMEOUT_MS)
-  const properties = PROPERTIES.flatMap((one) => ['-p', one])
+  const properties = [...PROPERTIES, ...PROTECTION].flatMap((one) => ['-p', one])
   const unit = await unitOf(name)
   return succeeds(['systemd-run', '--scope', '--unit', unit, ...properties, ...command], path, START_TIMEOUT_MS)
 }

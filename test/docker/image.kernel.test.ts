@@ -1,4 +1,5 @@
 /** Runs DPR's own image with the example's Compose file and the manual's commands. Each test continues the one before. */
+import { spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -17,6 +18,8 @@ import { withoutLoss } from './harness/load.ts'
 import { composeUp, DockerSite, server } from './harness/site.ts'
 
 const HANG_MS = 900_000
+/** Docker cannot start a container with a negative score on a machine that withholds CAP_SYS_RESOURCE. */
+const OOM_SCORE = spawnSync('choom', ['-n', '-900', 'true']).status === 0 ? {} : { oom_score_adj: 0 }
 const UP = 'docker compose up -d --wait'
 const DEPLOY = `/opt/dpr-cli/cli/dpr node deploy -- ${UP}`
 /** Connects to each argument, and sends the requests only when standard input closes. */
@@ -66,6 +69,7 @@ describe.each([
       await composeUp(engine, { web: server() })
       expect(await engine.sh(`docker load <${archive}`)).toBe('Loaded image: localhost/dpr:0.0.1')
       engine.write('dpr/compose.yaml', readFileSync(join(PROJECT, 'examples/docker/dpr/compose.yaml'), 'utf8'))
+      engine.write('dpr/compose.override.yaml', stringify({ services: { dpr: OOM_SCORE, guard: OOM_SCORE } }))
       engine.write('dpr/.env', 'DPR_VERSION=0.0.1\n')
     })
     untouched = await network()
@@ -104,6 +108,19 @@ describe.each([
     await h2.sh('docker exec dpr dpr doctor')
     expect(JSON.parse(await h1.sh('docker exec dpr dpr status --json'))).toMatchObject({ warnings: [] })
     await servedBy('h1', 'h2')
+  })
+
+  test('the daemon is protected on an overloaded host', async () => {
+    const example = parseDocument(await h1.sh('docker compose -f compose.yaml config --format json')).toJS() as object
+    const limit = String(2 ** 40)
+    const protection = { oom_score_adj: -900, cpu_shares: 26_000, mem_limit: limit, memswap_limit: limit }
+    expect(example).toMatchObject({ services: { dpr: protection, guard: protection } })
+    const ofDaemon = (script: string) =>
+      h1.sh(`docker exec dpr sh -c 'read -r pid _ </proc/1/task/1/children; cd /proc/$pid; ${script}'`)
+    expect(await ofDaemon('cat oom_score_adj')).toBe(String(OOM_SCORE.oom_score_adj ?? -900))
+    await untilPasses(async () => expect(await ofDaemon('cat status')).toMatch(/^VmLck:\s+\d{5,} kB/mu), {
+      everyMs: 1_000,
+    })
   })
 
   test('Ctrl-C ends a command that does not read the terminal', async () => {

@@ -3,10 +3,22 @@
  * and the lab run. Everything is in memory, so the VM needs no disk or disk driver.
  */
 import { execFileSync } from 'node:child_process'
-import { appendFileSync, copyFileSync, mkdirSync, readFileSync, renameSync, rmSync, symlinkSync } from 'node:fs'
+import {
+  appendFileSync,
+  copyFileSync,
+  cpSync,
+  globSync,
+  mkdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+} from 'node:fs'
 import { dirname, join } from 'node:path'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
 import { bundle } from '../../lab/package/bundle.ts'
+import { writeInto } from '../../lab/package/tree.ts'
+import { fetchLayer } from '../lab/package/debian-host.ts'
 import { packVersions } from '../lab/package/packages.ts'
 
 const HERE = import.meta.dirname
@@ -87,9 +99,34 @@ export async function packArm64(directory: string): Promise<string> {
   await packVersions(directory, ['1.0.0'], 'deb', 'arm64')
   renameSync(join(directory, '1.0.0.deb'), join(root, 'dpr.deb'))
   copyFileSync(join(HERE, 'init.sh'), join(root, 'init'))
+  return packTrees(directory, [ARM64_SYSTEM.root, root])
+}
+
+/**
+ * Packs a Debian 12 system with systemd, the project with its units, and systemd-init.sh.
+ * @param directory for intermediate files; emptied first
+ * @returns the archive's path
+ */
+export async function packSystemd(directory: string): Promise<string> {
+  rmSync(directory, { recursive: true, force: true })
+  const root = join(directory, 'root')
+  await bundle(join(root, 'dpr'))
+  const copy = (source: string, name: string) =>
+    cpSync(source, join(root, name), { recursive: true, dereference: true })
+  const units = globSync('docs/dpr*.service', { cwd: PROJECT })
+  for (const name of [NODE, ...NATIVE_PACKAGES.map((one) => `node_modules/${one}`), ...units])
+    copy(join(PROJECT, name), join('dpr', name))
+  copy(output('sh', ['-c', 'command -v busybox']).trim(), 'busybox')
+  copy(join(HERE, 'systemd-init.sh'), 'init')
+  const unit = '[Unit]\nRequires=basic.target\nAfter=basic.target\n[Service]\nExecStart=/init\nSlice=-.slice\n'
+  writeInto(join(root, 'etc/systemd/system/findings.service'), unit)
+  return packTrees(directory, [fetchLayer('bookworm'), root])
+}
+
+function packTrees(directory: string, trees: readonly string[]): string {
   const archive = join(directory, 'project.cpio')
   const pack = `(cd "$tree" && find . -path ./usr/share -prune -o -print0 | ${CPIO})`
-  output('sh', ['-ec', `for tree; do ${pack}; done >"$0"`, archive, ARM64_SYSTEM.root, root])
+  output('sh', ['-ec', `for tree; do ${pack}; done >"$0"`, archive, ...trees])
   return archive
 }
 

@@ -45,6 +45,9 @@ export default class NodeStart extends Command {
     // Raise the scheduling priority first, because loading the other modules takes seconds on a busy host.
     const { raisePriority } = await import('../../../node/host/process/priority.ts')
     raisePriority()
+    const { lowerOomScore, unprotectWhileLeaking } = await import('../../../node/host/process/oom-score.ts')
+    lowerOomScore()
+    unprotectWhileLeaking()
     Buffer.poolSize = BUFFER_POOL_BYTES
     const { configFileOf, loadConfig, loadValidSections } = await import('../../../node/base/config/config.ts')
     const [file, overrides] = [flags.config ?? configFileOf(process.env), overrideValues('start', flags)]
@@ -65,9 +68,9 @@ export default class NodeStart extends Command {
       this.#hasLists = await installAccessLists(found, (text) => this.logToStderr(`dpr: ${text}`), early !== undefined)
     }
     const { isSupervised } = await import('../../../node/host/process/exits.ts')
-    const { addMissingBootUnit } = await import('../../../node/host/boot/unit-upgrade.ts')
-    addMissingBootUnit(config, file, process.env['DPR_CALLED_AS'] ?? '', this.#hasLists).catch((error: Error) =>
-      this.warn(`cannot install dpr-boot.service: ${error.message}`),
+    const { upgradeUnits } = await import('../../../node/host/boot/unit-upgrade.ts')
+    upgradeUnits(config, file, process.env['DPR_CALLED_AS'] ?? '', this.#hasLists).catch((error: Error) =>
+      this.warn(`cannot upgrade the systemd units: ${error.message}`),
     )
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
     const { linuxHost } = await import('../../../node/host/linux/linux-host.ts')

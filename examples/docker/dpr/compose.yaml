@@ -9,9 +9,14 @@ x-dpr: &dpr
   network_mode: host
   read_only: true
   tmpfs: [/tmp, /run/wireguard]
-  # The capabilities of dpr.service.
+  # The capabilities of dpr.service, and IPC_LOCK to lock the daemon's code in memory.
   cap_drop: [ALL]
-  cap_add: [NET_ADMIN, NET_RAW, BPF, PERFMON, SYS_ADMIN, SYS_NICE, NET_BIND_SERVICE, DAC_READ_SEARCH]
+  cap_add: [NET_ADMIN, NET_RAW, BPF, PERFMON, SYS_ADMIN, SYS_NICE, NET_BIND_SERVICE, DAC_READ_SEARCH, IPC_LOCK]
+  # Outlive the servers on an overloaded host. Two equal limits turn swap off, and these are too high to limit memory.
+  oom_score_adj: -900
+  cpu_shares: 26000
+  mem_limit: 1024g
+  memswap_limit: 1024g
   # Docker's defaults forbid writing to /proc/sys/net.
   security_opt: [systempaths=unconfined, apparmor=unconfined, label=disable]
   environment:

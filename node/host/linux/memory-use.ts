@@ -43,7 +43,9 @@ export class MemoryUse {
 
   /** The guard, the route watchdog and the log relay are children. `wireguard-go` detaches itself, and must be searched for. */
   #helpers(device: string | undefined): string[] {
-    const children = this.#text('thread-self/children').match(/\d+/gu) ?? []
+    const children = this.#list('self/task').flatMap(
+      (id) => this.#text(`self/task/${id}/children`).match(/\d+/gu) ?? [],
+    )
     const shells = children.filter((pid) => /\0dpr-(?:guard|watchdog|log)\0/u.test(this.#text(`${pid}/cmdline`)))
     if (device === undefined) return shells
     const isWireguard = (pid = ''): boolean =>

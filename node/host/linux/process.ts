@@ -3,7 +3,7 @@ import { isatty } from 'node:tty'
 import { refuseOldPrograms } from '../../../datapath/host/old-release.ts'
 import { createCommands } from '../../../system/linux/command.ts'
 import { checkHost } from '../../../system/linux/preflight.ts'
-import { runProgram } from '../../../system/linux/program-run.ts'
+import { systemctl } from '../../../system/linux/systemd-scope.ts'
 import { errorLines, exitCodeOf } from '../../base/errors.ts'
 import { createLogger } from '../../base/log.ts'
 import { flushStandardStreams } from '../../base/standard-streams.ts'
@@ -14,7 +14,7 @@ import { supervisorOf } from '../process/supervisor.ts'
 
 const STANDARD_DESCRIPTORS = [0, 1, 2] as const
 /** systemd is busiest during a shutdown. Two timeouts must leave most of the daemon's 30 s for cleanup. */
-const SYSTEMCTL_LIMITS = { timeoutMs: 5_000, outputBytesMax: 65_536 }
+const SYSTEMCTL_TIMEOUT_MS = 5_000
 
 export function linuxProcess(): HostProcess {
   return {
@@ -47,16 +47,15 @@ function die(error: unknown, isHung: boolean): never {
  * Whether systemd is shutting down the host, in which case no later daemon can resume connections. False if systemd
  * does not respond, because a wrong true would reset connections that can survive.
  */
-export async function isHostShuttingDown(ask = systemctl): Promise<boolean> {
+export async function isHostShuttingDown(ask = askSystemd): Promise<boolean> {
   if ((await ask('is-system-running')).trim() === 'stopping') return true
   // Also look for a pending shutdown job, because systemd reports `starting` until the boot has finished, even during a
   // shutdown.
   return (await ask('list-jobs', '--no-legend', 'shutdown.target')).includes(' start ')
 }
 
-async function systemctl(...args: string[]): Promise<string> {
+async function askSystemd(...args: string[]): Promise<string> {
   // Ignore the exit status: `is-system-running` fails in every state except `running`.
-  const options = { env: { PATH: process.env['PATH'] }, ...SYSTEMCTL_LIMITS }
-  const end = await runProgram('/usr/bin/env', ['systemctl', ...args], options).catch(() => undefined)
+  const end = await systemctl(args, SYSTEMCTL_TIMEOUT_MS).catch(() => undefined)
   return end?.stdout ?? ''
 }

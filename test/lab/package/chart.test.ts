@@ -44,6 +44,12 @@ describe.skipIf(helm === undefined)(`Helm chart (${HELM_MISSING})`, () => {
     expect(configOf(render()).encryption).toBeUndefined()
   })
 
+  test('protects the daemon on an overloaded node, and sets no limit that could kill or throttle it', () => {
+    const { spec } = podOf(render())
+    expect(spec).toMatchObject({ priorityClassName: 'system-node-critical' })
+    expect(spec.containers[0]).toHaveProperty('resources', { requests: { cpu: '250m', memory: '200Mi' } })
+  })
+
   test('passes helm lint', () => {
     const { status, stdout } = run('lint', '--strict', chart)
     expect(status, stdout).toBe(0)

@@ -28,6 +28,12 @@ const LAYERS = {
   tools: 'fetch-tools.sh',
 } as const
 
+/** @returns the layer's directory */
+export function fetchLayer(layer: keyof typeof LAYERS): string {
+  execFileSync('sh', [join(HERE, LAYERS[layer]), join(KEPT, layer)], { stdio: 'inherit' })
+  return join(KEPT, layer)
+}
+
 const STATUS_TIMEOUT_MS = 120_000
 
 const ENV = { PATH: '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin', DEBIAN_FRONTEND: 'noninteractive' }
@@ -68,8 +74,7 @@ export class DebianHost {
     files: string,
     options: DebianHostOptions = {},
   ): Promise<DebianHost> {
-    for (const layer of layers) execFileSync('sh', [join(HERE, LAYERS[layer]), join(KEPT, layer)], { stdio: 'inherit' })
-    return DebianHost.#boot({ ...options, layers: layers.map((layer) => join(KEPT, layer)), files })
+    return DebianHost.#boot({ ...options, layers: layers.map(fetchLayer), files })
   }
 
   static async #boot(machine: Machine): Promise<DebianHost> {

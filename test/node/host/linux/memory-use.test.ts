@@ -22,7 +22,8 @@ it('counts each map once, and only the helper processes of this node', () => {
   const files = {
     'self/smaps': mapping('[heap]', 5_000) + mapping('anon_inode:bpf-map', 300).repeat(2) + mapping('', 1_000),
     'self/ns/net': '->net:[1]',
-    'thread-self/children': '10 11 12 ',
+    'self/task/1/children': '11 12 ',
+    'self/task/2/children': '10 ',
     ...map(3, 7, 300),
     ...map(4, 7, 300),
     ...map(5, 8, 100),
