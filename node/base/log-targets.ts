@@ -5,8 +5,10 @@
  */
 import { spawn } from 'node:child_process'
 import { constants, fstatSync, openSync, readSync, writeSync } from 'node:fs'
-import type { Socket } from 'node:net'
+import { Socket } from 'node:net'
 import { isatty } from 'node:tty'
+import { startChild } from '../../system/linux/child.ts'
+import { closing, socketPair } from '../../system/linux/libc.ts'
 import { errnoOf } from './errors.ts'
 import type { LogTarget } from './log-output.ts'
 
@@ -24,6 +26,8 @@ while IFS= read -r line; do
   printf "$start%s\\n" "$line" && written=1 || written=0
   printf $written >&0
 done`
+const RELAY_ARGUMENTS = ['-c', `cd /${RELAY_SCRIPT}`, 'dpr-log']
+const RELAY_OPTIONS = { detached: true, env: { PATH: '/usr/bin:/bin' } }
 
 export function targetOf(descriptor: 1 | 2): LogTarget {
   const stats = fstatSync(descriptor)
@@ -75,7 +79,7 @@ function relayTarget(descriptor: number): LogTarget {
   const fd = (): number => (socket && (Reflect.get(socket, '_handle') as { fd: number } | null))?.fd ?? -1
   return {
     write(bytes) {
-      if (fd() < 0 && unanswered === 0 && !isMidLine) socket = startRelay(descriptor)
+      if (fd() < 0 && unanswered === 0 && !isMidLine) socket = restartRelay(descriptor)
       const taken = fd() < 0 ? bytes.length : orZero(() => writeSync(fd(), bytes))
       if (taken === bytes.length) unanswered++
       if (taken > 0) isMidLine = taken < bytes.length
@@ -97,20 +101,34 @@ function relayTarget(descriptor: number): LogTarget {
   }
 }
 
+/** Starts at once, so that the relay exists if the daemon's start fails. */
 function startRelay(descriptor: number): Socket | undefined {
   try {
-    const relay = spawn('/bin/sh', ['-c', RELAY_SCRIPT, 'dpr-log'], {
-      detached: true,
-      cwd: '/',
-      env: { PATH: '/usr/bin:/bin' },
-      stdio: ['pipe', descriptor, 'ignore'],
-    })
+    const relay = spawn('/bin/sh', RELAY_ARGUMENTS, { ...RELAY_OPTIONS, stdio: ['pipe', descriptor, 'ignore'] })
     relay.on('error', () => undefined).unref()
     return (relay.stdin as Socket).unref()
   } catch {
     // The host is out of memory or descriptors. The next line tries again.
     return undefined
   }
+}
+
+/** Does not block. Lines wait in the socket until the relay runs. */
+function restartRelay(descriptor: number): Socket | undefined {
+  const ends = socketPair()
+  if (ends === undefined) return undefined
+  const socket = new Socket({ fd: ends[0], readable: false }).unref()
+  const run = async (): Promise<unknown> => {
+    using _ = closing(ends[1])
+    const child = await startChild('/bin/sh', RELAY_ARGUMENTS, {
+      ...RELAY_OPTIONS,
+      stdio: [ends[1], descriptor, 'ignore'],
+    })
+    return await child.exited
+  }
+  const close = (): unknown => socket.destroy()
+  run().then(close, close)
+  return socket
 }
 
 /** The socket is busy, or the relay has ended and Node.js is about to notice. */

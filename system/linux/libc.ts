@@ -32,6 +32,7 @@ export const AF_INET = 2
 export const AF_INET6 = 10
 export const AF_NETLINK = 16
 export const AF_PACKET = 17
+const SOCK_STREAM = 1
 export const SOCK_DGRAM = 2
 export const SOCK_RAW = 3
 export const SOCK_NONBLOCK = 0o4000
@@ -233,6 +234,14 @@ const option = new NativeMemory(4)
 export function setIntOption(fd: number, level: number, name: number, value: number): number {
   option.view.setInt32(0, value, true)
   return setsockopt(fd, level, name, option.address, 4)
+}
+
+const socketpair = libc.func('int socketpair(int, int, int, _Out_ int *)')
+
+/** Returns two connected Unix stream sockets, or undefined if the process is out of descriptors. */
+export function socketPair(): [number, number] | undefined {
+  const ends: [number, number] = [-1, -1]
+  return socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) === 0 ? ends : undefined
 }
 
 const itimerspec = new NativeMemory(32)

@@ -1,6 +1,6 @@
 /** Processes that log as the daemon does. */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { readFileSync } from 'node:fs'
+import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
 
@@ -34,5 +34,9 @@ export function logging(body: string, { format, output, errors, env }: Options =
 }
 
 export function relayOf({ pid }: ChildProcess): number {
-  return Number.parseInt(readFileSync(`/proc/${pid}/task/${pid}/children`, 'latin1'))
+  return Number.parseInt(
+    globSync(`/proc/${pid}/task/*/children`)
+      .map((file) => readFileSync(file, 'latin1'))
+      .join(''),
+  )
 }
