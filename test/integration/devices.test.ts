@@ -166,7 +166,9 @@ describe('the only interface, with open connections', () => {
   it('no daemon exited during these changes', () => {
     expect(daemons.map((daemon) => daemon.isRunning())).toEqual([true, true])
     expect(
-      HOSTS.flatMap((host) => logLines(lab, host)).filter(({ level }) => ['error', 'fatal'].includes(level)),
+      HOSTS.flatMap((host) => logLines(lab, host)).filter(
+        (line) => ['error', 'fatal'].includes(line.level) && !('code' in line),
+      ),
     ).toEqual([])
   })
 

@@ -43,6 +43,6 @@ it.each(RELEASES)('$release', async ({ release, id, hasBans = false, hasDocument
   // The first build has stored no records of forgotten members.
   if (release !== '0.1.0-1') expect(await sh(lab, 'h1', 'dpr peers forget h3 --undo; dpr peers')).toMatch(/^h3 /mu)
   expect(readdirSync(paths.state).filter((name) => name.includes('untrusted'))).toEqual([])
-  expect(logLines(lab, 'h1').filter(({ level }) => level === 'error')).toEqual([])
+  expect(logLines(lab, 'h1').filter((line) => line.level === 'error' && !('code' in line))).toEqual([])
   expect(readFileSync(paths.config, 'utf8')).toBe(String(file))
 })

@@ -57,7 +57,6 @@ test.for<[string, Setup, (cluster: Cluster) => () => void, string[]]>([
   ['the only server node dies', ON_H2, (c) => c.powerOff('h2'), ['error service-down web', 'error node-dead h2']],
   ['the only server stops', ON_H2, (c) => c.node('h2').kill('server'), ['error service-down web']],
   ['a daemon crashes', {}, (c) => c.crash('h3'), ['error daemon-down h3']],
-  ['a node IP dies', { mode: 'node-ip' }, (c) => c.powerOff('h2'), ['error node-dead h2']],
   ['the primary dies', { services: ['db'], prepare: promoteH2 }, (c) => c.powerOff('h2'), ['error service-down db']],
   [
     'the quorum is lost with the owner of a VIP',
@@ -77,6 +76,13 @@ test.for<[string, Setup, (cluster: Cluster) => () => void, string[]]>([
     await cluster.within(30_000, () => ends.every((line) => logOf(cluster, 'h1').includes(line)))
   }),
 )
+
+test('the line about a dead node names its node IP', () =>
+  inCluster({ mode: 'node-ip', layout: 'two-nics' }, async (cluster) => {
+    cluster.powerOff('h2')
+    const { entries } = cluster.site.world.timeline
+    await cluster.within(15_000, () => entries.some(({ text }) => /^ERROR .* node IP 10\.1\.0\.2 /u.test(text)))
+  }))
 
 function promoteH2(cluster: Cluster): void {
   for (const name of cluster.names) cluster.node(name).isPrimary = name === 'h2'

@@ -176,7 +176,6 @@ export class PublicIpWatch {
   }
 
   #reportError(error: unknown): void {
-    if (this.#options.warnings.raise('public-ip-unusable', error))
-      this.#options.log.warn({ event: 'reached-at', error }, 'keeping the current public IP')
+    this.#options.warnings.raise('public-ip-unusable', error, { event: 'reached-at' })
   }
 }

@@ -217,15 +217,14 @@ export class ClusterPolicy {
   /** @returns whether the setting was applied */
   #take(setting: Setting): boolean {
     if (setting.name !== POLICY_SETTING) return false
-    const { warnings, log } = this.#options
+    const { warnings } = this.#options
     const policy = policyFrom(setting.value)
     if (policy === undefined) {
       const by = this.#nameOf(setting) ?? setting.writer
       const text =
         `this node does not support the policy set by ${by} (version ${setting.version}) ` +
         `and keeps using ${this.#policy.name}`
-      if (warnings.raise('policy-unsupported', text))
-        log.warn({ event: 'policy-unknown', version: setting.version }, text)
+      warnings.raise('policy-unsupported', text, { event: 'policy-unknown' })
       return false
     }
     warnings.clear('policy-unsupported')

@@ -308,9 +308,7 @@ export class Cluster {
   #checkForSelf(): void {
     const missing = missingSelf(this.#config.gossip.allow, this.membership.id)
     if (missing === undefined) this.#warnings.clear('node-not-allowed')
-    else if (this.#warnings.raise('node-not-allowed', missing)) {
-      this.#log.warn({ event: 'not-listed', id: this.membership.id }, missing)
-    }
+    else this.#warnings.raise('node-not-allowed', missing, { event: 'not-listed' })
   }
 
   #onEvent(event: MembershipEvent): void {

@@ -108,7 +108,7 @@ export interface AttachmentFollowerOptions {
   table: { changed(): boolean; read(): KernelLink[] }
   /** Interfaces in use at daemon startup. */
   attachments: readonly HostAttachment[]
-  log: Pick<Logger, 'info' | 'warn'>
+  log: Pick<Logger, 'info'>
   warnings: Warnings
 }
 
@@ -146,15 +146,12 @@ export class AttachmentFollower {
       warnings.clear('interface-unusable', { key: 'link-table' })
     } catch (error) {
       this.#dueMs = nowMs + RETRY_MS
-      if (warnings.raise('interface-unusable', error, { key: 'link-table' }))
-        log.warn({ event: 'link-table', error }, 'cannot read the interface table; interface changes are not tracked')
+      warnings.raise('interface-unusable', error, { key: 'link-table', event: 'link-table' })
       return this.#attachments
     }
     const { attachments, problems } = attachedNow({ ...config, localClients }, interfaces, this.#known)
     if (problems.length === 0) warnings.clear('interface-unusable')
-    else if (warnings.raise('interface-unusable', problems.join('; '))) {
-      log.warn({ event: 'attachment-trouble', troubles: problems }, 'network interface problem')
-    }
+    else warnings.raise('interface-unusable', problems.join('; '), { event: 'attachment-trouble' })
     if (sameAttachments(attachments, this.#attachments)) return this.#attachments
     log.info({ event: 'attachments', attachments }, 'network interfaces changed')
     this.#attachments = attachments

@@ -253,7 +253,10 @@ function ofStates(host: HostWithStates, by: string, remedies: Partial<Record<Sta
   return host.states.flatMap(({ word: label, services }) => {
     const describe = OF_STATES[label]
     if (describe === undefined) return []
-    const [code, text, usual] = describe(host, by)
+    const [code, what, usual] = describe(host, by)
+    const { ownAddresses = [] } = host
+    const text =
+      code === 'node-dead' && ownAddresses[0] ? `${what}; its node IP ${someOf(ownAddresses)} cannot fail over` : what
     const remedy = remedies[label] ?? usual
     const more = { ...(remedy && { remedy }), ...(services.length > 0 && { related: { service: services } }) }
     return conditionJson({ code, subject: host.name, text, ...more }, sinceOf(host, label, services))

@@ -186,10 +186,10 @@ export class LoadGauge {
 /** Reports when the node counts flows instead of using its load source, and when that ends. */
 export class LoadWatch {
   readonly #warnings: Warnings
-  readonly #eventLog: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'note' | 'record'>
   #reason: string | undefined
 
-  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'record'>) {
+  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'note' | 'record'>) {
     this.#warnings = warnings
     this.#eventLog = eventLog
   }
@@ -203,11 +203,11 @@ export class LoadWatch {
   check(fallback: string | undefined, { refuseAboveMs }: Load, failure: string | undefined): void {
     const reason = failure ?? (fallback && `load source requests: ${fallback}; falling back to the flow count`)
     const isWarning = reason !== undefined && (failure !== undefined || refuseAboveMs !== undefined)
-    if (isWarning) this.#warnings.raise('load-source-failed', reason)
+    if (isWarning) this.#warnings.raise('load-source-failed', reason, { event: 'load-source' })
     else this.#warnings.clear('load-source-failed')
     if ((reason === undefined) !== (this.#reason === undefined)) {
       const why = reason ?? 'the load source works again'
-      this.#eventLog.record({ type: 'load-source', why }, isWarning ? 'warn' : 'info')
+      this.#eventLog[isWarning ? 'note' : 'record']({ type: 'load-source', why })
     }
     this.#reason = reason
   }

@@ -59,7 +59,7 @@ export interface DnsUpdatesOptions {
   record: { setDns: (dns: AdvertisedDns) => void }
   membership: Pick<Membership, 'identify'>
   warnings: Pick<Warnings, 'raise' | 'clear'>
-  eventLog: Pick<EventLog, 'record'>
+  eventLog: Pick<EventLog, 'note' | 'record'>
   /** Monotonic clock, ms. */
   now: () => number
   network: DnsNetwork
@@ -291,8 +291,8 @@ export class DnsUpdates {
     const { warnings, eventLog } = this.#options
     if (!this.#tasks.includes(task)) return
     const text = `DNS update failed, so records may point to nodes that do not serve: ${sentenceOf(error)}`
-    if (warnings.raise('dns-update-failed', text, { key: task.target }) || isFirst)
-      eventLog.record({ type: 'names', why: text }, 'warn')
+    if (warnings.raise('dns-update-failed', text, { key: task.target, event: 'names' }) || isFirst)
+      eventLog.note({ type: 'names', why: text })
   }
 }
 

@@ -29,19 +29,21 @@ interface RoleCondition {
 }
 
 export class RoleWatch {
-  readonly #eventLog: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'note' | 'record'>
   /** By service name: the primary or active node, or `BACKUPS` or `REGULAR`. */
   #serving = new Map<string, { now: string | undefined; last: string | undefined }>()
   #conditions = new Map<string, RoleCondition & { sinceMs: number; isReported: boolean }>()
 
-  constructor(eventLog: Pick<EventLog, 'record'>) {
+  constructor(eventLog: Pick<EventLog, 'note' | 'record'>) {
     this.#eventLog = eventLog
   }
 
   /** One warning for each single-primary service whose check passes on several nodes. */
   get conditions(): Condition[] {
     return [...this.#conditions.values()].flatMap(({ service, event, isReported }): Condition | [] =>
-      isReported && event.type === 'split-brain' ? { code: 'split-brain', subject: service.name, text: event.why } : [],
+      isReported && event.type === 'split-brain'
+        ? { code: 'split-brain', subject: service.name, text: event.why, event: event.type }
+        : [],
     )
   }
 
@@ -84,7 +86,10 @@ export class RoleWatch {
       const { sinceMs = nowMs, isReported: wasReported = false } = known.get(key) ?? {}
       known.delete(key)
       const isReported = wasReported || nowMs - sinceMs >= (condition.isCertain ? TERM_MS : overlapMs(service))
-      if (isReported && !wasReported) this.#eventLog.record(event, event.type === 'split-brain' ? 'error' : 'warn')
+      if (isReported && !wasReported) {
+        if (event.type === 'split-brain') this.#eventLog.note(event)
+        else this.#eventLog.record(event, 'warn')
+      }
       this.#conditions.set(key, { ...condition, sinceMs, isReported })
     }
     for (const { event, ended, isReported } of known.values()) {

@@ -36,12 +36,12 @@ export interface ConflictSources {
 
 export class ConflictWatch {
   readonly #warnings: Warnings
-  readonly #eventLog: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'note'>
   /** Conflicts by address and MAC. */
   readonly #claims = new Map<string, RivalClaim>()
   #seenMs = 0
 
-  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'record'>) {
+  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'note'>) {
     this.#warnings = warnings
     this.#eventLog = eventLog
   }
@@ -65,11 +65,8 @@ export class ConflictWatch {
     const why =
       `address conflict: ${who} also uses VIP ${address}, which this node announces; ` +
       'some clients reach that host instead'
-    this.#warnings.raise('address-conflict', why, identityOf(key))
-    this.#eventLog.record(
-      { type: 'address-conflict', address, ...(member && { member: member.record.name }), why },
-      'warn',
-    )
+    this.#warnings.raise('address-conflict', why, { ...identityOf(key), event: 'address-conflict' })
+    this.#eventLog.note({ type: 'address-conflict', address, ...(member && { member: member.record.name }), why })
   }
 
   #forget(key: string): void {

@@ -18,11 +18,11 @@ const RECOVERED_AFTER_MS = 3 * GARP_EVERY_MS
 
 export class GroupWatch {
   readonly #warnings: Warnings
-  readonly #eventLog: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'note' | 'record'>
   #missed = 0
   #missedMs = -Infinity
 
-  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'record'>) {
+  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'note' | 'record'>) {
     this.#warnings = warnings
     this.#eventLog = eventLog
   }
@@ -35,7 +35,8 @@ export class GroupWatch {
     if (missed !== this.#missed) {
       this.#missed = missed
       this.#missedMs = nowMs
-      if (this.#warnings.raise(CODE, TEXT)) this.#eventLog.record({ type: 'resources', why: TEXT }, 'warn')
+      if (this.#warnings.raise(CODE, TEXT, { event: 'resources' }))
+        this.#eventLog.note({ type: 'resources', why: TEXT })
     } else if (nowMs - this.#missedMs >= RECOVERED_AFTER_MS && this.#warnings.clear(CODE)) {
       this.#eventLog.record({
         type: 'resources',

@@ -60,8 +60,7 @@ export class OtherClusters {
           `another cluster also announces ${address}, according to a hello packet from ${from}: ` +
           "each cluster resets the other's connections. Hello packets can be forged, so check that host " +
           'before you remove the address from `anycast` in one of the clusters'
-        if (warnings.raise('anycast-shared', text, { subject: address }))
-          log.warn({ event: 'anycast-shared', address, from }, text)
+        warnings.raise('anycast-shared', text, { subject: address, event: 'anycast-shared' })
       } else {
         this.#seen.delete(address)
         if (warnings.clear('anycast-shared', { subject: address }))

@@ -116,7 +116,8 @@ it.each([
 ])('%s', (_title, fallback, keys, failure, texts) => {
   const warnings = new Warnings()
   const events: object[] = []
-  const watch = new LoadWatch(warnings, { record: (event) => void events.push(event) })
+  const note = (event: object) => void events.push(event)
+  const watch = new LoadWatch(warnings, { note, record: note })
   for (let second = 0; second < 3; second++) watch.check(fallback, load(keys), failure)
   expect(warnings.texts).toEqual(texts.map((text) => expect.stringContaining(text)))
   expect(events).toEqual([{ type: 'load-source', why: expect.stringContaining(fallback ?? failure) }])

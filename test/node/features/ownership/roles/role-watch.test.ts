@@ -14,6 +14,7 @@ function watched(steps: readonly Step[], services = PATRONI) {
   const events: { type: string; why: string }[] = []
   const lines: string[] = []
   const watch = new RoleWatch({
+    note: (event) => void events.push(event),
     record(event, level = 'info') {
       events.push(event)
       lines.push(`${level} ${event.why}`)
@@ -59,9 +60,9 @@ describe('no warning is raised', () => {
 
 it('two primaries raise one alert on a standby too, until one is demoted', () => {
   const steps = [0, 6_000, 9_000].map((nowMs): Step => [nowMs, [REPLICA, PRIMARY, NEW_PRIMARY]])
-  const { lines, warnings } = watched(steps)
+  const { events, warnings } = watched(steps)
   expect(warnings).toEqual([expect.stringMatching(/^split brain: h2, h3 pass .* h3 gets .* does no fencing/u)])
-  expect(lines).toEqual([`error ${warnings[0]}`])
+  expect(events).toEqual([{ type: 'split-brain', why: warnings[0] }])
   const after = watched([...steps, [10_000, [REPLICA, REPLICA, NEW_PRIMARY]]])
   expect(after.warnings).toEqual([])
   expect(after.events.map(severityOfEvent)).toEqual(['bad', undefined])

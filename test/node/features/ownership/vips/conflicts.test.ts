@@ -16,7 +16,7 @@ let watch: ConflictWatch
 beforeEach(() => {
   warnings = new Warnings()
   events = []
-  watch = new ConflictWatch(warnings, { record: (event) => events.push(event) })
+  watch = new ConflictWatch(warnings, { note: (event) => events.push(event) })
 })
 
 function claim(mac: string, atMs: number): void {

@@ -5,7 +5,8 @@ import { Warnings } from '../../../../../node/base/warnings.ts'
 it('a failed multicast join raises a warning until it succeeds, with an event for each change', () => {
   const warnings = new Warnings()
   const events: string[] = []
-  const watch = new GroupWatch(warnings, { record: ({ why }) => void events.push(why) })
+  const note = ({ why }: { why: string }) => void events.push(why)
+  const watch = new GroupWatch(warnings, { note, record: note })
   const after = (seconds: number, missed: number): number => {
     watch.update(missed, seconds * 1_000)
     return warnings.texts.length

@@ -6,8 +6,8 @@ import { Warnings } from '../../../../../node/base/warnings.ts'
 
 function watch() {
   const state = { anycast: ['203.0.113.10', '2001:db8::10'], came: [] as ForeignAnycastHost[], greeted: [] as number[] }
-  const warnings = new Warnings()
   const logged: string[] = []
+  const warnings = new Warnings(({ event }) => void logged.push(event!))
   const others = new OtherClusters({
     greetings: { send: (address) => state.greeted.push(address), receive: () => state.came.splice(0) },
     anycast: () => state.anycast,
@@ -39,7 +39,7 @@ it('warns while hellos from another cluster arrive, even if one is lost', () => 
   expect(tick()).toEqual([expect.stringMatching(/another cluster also announces 203.0.113.10, .*10.8.0.7/u)])
   for (let i = 0; i < 3; i++) expect(tick()).toHaveLength(1)
   expect(tick()).toEqual([])
-  expect(logged).toEqual(['warn', 'info'])
+  expect(logged).toEqual(['anycast-shared', 'info'])
 })
 
 it('reports the same host of the other cluster until its hellos stop', () => {
