@@ -14,7 +14,7 @@ import { LabError } from './errors.ts'
 import { hostPaths, writeState, type HostPaths, type LabState } from './files.ts'
 import { isAlive, signal, spawnDetached, waitForEnd, type ProcessRef } from './processes.ts'
 import { requireNamespaceAccess } from './privileges.ts'
-import { cleanEnvironment, daemonCommand, serverCommand } from './programs.ts'
+import { cleanEnvironment, daemonCommand, daemonEnvironment, serverCommand } from './programs.ts'
 import { waitForAddresses, waitForConvergence, waitForMembers, type NotReady } from './ready.ts'
 import {
   anycastOf,
@@ -236,7 +236,7 @@ export class Lab {
     this.#state.daemons[name] = await spawnDetached(inNamespace(this.namespace(name), command), {
       logFile: paths.daemonLog,
       cwd: paths.directory,
-      env: cleanEnvironment(),
+      env: daemonEnvironment(),
     })
     writeState(this.#state)
   }

@@ -38,6 +38,12 @@ export function loadCommand(args: readonly string[]): string[] {
   return [...node, entry('load/main'), ...args]
 }
 
+/** A daemon's environment. `DPR_LAB_PRELOAD` names a module that a daemon from the sources imports first. */
+export function daemonEnvironment(extra: Record<string, string> = {}): NodeJS.ProcessEnv {
+  const preload = extension === '.ts' && process.env['DPR_LAB_PRELOAD']
+  return cleanEnvironment({ ...(preload && { NODE_OPTIONS: `--import=${preload}` }), ...extra })
+}
+
 /** The caller's environment without settings of its own DPR, which would override a host's config file. */
 export function cleanEnvironment(extra: Record<string, string> = {}): NodeJS.ProcessEnv {
   // No proxy is reached from inside a lab.

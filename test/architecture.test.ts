@@ -304,6 +304,15 @@ describe('the Host', () => {
     expect(files.filter((file) => globals.test(readFileSync(join(ROOT, file), 'utf8')))).toEqual([])
   })
 
+  // lab/blocking-preload.ts watches the running daemon. This rule also covers the features that few tests run.
+  it('gives no feature a write or a child process that blocks the thread', () => {
+    const imports = importsFrom(['node/daemon/daemon.ts'], ({ from }) => !from.startsWith('node/host/'))
+    const blocking = /^(?:(?:write|append|rm|mkdir|rename|spawn|exec)\w*Sync|writeFileAtomic|makeDirectory)$/u
+    const features = imports.filter(({ from }) => roomOf(from) === 'node' && !from.startsWith('node/base/'))
+    expect(features.length).toBeGreaterThan(500)
+    expect(features.filter(({ names }) => names?.some((name) => blocking.test(name)))).toEqual([])
+  })
+
   it('probes the network only for the one prober, which limits the rate', () => {
     const using = (pattern: RegExp): string[] =>
       filesOf('node').filter((file) => pattern.test(readFileSync(join(ROOT, file), 'utf8')))

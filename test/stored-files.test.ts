@@ -283,11 +283,11 @@ describe('a damaged file', { tags: 'long' }, () => {
 
   test.each([
     ['console.token', () => loadOrCreateToken(linuxFiles, directory)],
-    ['console-proxy.conf', () => loadOrCreateProxySecret(linuxFiles, directory).secret],
-  ])('%s', (name, load) => {
-    const secret = load()
+    ['console-proxy.conf', async () => (await loadOrCreateProxySecret(linuxFiles, directory)).secret],
+  ])('%s', async (name, load) => {
+    const secret = await load()
     const valid = Buffer.from(readFileSync(join(directory, name), 'utf8').replace(secret, SECRET))
-    return fuzzOnDisk(name, valid, 'E_CONSOLE_TOKEN', () => expect(load()).toMatch(/^[\w-]{16,}$/u))
+    return fuzzOnDisk(name, valid, 'E_CONSOLE_TOKEN', async () => expect(await load()).toMatch(/^[\w-]{16,}$/u))
   })
 
   test('kubernetes.json', () => {
@@ -327,7 +327,7 @@ describe('a damaged file', { tags: 'long' }, () => {
   ] as const)('names.key for %s', async (_, provider, text) => {
     const warn = vi.spyOn(process, 'emitWarning')
     onTestFinished(() => warn.mockRestore())
-    await fuzzOnDisk('names.key', Buffer.from(text), 'E_NAMES_KEY', (keyFile) => {
+    await fuzzOnDisk('names.key', Buffer.from(text), 'E_NAMES_KEY', async (keyFile) => {
       try {
         checkCredentials({ provider, keyFile, records: [], ttlSeconds: 30 })
       } catch (error) {

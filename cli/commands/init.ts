@@ -67,7 +67,7 @@ export default class Init extends Command {
     const dir = resolve(flags.dir)
     const configFile = join(dir, 'config.yaml')
     const keyFile = join(dir, 'cluster.key')
-    if (flags['key-only']) return this.#reportKey(keyFile, ensureKey(dir, keyFile))
+    if (flags['key-only']) return this.#reportKey(keyFile, await ensureKey(dir, keyFile))
     const answers = overrideValues('init', flags)
     const { readVpnAddresses, refuseUnsupportedInterface } = await import('../../node/host/links/vpn-setup.ts')
     const network = { ...readHostNetwork(), vpns: readVpnAddresses() }
@@ -99,7 +99,7 @@ export default class Init extends Command {
       deleteClusterFiles(stateDirectory)
       this.log(`deleted the services, members, policy and bans of an earlier cluster from ${stateDirectory}`)
     }
-    const isNew = ensureKey(dir, keyFile)
+    const isNew = await ensureKey(dir, keyFile)
     const text = renderConfig(withSiteHost({ ...config, operatorKeys }, host), hasPlaceholder)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
@@ -160,11 +160,11 @@ export default class Init extends Command {
 }
 
 /** Generates the cluster key if it is missing, or validates the existing one. Returns whether the key is new. */
-function ensureKey(dir: string, keyFile: string): boolean {
+async function ensureKey(dir: string, keyFile: string): Promise<boolean> {
   const isNew = !existsSync(keyFile)
   if (!isNew) readClusterKeyFile(linuxFiles, keyFile)
   makeDirectory(dir, 0o755)
-  if (isNew) createClusterKeyFile(linuxFiles, keyFile)
+  if (isNew) await createClusterKeyFile(linuxFiles, keyFile)
   return isNew
 }
 

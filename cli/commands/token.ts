@@ -46,8 +46,8 @@ export default class Token extends Command {
           remedy: "run dpr node reload, or name the daemon's configuration with --config",
         })
       },
-      (store) => {
-        const issued = store.issue(config, ttlMs)
+      async (store) => {
+        const issued = await store.issue(config, ttlMs)
         this.logToStderr('warning: no daemon runs on this node; start it before other nodes join')
         return issued
       },

@@ -25,7 +25,7 @@ export function configAt({ config }: Place): ConfigFile {
 export async function withTokens<Result>(
   place: Place,
   fromDaemon: (socket: string) => Promise<Result>,
-  fromFile: (store: TokenStore, config: ConfigFile) => Result,
+  fromFile: (store: TokenStore, config: ConfigFile) => Result | Promise<Result>,
 ): Promise<Result> {
   const socket = place.socket ?? join(configAt(place).runtimeDirectory, CONTROL_SOCKET)
   const { answerUnlessGone } = await import('../../node/daemon/stopped-host.ts')
@@ -36,7 +36,7 @@ export async function withTokens<Result>(
   const onProblem = (problem: string): void => console.error(`warning: ${problem}`)
   const { stateDirectory } = config
   await using _lock = await lockCommand('token')
-  return fromFile(new TokenStore({ files: linuxFiles, stateDirectory, secret: () => secret, onProblem }), config)
+  return await fromFile(new TokenStore({ files: linuxFiles, stateDirectory, secret: () => secret, onProblem }), config)
 }
 
 /** Formats a Unix time in ms as UTC, to the second. */

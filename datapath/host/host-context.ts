@@ -2,7 +2,8 @@
  * Shared context for all changes to the host: the external commands and the journal. A lock on the journal ensures that
  * only one daemon changes the host at a time.
  */
-import { closeSync, constants, fstatSync, mkdirSync, openSync, rmSync, statSync } from 'node:fs'
+import { closeSync, constants, fstatSync, mkdirSync, openSync, statSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import koffi from 'koffi'
 import { HostError } from '../../system/errors.ts'
@@ -51,7 +52,7 @@ export class LockedJournal {
       )
       return this.#opened
     } catch (error) {
-      this.#release()
+      await this.#release()
       throw error
     }
   }
@@ -60,11 +61,11 @@ export class LockedJournal {
   async discard(): Promise<void> {
     await this.#opened?.discard()
     this.#opened = undefined
-    this.#release()
+    await this.#release()
   }
 
-  #release(): void {
-    this.#lock?.release()
+  async #release(): Promise<void> {
+    await this.#lock?.release()
     this.#lock = undefined
   }
 }
@@ -94,7 +95,7 @@ const OPEN_ATTEMPTS = 3
 
 interface HostLock {
   /** Removes the file and releases the lock. */
-  release(): void
+  release(): Promise<void>
 }
 
 /**
@@ -115,8 +116,8 @@ export function takeHostLock(runtimeDirectory: string): HostLock {
     descriptor = openLockFile(runtimeDirectory, file)
   }
   return {
-    release: () => {
-      rmSync(file, { force: true })
+    release: async () => {
+      await rm(file, { force: true })
       closeSync(descriptor)
     },
   }

@@ -5,11 +5,11 @@
  *
  * A journal from an earlier boot or another network namespace is stale and is ignored.
  */
-import { mkdir, readFile, readlink, rm } from 'node:fs/promises'
+import { readFile, readlink } from 'node:fs/promises'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { HostError } from '../../system/errors.ts'
-import { removeHalfWritten, replaceAtomically } from '../../system/files/atomic-file.ts'
+import { removeFile, removeHalfWritten, replaceAtomically } from '../../system/files/atomic-file.ts'
 import { readStored, UntrustedFile } from '../../system/files/stored-file.ts'
 import { isIpv6Sysctl, isSysctlKey, REDIRECTS } from '../../system/linux/sysctl.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
@@ -178,11 +178,11 @@ export async function openJournal(
     async record(change) {
       const draft = structuredClone(entries)
       change(draft)
-      await writeDurably(runtimeDirectory, file, `${JSON.stringify(fileEntries(draft), undefined, 2)}\n`)
+      await writeDurably(file, `${JSON.stringify(fileEntries(draft), undefined, 2)}\n`)
       entries = draft
     },
     async discard() {
-      await rm(file, { force: true })
+      await removeFile(file)
       entries = empty
     },
   }
@@ -217,10 +217,9 @@ async function readEntries(directory: string, file: string, bootId: string): Pro
   }
 }
 
-async function writeDurably(directory: string, file: string, text: string): Promise<void> {
+async function writeDurably(file: string, text: string): Promise<void> {
   try {
-    await mkdir(directory, { recursive: true, mode: 0o755 })
-    await replaceAtomically(file, text, 0o600)
+    await replaceAtomically(file, text, 0o600, { directoryMode: 0o755 })
   } catch (error) {
     throw journalError(`cannot write ${file}`, error)
   }

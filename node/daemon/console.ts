@@ -63,9 +63,9 @@ export class DaemonConsole {
         harm: 'the console secret is not saved and will change at the next start',
         warnings,
       }
-      const keep: Keep = (write) => void new Saver({ write, ...saverOptions }).save()
-      if (auth === 'token') this.#token = loadOrCreateToken(files, stateDirectory, keep)
-      else if (control) this.#proxy = loadOrCreateProxySecret(files, stateDirectory, keep)
+      const keep: Keep = (write) => new Saver({ write, ...saverOptions }).save().catch(() => undefined)
+      if (auth === 'token') this.#token = await loadOrCreateToken(files, stateDirectory, keep)
+      else if (control) this.#proxy = await loadOrCreateProxySecret(files, stateDirectory, keep)
       const onProxy = (isProven: boolean): void => {
         if (isProven) warnings.clear('console-proxy-unverified')
         else if (this.#proxy !== undefined) warnings.raise('console-proxy-unverified', unprovenText(this.#proxy))

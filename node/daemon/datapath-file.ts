@@ -59,28 +59,28 @@ export function saveDatapath(
   bootId: string,
   untilMs: number,
   left: SavedDatapath,
-): void {
+): Promise<void> {
   const path = join(directory, FILE)
   const stored: Stored = { ...left, format: FORMAT, bootId, untilMs }
-  files.write(path, serialize(toFileNames(stored)), { mode: 0o600 })
+  return files.replace(path, serialize(toFileNames(stored)), 0o600)
 }
 
 /** Removes the file, and the UDP sessions of a crashed daemon. Called when all host changes are reverted. */
-export function forgetDatapath(files: Files, directory: string): void {
-  files.remove(join(directory, FILE))
-  removeSessionFile(files, directory)
+export async function forgetDatapath(files: Files, directory: string): Promise<void> {
+  await files.remove(join(directory, FILE))
+  await removeSessionFile(files, directory)
 }
 
 /**
  * Reads and deletes the file, so that a file that crashes the daemon is not used twice.
  * @returns undefined if the file is missing, invalid or expired
  */
-export function takeDatapath(
+export async function takeDatapath(
   files: Files,
   directory: string,
   bootId: string,
   nowMs: number,
-): (SavedDatapath & Pick<Stored, 'untilMs'>) | undefined {
+): Promise<(SavedDatapath & Pick<Stored, 'untilMs'>) | undefined> {
   const path = join(directory, FILE)
   let isTrusted = true
   try {
@@ -91,6 +91,6 @@ export function takeDatapath(
     isTrusted = !(error instanceof UntrustedFile)
     return undefined
   } finally {
-    if (isTrusted) files.remove(path)
+    if (isTrusted) await files.remove(path)
   }
 }

@@ -289,7 +289,7 @@ export class ClientResets {
   /** Returns the connections that a stop would break and the drain timeout, or undefined if there are none. */
   async ending(): Promise<{ scope: SocketScope; drainMs: number } | undefined> {
     const scope = await this.#scope()
-    return scope && { scope, drainMs: this.drainMs }
+    return scope && { scope, drainMs: await this.drainMs() }
   }
 
   /**
@@ -298,7 +298,7 @@ export class ClientResets {
    */
   async send(): Promise<void> {
     await this.#saver.stop({ once: false })
-    this.#broken = this.#brokenClients()
+    this.#broken = await this.#brokenClients()
     await this.endLocalClients()
     try {
       const scope = await this.#scope()
@@ -331,20 +331,20 @@ export class ClientResets {
 
   /** Lists the open connections of local clients that a stop would break. */
   async localClients(): Promise<LocalClient[]> {
-    const broken = this.#brokenClients()
+    const broken = await this.#brokenClients()
     const all = broken === undefined ? [] : await this.#localClients.list(broken.addresses)
     return all.filter((client) => client.isEstablished && broken!.isBroken(client))
   }
 
   /** The drain timeout of the last daemon. */
-  get drainMs(): number {
-    return this.#read(FILE, servedSchema)?.drainMs ?? 0
+  async drainMs(): Promise<number> {
+    return (await this.#read(FILE, servedSchema))?.drainMs ?? 0
   }
 
   /** Deletes the saved state once the node no longer serves anything. */
   async forget(): Promise<void> {
     await this.#saver.stop({ once: false })
-    this.#files.remove(join(this.#directory, FILE))
+    await this.#files.remove(join(this.#directory, FILE))
   }
 
   /**
@@ -352,8 +352,8 @@ export class ClientResets {
    * connections survive the stop.
    */
   async #scope(): Promise<SocketScope | undefined> {
-    const served = this.#read(FILE, servedSchema)
-    const journal = this.#read(JOURNAL, journalSchema)
+    const served = await this.#read(FILE, servedSchema)
+    const journal = await this.#read(JOURNAL, journalSchema)
     if (served === undefined || journal?.bootId !== this.#bootId) return undefined
     const ours = [...new Set([...journal.addresses, ...served.anycast])]
     const shared = ours.filter((address) => served.shared.includes(address))
@@ -362,9 +362,9 @@ export class ClientResets {
     return numbers.length === 0 || served.ports.length === 0 ? undefined : new SocketScope(numbers, served.ports)
   }
 
-  #brokenClients(): BrokenClients | undefined {
-    const served = this.#read(FILE, servedSchema)
-    const journal = this.#read(JOURNAL, journalSchema)
+  async #brokenClients(): Promise<BrokenClients | undefined> {
+    const served = await this.#read(FILE, servedSchema)
+    const journal = await this.#read(JOURNAL, journalSchema)
     if (served === undefined || journal?.bootId !== this.#bootId) return undefined
     const removed = new Set(numbersOf([...journal.addresses, ...served.anycast]))
     return {
@@ -373,8 +373,8 @@ export class ClientResets {
     }
   }
 
-  #read<T>(name: string, schema: z.ZodType<T>): T | undefined {
-    return readJsonFile(this.#files, join(this.#directory, name), BYTES_MAX, schema).value
+  #read<T>(name: string, schema: z.ZodType<T>): Promise<T | undefined> {
+    return this.#files.load(() => readJsonFile(this.#files, join(this.#directory, name), BYTES_MAX, schema).value)
   }
 }
 

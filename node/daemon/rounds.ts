@@ -189,7 +189,7 @@ export class Rounds {
       const { heartbeatMs, counters, conflict } = datapath.state()
       const stalledMs = watch.check(heartbeatMs, boottimeMs())
       if (stalledMs !== undefined) this.#die('engine-hung', datapathHung(stalledMs))
-      resources.tick(boottimeMs())
+      void resources.tick(boottimeMs())
       loadWatch.check(control.requests.fallback, control.clusterState.config.load, load.warning(boottimeMs()))
       groups.update(counters.events['groupsMissed'] ?? 0, boottimeMs())
       const { clusterState } = control

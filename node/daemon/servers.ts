@@ -297,7 +297,7 @@ function convergenceOf(sources: ServerSources): Routes {
   })
   const close = membership.onAsk(TOPIC_CONVERGENCE, () => Buffer.from(JSON.stringify(reporter.report())))
   undo.add('convergence reports', close)
-  const stamp = () => host.files.stamp(configSource.path)
+  const stamp = () => host.files.load(() => host.files.stamp(configSource.path))
   let loaded = stamp()
   reloader.onReload((error) => (loaded = error === undefined ? stamp() : loaded))
   const config = serveConfig({
@@ -307,8 +307,9 @@ function convergenceOf(sources: ServerSources): Routes {
     documentSync: parts.documentSync,
     health: parts.health,
     file: () => reloader.file,
-    isFileEdited: () => stamp() !== loaded,
-    reloaded: () => reloader.preview().config,
+    isFileEdited: async () => (await stamp()) !== (await loaded),
+    readCheckFiles: () => reloader.checkFiles.refresh(reloader.file),
+    reloaded: async () => (await reloader.preview()).config,
     check: (services) => reloader.checkShared(services),
     checkFirewall: (services) => reloader.checkSharedFirewall(services),
     clusterState: () => parts.control.latest(),
@@ -354,7 +355,7 @@ function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Ro
     weights,
     exits,
     drainTimeoutMs: () => reloader.config.exits.drainTimeoutMs,
-    reload: () => reloader.reloadChecked(),
+    reload: () => reloader.reload(),
     verify: () => parts.evidence.verify(),
     policy: cluster.policy,
     async rotateKey() {

@@ -89,7 +89,7 @@ export async function waitForConnections(
   const ending = await clients.ending()
   using translations = TranslationTable.attached()
   const sockets = new SocketReader({ translations })
-  const endMs = performance.now() + (drainMs ?? clients.drainMs)
+  const endMs = performance.now() + (drainMs ?? (await clients.drainMs()))
   try {
     for (;;) {
       const left = openConnections(ending && (await sockets.list(ending.scope)), await clients.localClients())
@@ -127,16 +127,16 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
     await localClients.close()
   }
   await clients.forget()
-  new DrainedFile(linuxFiles, runtimeDirectory, '').write(undefined)
-  removePinnedClients(linuxFiles, runtimeDirectory)
-  removeLists(linuxFiles, runtimeDirectory)
-  writeVerdicts(linuxFiles, runtimeDirectory, '', [])
-  for (const address of removeState(linuxFiles, runtimeDirectory)) {
+  await new DrainedFile(linuxFiles, runtimeDirectory, '').write(undefined)
+  await removePinnedClients(linuxFiles, runtimeDirectory)
+  await removeLists(linuxFiles, runtimeDirectory)
+  await writeVerdicts(linuxFiles, runtimeDirectory, '', [])
+  for (const address of await removeState(linuxFiles, runtimeDirectory)) {
     const why = `the daemon owned the floating IP ${address} when it died; it is down until a peer has moved it`
     log.warn({ event: 'handover', address }, why)
   }
   await new MemberIndexFile(linuxFiles, runtimeDirectory, '').remove()
-  forgetDatapath(linuxFiles, runtimeDirectory)
+  await forgetDatapath(linuxFiles, runtimeDirectory)
   await removeHalfWritten(runtimeDirectory).catch(() => undefined)
   return wasLeft
 }

@@ -49,8 +49,8 @@ export interface ProcessFigures {
 export interface HostResources {
   /** Raises the CPU priority. @returns the error on failure */
   readonly raisePriority: () => string | undefined
-  /** Reads the use of file descriptors, and the free space in these directories. Never throws. */
-  readonly read: (directories: readonly string[]) => ResourceReading
+  /** Reads the use of file descriptors, and the free space in these directories. Never rejects. */
+  readonly read: (directories: readonly string[]) => Promise<ResourceReading>
   /** CPU time and memory, for metrics. */
   readonly figures: () => ProcessFigures
   /** All memory of the node. Costly. @param wireguardDevice the device of `wireguard-go`, if that is in use */

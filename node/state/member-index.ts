@@ -207,7 +207,7 @@ export class MemberIndexFile {
   async remove(): Promise<void> {
     this.#saved = Infinity
     await this.#saver.stop({ once: false })
-    this.#files.remove(this.#path)
+    await this.#files.remove(this.#path)
   }
 
   /** Flushes the latest indices for the next daemon. */
@@ -228,7 +228,7 @@ export class MemberIndexFile {
       await this.#files.replace(this.#path, this.#text, 0o600)
     } catch (error) {
       // Remove the outdated file: its indices would send flows to the wrong nodes.
-      this.#files.remove(this.#path)
+      await this.#files.remove(this.#path)
       throw error
     }
   }

@@ -5,9 +5,10 @@
  */
 import { randomBytes } from 'node:crypto'
 import { fchmodSync, fsyncSync, linkSync, renameSync, rmSync, writeFileSync } from 'node:fs'
-import { open, readdir, rename, rm } from 'node:fs/promises'
+import { link, mkdir, open, readdir, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { openFile } from './open-file.ts'
+import { queueOf } from './queues.ts'
 
 /** Suffix that a temporary file adds to its target's name. */
 const TEMPORARY = /\.[0-9a-f]{12}\.tmp$/u
@@ -20,7 +21,7 @@ export interface AtomicWriteOptions {
 }
 
 /**
- * Writes a file atomically.
+ * Writes a file atomically. It blocks the thread, so a running daemon uses `replaceAtomically`.
  * @throws the system error; the target is then unchanged and no temporary file remains
  */
 export function writeAtomically(path: string, data: string | Uint8Array, options: AtomicWriteOptions): void {
@@ -36,22 +37,52 @@ export function writeAtomically(path: string, data: string | Uint8Array, options
   }
 }
 
-/** Asynchronous version of `writeAtomically`, because fsync can take a second. Always replaces an existing file. */
-export async function replaceAtomically(path: string, data: string, mode: number): Promise<void> {
-  const temporary = temporaryOf(path)
-  try {
-    {
-      await using file = await open(temporary, 'wx', 0o600)
-      await file.writeFile(data)
-      await file.chmod(mode)
-      await file.sync()
+export interface ReplaceOptions extends Pick<AtomicWriteOptions, 'exclusive'> {
+  /** Creates missing directories with this mode (subject to the umask). */
+  directoryMode?: number
+}
+
+/** Asynchronous version of `writeAtomically`. The changes of one directory happen in the order of the calls. */
+export function replaceAtomically(
+  path: string,
+  data: string | Uint8Array,
+  mode: number,
+  { exclusive, directoryMode }: ReplaceOptions = {},
+): Promise<void> {
+  return queueOf(
+    'write',
+    path,
+  )(async () => {
+    if (directoryMode !== undefined) await makeMissing(dirname(path), directoryMode)
+    const temporary = temporaryOf(path)
+    try {
+      {
+        await using file = await open(temporary, 'wx', 0o600)
+        await file.writeFile(data)
+        await file.chmod(mode)
+        await file.sync()
+      }
+      await (exclusive === true ? link : rename)(temporary, path)
+      await using directory = await open(dirname(path), 'r')
+      await directory.sync()
+    } finally {
+      await rm(temporary, { force: true })
     }
-    await rename(temporary, path)
-    await using directory = await open(dirname(path), 'r')
-    await directory.sync()
-  } finally {
-    await rm(temporary, { force: true })
-  }
+  })
+}
+
+/** Removes a file if it exists, after the pending writes of its directory. */
+export function removeFile(path: string, options?: { recursive: true }): Promise<void> {
+  return queueOf('write', path)(() => rm(path, { force: true, ...options }))
+}
+
+/** The recursive mkdir of Node.js loops forever if the kernel returns ENOENT although the parent exists, as in /proc. */
+async function makeMissing(path: string, mode: number): Promise<void> {
+  const make = () =>
+    mkdir(path, { mode }).catch((error: NodeJS.ErrnoException) => {
+      if (error.code !== 'EEXIST') throw error
+    })
+  await make().catch(() => makeMissing(dirname(path), mode).then(make))
 }
 
 /**

@@ -3,9 +3,9 @@
  * owned by root or by the daemon's user are trusted. The checks use the open descriptor, because the file at the path
  * could be replaced between the check and the read.
  */
-import { constants, fstatSync, lstatSync, readFileSync, renameSync, statSync } from 'node:fs'
+import { constants, lstatSync, renameSync } from 'node:fs'
 import { dirname } from 'node:path'
-import { openFile, type OpenFile } from './open-file.ts'
+import { lstat, readFile, stat, type FileContent } from './reads.ts'
 
 const ROOT = 0
 /**
@@ -30,35 +30,32 @@ export function trustedUsers(): readonly number[] {
  * @throws UntrustedFile, or the system error (ENOENT if the file does not exist)
  */
 export function readStored(path: string, bytesMax: number): Buffer {
-  using file = openStored(path)
-  const stats = fstatSync(file.fd)
+  const { stats, bytes } = readUnchecked(path, bytesMax)
   if (!stats.isFile()) throw new UntrustedFile('it is not a regular file')
   if (!trustedUsers().includes(stats.uid)) throw new UntrustedFile(`it is owned by user ${stats.uid}`)
-  if (stats.size > bytesMax) throw new Error(`it is larger than ${bytesMax} bytes`)
-  return readFileSync(file.fd)
+  if (bytes === undefined) throw new Error(`it is larger than ${bytesMax} bytes`)
+  return bytes
 }
 
 /**
- * Opens a file. The caller must check its type and owner.
+ * Reads a file. The caller must check its type and owner.
  * @param ownLinks follow a symlink if only a trusted user can have created it
  * @throws UntrustedFile for any other symlink, or the system error
  */
-export function openStored(path: string, ownLinks = false): OpenFile {
-  // Without O_NONBLOCK, opening a named pipe would block startup.
-  const flags = constants.O_RDONLY | constants.O_NONBLOCK
+export function readUnchecked(path: string, bytesMax: number, ownLinks = false): FileContent {
   try {
-    return openFile(path, flags | constants.O_NOFOLLOW)
+    return readFile(path, bytesMax, constants.O_NOFOLLOW)
   } catch (error) {
     if (!(error instanceof Error && 'code' in error && error.code === 'ELOOP')) throw error
-    const isOwn = ownLinks && trustedUsers().includes(lstatSync(path).uid) && !isOpenToOthers(dirname(path))
+    const isOwn = ownLinks && trustedUsers().includes(lstat(path).uid) && !isOpenToOthers(dirname(path))
     if (!isOwn) throw new UntrustedFile('it is a symlink')
-    return openFile(path, flags)
+    return readFile(path, bytesMax)
   }
 }
 
 /** Whether untrusted users can write to a directory. */
 export function isOpenToOthers(directory: string): boolean {
-  const { uid, mode } = statSync(directory)
+  const { uid, mode } = stat(directory)
   return !trustedUsers().includes(uid) || (mode & 0o022) !== 0
 }
 

@@ -9,6 +9,7 @@ import { Socket } from 'node:net'
 import { constants } from 'node:os'
 import { getSystemErrorName, promisify } from 'node:util'
 import koffi from 'koffi'
+import { queueOf } from '../files/queues.ts'
 import { close, errno, NativeMemory, O_CLOEXEC, O_RDWR } from './libc.ts'
 
 const libc = koffi.load('libc.so.6')
@@ -115,7 +116,9 @@ async function start(file: string, args: readonly string[], { env, stdio, detach
     setFlags(attributes.address, SETSIGDEF | SETSIGMASK | (detached === true ? SETSID : SETPGROUP))
     const argv = [file, ...args, null]
     const parameters = [started.address, file, actions.address, attributes.address, argv, [...variables, null]]
-    const failure = (await (canUsePool ? spawnInPool : spawn)(...parameters)) as number
+    const failure = (
+      canUsePool ? await queueOf('start', file)(() => spawnInPool(...parameters)) : spawn(...parameters)
+    ) as number
     if (failure !== 0) throw startError(failure, file)
   } catch (error) {
     ownEnds.forEach((end) => close(end))

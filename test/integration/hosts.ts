@@ -11,7 +11,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { inNamespace } from '../../lab/command.ts'
 import { processesInNamespaces } from '../../lab/processes.ts'
 import type { PathJson, PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
-import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
+import { daemonCommand, daemonEnvironment } from '../../lab/programs.ts'
 import { DISTANT_MS } from '../../policy/requests/live-terms.ts'
 import { eventually } from '../patience.ts'
 
@@ -147,7 +147,7 @@ export function startNode(lab: Lab, host: string, options: StartOptions = {}): T
   const child: ChildProcess = spawn(file, args, {
     detached: true,
     stdio: ['ignore', log, 'pipe'],
-    env: cleanEnvironment(),
+    env: daemonEnvironment(),
   })
   closeSync(log)
   let stderr = ''

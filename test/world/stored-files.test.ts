@@ -76,7 +76,7 @@ describe('a daemon starts and balances', { tags: 'long' }, () => {
     const codec = { decode: () => saved[part], encode: (value: unknown) => serialize({ ...saved, [part]: value }) }
     const parse = async (bytes: Uint8Array): Promise<boolean> => {
       const files = { read: () => Buffer.from(bytes), remove: () => undefined } as unknown as Files
-      const isUsed = takeDatapath(files, '', bootId, 0) !== undefined
+      const isUsed = (await takeDatapath(files, '', bootId, 0)) !== undefined
       if (isUsed) await restartWith(DATAPATH, bytes, mode)
       return isUsed
     }

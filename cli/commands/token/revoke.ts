@@ -35,8 +35,8 @@ export default class TokenRevoke extends Command {
     const revoked = await withTokens<RevokedTokenJson>(
       flags,
       (socket) => controlPost(socket, '/v1/tokens/revoke', { id }, CONFIG_QUERY_MS_MAX),
-      (store, { name }) => {
-        const was = store.revoke(id)
+      async (store, { name }) => {
+        const was = await store.revoke(id)
         if (was !== undefined) return { id, issuer: name, was }
         const why = 'this node has not issued it, and runs no daemon that could ask the other nodes'
         throw new NodeError('E_TOKEN_NOT_REVOKED', `the token ${id} may still be valid: ${why}`, {

@@ -3,9 +3,9 @@
  * relocates the programs for the running kernel. Later map access does not need libbpf (bpf-maps.ts).
  */
 import { createHash } from 'node:crypto'
-import { existsSync, readFileSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { arch } from 'node:os'
-import { dirname, join, resolve } from 'node:path'
+import { basename, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import koffi from 'koffi'
 import { HostError } from '../../../system/errors.ts'
@@ -19,6 +19,9 @@ const LIBRARIES = [
   'libbpf.so.1',
   fileURLToPath(new URL(`../lib/libbpf-${arch() === 'arm64' ? 'aarch64' : 'x86_64'}.so.1`, import.meta.url)),
 ]
+const PROGRAMS = resolve(import.meta.dirname, '../programs')
+/** Large objects that only the start loads. The others stay in memory, so that a later load waits for no disk. */
+const LOADED_AT_START = new Set(['dpr.bpf.o', 'delivery.bpf.o', 'bypass.bpf.o'])
 const LOG_BYTES = 1024 * 1024
 const LOG_LINES = 30
 const COMPILE = 'Run `sh datapath/kernel/compile.sh`, which needs clang, llvm and libbpf-dev.'
@@ -57,6 +60,10 @@ export interface ObjectOptions<Program extends string, Map extends string> {
 
 type Library = ReturnType<typeof bind>
 let library: Library | undefined
+let images: ReadonlyMap<string, Buffer> | undefined
+
+/** The beginning of `struct bpf_object_open_opts`. */
+const OPEN_OPTIONS = koffi.struct({ size: 'size_t', name: 'str' })
 
 type Call<Arguments extends unknown[]> = (...args: Arguments) => number
 
@@ -69,7 +76,9 @@ function bind(path: string) {
   const setPrint = lib.func('libbpf_set_print', 'uintptr_t', ['void *']) as Call<[print: null]>
   setPrint(null)
   return {
-    open: lib.func('bpf_object__open_file', object, ['str', 'void *']) as Call<[path: string, options: null]>,
+    open: lib.func('bpf_object__open_mem', object, ['void *', 'size_t', koffi.pointer(OPEN_OPTIONS)]) as Call<
+      [image: Buffer, bytes: number, options: { size: number; name: string }]
+    >,
     load: lib.func('bpf_object__load', 'int', [object]) as Call<[object: number]>,
     close: lib.func('bpf_object__close', 'void', [object]) as Call<[object: number]>,
     map: lib.func('bpf_object__find_map_by_name', handle, [object, 'str']) as Call<[object: number, name: string]>,
@@ -146,9 +155,11 @@ export function loadObject<Program extends string, Map extends string>({
   since,
 }: ObjectOptions<Program, Map>): KernelObject<Program, Map> {
   const lib = libbpf()
-  const path = objectPath(name)
-  const object = lib.open(path, null)
-  if (object === 0) throw bpfError({ what: `libbpf cannot read ${path}`, errno: koffi.errno() })
+  images ??= readImages()
+  const image = images.get(name) ?? readFileSync(objectPath(name))
+  // The name is the prefix of the maps for global variables.
+  const object = lib.open(image, image.length, { size: koffi.sizeof(OPEN_OPTIONS), name: basename(name, '.bpf.o') })
+  if (object === 0) throw bpfError({ what: `libbpf cannot read ${name}`, errno: koffi.errno() })
   let isOpen = true
   const close = (): void => {
     if (isOpen) lib.close(object)
@@ -190,12 +201,18 @@ export function loadObject<Program extends string, Map extends string>({
   }
 }
 
+function readImages(): Map<string, Buffer> {
+  const names = readdirSync(PROGRAMS).filter((name) => name.endsWith('.o') && !LOADED_AT_START.has(name))
+  const current = names.filter((name) => !isStale(join(PROGRAMS, name)))
+  return new Map(current.map((name) => [name, readFileSync(join(PROGRAMS, name))]))
+}
+
 /**
  * Returns the absolute path of an object file.
  * @throws HostError E_NO_BPF if the file is missing or stale
  */
 export function objectPath(name: string): string {
-  const path = resolve(import.meta.dirname, '../programs', name)
+  const path = resolve(PROGRAMS, name)
   if (!existsSync(path)) throw new HostError('E_NO_BPF', `${path} is missing`, COMPILE)
   if (isStale(path)) throw new HostError('E_NO_BPF', `${path} is out of date with its C sources`, COMPILE)
   return path

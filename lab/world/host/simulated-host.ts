@@ -7,7 +7,6 @@ import { simulatedForwarding } from '../datapath/forwarding.ts'
 import type { Process } from '../machine/kernel.ts'
 import type { SimulatedNode } from '../machine/node.ts'
 import type { Stack } from '../machine/stack.ts'
-import { simulatedFiles } from './files.ts'
 import { GossipNetwork } from './gossip-network.ts'
 import { simulatedInterfaces } from './interfaces.ts'
 import { networkProbes } from './probes.ts'
@@ -21,7 +20,7 @@ const SEED_PROBE_MS = 3_000
 /** Computing takes no virtual time and no memory. */
 const RESOURCES: HostResources = {
   raisePriority: () => undefined,
-  read: () => ({ descriptors: undefined, free: [] }),
+  read: async () => ({ descriptors: undefined, free: [] }),
   figures: () => ({
     userSeconds: 0,
     systemSeconds: 0,
@@ -42,18 +41,18 @@ const CPU_PER_SOCKET = 0.015
 export function simulatedHost(
   node: SimulatedNode,
   process: Process,
-  own: Pick<Host, 'process'> & Pick<Host['servers'], 'control'>,
+  own: Pick<Host, 'process' | 'files'> & Pick<Host['servers'], 'control'>,
 ): Host {
   const { stack } = node
   return {
     clock: { boottimeMs: stack.now, monotonicMs: stack.now, threadCpuMs: () => 0 },
     bootId: node.bootId,
-    files: simulatedFiles(node),
+    files: own.files,
     // The machine has one user.
     directories: {
       quarantineUntrusted: () => undefined,
       removeHalfWritten: async () => undefined,
-      checkOwnership: () => [],
+      checkOwnership: async () => [],
     },
     interfaces: simulatedInterfaces(stack, process),
     sockets: simulatedSockets(stack),

@@ -9,6 +9,7 @@ import { startEarly } from '../../../node/daemon/start/early-start.ts'
 import type { HostProcess } from '../../../node/host/process.ts'
 import { supervisorOf } from '../../../node/host/process/supervisor.ts'
 import type { Route, Routes } from '../../../node/host/servers.ts'
+import { simulatedFiles } from '../host/files.ts'
 import { simulatedHost } from '../host/simulated-host.ts'
 import { SimulatedProcess } from '../time/scheduler.ts'
 import type { World } from '../world.ts'
@@ -72,6 +73,9 @@ export class SimulatedDaemon {
   async #run(): Promise<void> {
     const host = simulatedHost(this.#node, this.process, {
       process: this.#hostProcess(),
+      files: simulatedFiles(this.#node, (path) => {
+        if (this.isReady) this.#world.fail(this.#node.name, new Error(`${path} has blocked the main thread`))
+      }),
       control: (_, routes) => ({
         start: async () => void (this.#routes = routes),
         stop: async () => (this.#routes = undefined),

@@ -43,6 +43,10 @@ export class SimulatedNode {
   isDrained = false
   /** Whether writes outside /run fail. */
   isDiskFull = false
+  /** The duration of each write on a slow disk. */
+  writeMs: number | undefined
+  /** File operations wait while this is true. */
+  isDiskStuck = (_path: string, _access: 'read' | 'write'): boolean => false
   readonly #world: World
   readonly #random: Random
   readonly #holds = { power: 0, daemon: 0, server: 0 }

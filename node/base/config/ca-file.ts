@@ -1,5 +1,5 @@
 /** Reads the CA certificate (PEM file) that an `https` health check trusts. */
-import { readFileSync } from 'node:fs'
+import { readFile } from '../../../system/files/reads.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { decodeText } from '../text.ts'
 
@@ -10,11 +10,11 @@ const BYTES_MAX = 1_048_576
 export function readCaFile(path: string): string {
   let text: string
   try {
-    text = decodeText(readFileSync(path))
+    text = decodeText(readFile(path, BYTES_MAX).bytes ?? Buffer.alloc(0))
   } catch (error) {
     throw unusable(path, `cannot be read (${errnoOf(error) ?? 'error'})`, error)
   }
-  if (text.length <= BYTES_MAX && text.includes('-----BEGIN CERTIFICATE-----')) return text
+  if (text.includes('-----BEGIN CERTIFICATE-----')) return text
   throw unusable(path, 'contains no PEM certificate')
 }
 

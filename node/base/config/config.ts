@@ -3,8 +3,7 @@
  * both. The result is validated once and frozen. All errors are reported together, each with its location
  * (file:line:column, variable or flag), key, value and a suggested fix. keys.ts defines the keys.
  */
-import { constants, fstatSync, readFileSync } from 'node:fs'
-import { openFile } from '../../../system/files/open-file.ts'
+import { readFile } from '../../../system/files/reads.ts'
 import { NodeError, errnoOf, remedyForUnreadable, type Problem } from '../errors.ts'
 import { decodeText, escapeInvisible } from '../text.ts'
 import { describeFindings, PROBLEMS_SHOWN_MAX, shown, type Place } from './findings.ts'
@@ -180,18 +179,16 @@ export function readText(
 ): string {
   const remedy = `give the path of the ${kind} file`
   try {
-    // Without O_NONBLOCK, opening a named pipe blocks until a writer opens it, which would hang a start or reload.
-    using file = openFile(path, constants.O_RDONLY | constants.O_NONBLOCK)
-    const stats = fstatSync(file.fd)
-    if (!stats.isFile() && !stats.isDirectory()) {
+    const { stats, bytes } = readFile(path, bytesMax)
+    if (!stats.isFile()) {
       throw new NodeError('E_CONFIG_MISSING', `${path} is not a regular file`, { remedy })
     }
-    if (stats.size > bytesMax) {
+    if (bytes === undefined) {
       throw new NodeError('E_CONFIG_INVALID', `${path} is too large (${stats.size} bytes, limit ${bytesMax})`, {
         remedy: kind === 'services' ? `shorten it, or ${remedy}` : remedy,
       })
     }
-    return decodeText(readFileSync(file.fd))
+    return decodeText(bytes)
   } catch (error) {
     if (error instanceof NodeError) throw error
     const errno = errnoOf(error) ?? 'error'

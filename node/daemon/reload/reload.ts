@@ -5,6 +5,10 @@
  *
  * The services of a shared document replace those of the file (docs/configuration.md).
  */
+import { isDeepStrictEqual } from 'node:util'
+import { createTurns } from '../../../system/turns.ts'
+import { CheckFiles } from '../../features/configuration/check-files.ts'
+import { rereadClusterKeys, type ClusterKeys } from '../../features/members/cluster-keys.ts'
 import { NEEDS_RESTART, recordProblems, resolveOnHost } from '../../features/configuration/host-services.ts'
 import { editsError, ReplacedServices } from '../../features/configuration/replaced-services.ts'
 import type { ServiceSource } from '../../features/kubernetes/daemon-interface.ts'
@@ -22,7 +26,7 @@ import { ServiceStore } from '../../state/services/store.ts'
 import { ServiceTable, serviceTableOf } from '../../state/services/table.ts'
 import { isAnnouncedElsewhere, isListedElsewhere, retiredVips } from '../../state/successors.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
-import { errorLines, problemsOf, sentenceOf, type Problem } from '../../base/errors.ts'
+import { errorLines, NodeError, problemsOf, sentenceOf, type Problem } from '../../base/errors.ts'
 import type { RecordedEvent } from '../../base/event-log.ts'
 import type { HealthWatch } from '../../features/health/checks/health-watch.ts'
 import type { Logger } from '../../base/log.ts'
@@ -31,7 +35,6 @@ import type { DnsUpdates } from '../../features/ownership/dns/dns-updates.ts'
 import type { Drain } from '../../features/maintenance/drain/drain.ts'
 import type { Supervisor } from '../../host/process/supervisor.ts'
 import type { Warnings } from '../../base/warnings.ts'
-import { withFirewallCheck } from './firewall-check.ts'
 import { partialText, reloadedTexts, withNotInForce } from './reload-texts.ts'
 import { reread, underDocument } from './reread.ts'
 import { type Expired, Withdrawals } from './withdrawals.ts'
@@ -40,7 +43,7 @@ import { HostDefaults } from '../../features/configuration/host-defaults.ts'
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
   names: Pick<DnsUpdates, 'update'>
-  cluster: Pick<Cluster, 'adopt'> & { policy: Pick<Cluster['policy'], 'isSet'> }
+  cluster: Pick<Cluster, 'adopt' | 'keys'> & { policy: Pick<Cluster['policy'], 'isSet'> }
   control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members' | 'own'> }
   drain: Pick<Drain, 'live'>
   /** Resets the connections that have outlasted their withdrawal. */
@@ -65,12 +68,14 @@ export class Reloader {
   /** The services in force, including those that are being withdrawn. */
   readonly services: ServiceStore
   readonly defaults: HostDefaults
+  readonly checkFiles: CheckFiles
+  readonly #inTurn = createTurns()
   readonly #host: ReloaderHost
   readonly #read: () => ConfigFile
   readonly #log: Logger
   readonly #withdrawals = new Withdrawals()
   #parts: ReloaderParts | undefined
-  readonly #listeners: ((error?: unknown) => void)[] = []
+  readonly #listeners: ((error?: unknown) => unknown)[] = []
   /** Has the services in force. */
   #config: ConfigFile
   #fileServices: ConfigFile['services']
@@ -95,6 +100,7 @@ export class Reloader {
   constructor(host: ReloaderHost, file: ConfigFile, read: () => ConfigFile, log: Logger) {
     this.defaults = new HostDefaults(host, file)
     const config = withFallback(host, this.defaults.fill(file))
+    this.checkFiles = new CheckFiles(host.files, config)
     this.#config = config
     this.#fileServices = config.services
     this.#effective = this.#withdrawals.over(config)
@@ -212,7 +218,7 @@ export class Reloader {
 
   #resolve(shared: readonly unknown[] | null, file: ConfigFile) {
     const fixed = this.#config.addressing === 'nat' && this.#isServing ? this.#config.services : undefined
-    return resolveOnHost(shared, file, { files: this.#host.files, obstacle: this.#parts?.obstacle(), fixed })
+    return resolveOnHost(shared, file, { files: this.checkFiles, obstacle: this.#parts?.obstacle(), fixed })
   }
 
   /** Takes the VIPs from this source, and leaves `services` to it. Call it before `connect`. */
@@ -266,37 +272,54 @@ export class Reloader {
   }
 
   /** Rereads and applies the configuration file. @throws if it is refused; the old configuration then stays active */
-  reload(read = this.#read): ReloadJson {
+  async reload(): Promise<ReloadJson> {
     const parts = this.#parts
     this.#isPending = parts === undefined
     if (parts === undefined) return { changed: [], needRestart: [] }
     let result: ReloadJson
-    this.#laterStatus = undefined
     try {
-      result = this.#reload(parts, read())
+      result = await this.#inTurn(() => this.#readAndApply(parts))
     } catch (error) {
+      this.#laterStatus = undefined
       parts.supervisor.status(`reload failed, and nothing was applied: ${sentenceOf(error)}`)
-      for (const listener of this.#listeners) listener(error)
+      for (const listener of this.#listeners) await listener(error)
       throw error
     }
     const partial = partialText(result)
     if (partial === undefined) parts.warnings.clear('restart-needed')
     else parts.warnings.raise('restart-needed', partial)
     parts.supervisor.status(withNotInForce(partial, result))
-    if (result.notInForce) this.#laterStatus = partial ?? ''
-    for (const listener of this.#listeners) listener()
+    this.#laterStatus = result.notInForce && (partial ?? '')
+    for (const listener of this.#listeners) await listener()
     return result
   }
 
-  /** Like `reload`, but refuses a file that would hide a firewall rule. */
-  reloadChecked(): Promise<ReloadJson> {
-    const { checkFirewall } = this.#parts ?? {}
-    const check = checkFirewall && ((next: ConfigFile) => checkFirewall(this.#reread(next).config))
-    return withFirewallCheck(this.#read, check, (read) => this.reload(read))
+  /** Refuses a target port or an anchor that would hide a firewall rule (docs/bound-servers.md). */
+  async #readAndApply(parts: ReloaderParts): Promise<ReloadJson> {
+    for (let checked: ConfigFile | undefined; ;) {
+      const inUse = parts.cluster.keys
+      const { next, keys } = await this.#load()
+      // A step of a key rotation has outdated the keys that were read.
+      if (inUse !== parts.cluster.keys) continue
+      const pending = isDeepStrictEqual(next, checked) ? undefined : parts.checkFirewall?.(this.#reread(next).config)
+      if (pending === undefined) return this.#reload(parts, next, keys)
+      const problems = await pending
+      if (problems.length > 0) throw new NodeError('E_CONFIG_INVALID', problems[0]!.message, { problems })
+      // The file may have been edited in the meantime.
+      checked = next
+    }
   }
 
-  /** Calls the listener after every reload, with the error of one that failed. */
-  onReload(listener: (error?: unknown) => void): void {
+  /** Reads all that a reload needs from the disk. @throws NodeError if the file or a key file is invalid */
+  async #load(parsed?: ConfigFile): Promise<{ next: ConfigFile; keys: ClusterKeys }> {
+    const { files } = this.#host
+    const next = parsed ?? (await files.load(this.#read))
+    await this.checkFiles.refresh(next)
+    return { next, keys: await files.load(() => rereadClusterKeys(files, next)) }
+  }
+
+  /** Calls and awaits the listener after every reload, with the error of one that failed. */
+  onReload(listener: (error?: unknown) => unknown): void {
     this.#listeners.push(listener)
   }
 
@@ -305,8 +328,8 @@ export class Reloader {
    * @returns also the configuration after the reload, and the edits of `services` for which a reload would fail
    * @throws if the file is invalid
    */
-  preview(next = this.#read()): ReloadJson & { config: ConfigFile; edits: string[] } {
-    const { result, config, edits } = this.#reread(next)
+  async preview(parsed?: ConfigFile): Promise<ReloadJson & { config: ConfigFile; edits: string[] }> {
+    const { result, config, edits } = this.#reread((await this.#load(parsed)).next)
     return { ...result, config, edits }
   }
 
@@ -315,16 +338,16 @@ export class Reloader {
     const { keptVips, localClientsFallback } = this.config
     const file = { ...(withReach(next, this.#reachedAt) ?? next), ...(keptVips && { keptVips }), localClientsFallback }
     const shared = this.#shared
-    const { config, keys, ...result } = reread(this.#host.files, this.file, () => file)
-    if (shared === undefined) return { config, keys, problems: [], result, edits: [] }
+    const { config, ...result } = reread(this.file, file)
+    if (shared === undefined) return { config, problems: [], result, edits: [] }
     const resolve = (on: ConfigFile) => this.#resolve(shared, on)
     const document = { resolve, services: this.#config.services, problems: this.#problems }
     const { services, ...under } = underDocument({ config, ...result }, file, document)
-    return { keys, ...under, edits: this.#replaced.editsOf(file, services) }
+    return { ...under, edits: this.#replaced.editsOf(file, services) }
   }
 
-  #reload(parts: ReloaderParts, next: ConfigFile): ReloadJson {
-    const { config: written, keys, problems, result: merged, edits } = this.#reread(next)
+  #reload(parts: ReloaderParts, next: ConfigFile, keys: ClusterKeys): ReloadJson {
+    const { config: written, problems, result: merged, edits } = this.#reread(next)
     const config = withFallback(this.#host, written)
     if (edits.length > 0) throw editsError(edits)
     const reloaded = merged.changed
@@ -363,7 +386,7 @@ export class Reloader {
   /** Reloads in response to a signal. Errors are logged, because there is no caller to return them to. */
   async reloadQuietly(): Promise<void> {
     try {
-      await this.reloadChecked()
+      await this.reload()
     } catch (error) {
       for (const line of errorLines(error))
         this.#log.error({ event: 'reload-failed', reason: line }, 'reload failed; keeping the previous configuration')

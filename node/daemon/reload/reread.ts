@@ -6,8 +6,6 @@ import { isDeepStrictEqual } from 'node:util'
 import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
 import type { Sections } from '../../base/config/rule.ts'
 import { checkRules } from '../../base/config/rules.ts'
-import { rereadClusterKeys, type ClusterKeys } from '../../features/members/cluster-keys.ts'
-import type { Files } from '../../host/files.ts'
 import { shareableServices } from '../../base/config/shared-services.ts'
 import type { Problem } from '../../base/errors.ts'
 import { breaksServices, NEEDS_RESTART } from '../../features/configuration/host-services.ts'
@@ -15,7 +13,6 @@ import { breaksServices, NEEDS_RESTART } from '../../features/configuration/host
 export interface Reloaded {
   /** The configuration to apply: new values for reloadable keys, old values for all other keys. */
   config: ConfigFile
-  keys: ClusterKeys
   /** Changed keys that take effect now, such as `services` or `log.level`. */
   changed: string[]
   /** Changed keys that take effect only after a restart. */
@@ -33,14 +30,8 @@ function isReloadedWhole(section: string): boolean {
 
 type Tree = Readonly<Record<string, unknown>>
 
-/**
- * Rereads the configuration and merges it into the active one.
- * @param read reads the new configuration
- * @throws NodeError if the configuration or a key file is invalid
- */
-export function reread(files: Files, current: ConfigFile, read: () => ConfigFile): Reloaded {
-  const next = read()
-  const keys = rereadClusterKeys(files, next)
+/** Merges the next configuration into the active one. */
+export function reread(current: ConfigFile, next: ConfigFile): Reloaded {
   const waiting = new Set<string>()
   for (;;) {
     const merged = mergedOf(current, next, waiting)
@@ -51,13 +42,13 @@ export function reread(files: Files, current: ConfigFile, read: () => ConfigFile
       path.slice(0, 2).map(String).join('.'),
     ])
     const offenders = merged.changed.filter((key) => broken.includes(key))
-    if (offenders.length === 0) return { ...merged, keys }
+    if (offenders.length === 0) return merged
     for (const key of offenders) waiting.add(key)
   }
 }
 
 /** Merges two configurations key by key. @param waiting reloadable keys that must keep their old value */
-function mergedOf(current: ConfigFile, next: ConfigFile, waiting: ReadonlySet<string>): Omit<Reloaded, 'keys'> {
+function mergedOf(current: ConfigFile, next: ConfigFile, waiting: ReadonlySet<string>): Reloaded {
   const changed: string[] = []
   const needRestart: string[] = []
   const isLive = (key: string) => {
@@ -101,11 +92,7 @@ interface DocumentInForce {
  * Replaces the services of a merged configuration with those of the shared document.
  * @throws NodeError if the file would break one of them, now or after a restart
  */
-export function underDocument(
-  { config, ...result }: Omit<Reloaded, 'keys'>,
-  file: ConfigFile,
-  document: DocumentInForce,
-) {
+export function underDocument({ config, ...result }: Reloaded, file: ConfigFile, document: DocumentInForce) {
   const { services, problems } = document.resolve({ ...config, services: file.services })
   const isNew = ({ message }: Problem): boolean => !document.problems.some((known) => known.message === message)
   // Keys that need a restart must not break a service then.

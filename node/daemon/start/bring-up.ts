@@ -296,7 +296,7 @@ export class BringUp {
     const nowMs = this.#nowMs()
     try {
       const flows = await exportAll(datapath, nowMs)
-      saveDatapath(host.files, runtimeDirectory, host.bootId, this.#leaseUntilMs, { ...this.#savedState, flows })
+      await saveDatapath(host.files, runtimeDirectory, host.bootId, this.#leaseUntilMs, { ...this.#savedState, flows })
     } catch (error) {
       log.info(
         { event: 'restarting', error },

@@ -35,7 +35,7 @@ export async function openClusterFile(context: DaemonContext, keys: ClusterKeys)
   undo.add('cluster file', async () => {
     await file.close()
     // A failed first start leaves no trace, because a member list alone means that 0.4.0 has served.
-    if (!file.facts.hasServed) removeFiles(files, stateDirectory, [MEMBERS_FILE, 'cluster.json'])
+    if (!file.facts.hasServed) await removeFiles(files, stateDirectory, [MEMBERS_FILE, 'cluster.json'])
   })
   const { clusterKeys, hasServed, source } = file.facts
   const outdated = STORED_FILES.cluster.filter((name) => !KEPT_AFTER_MOVE.includes(name))
@@ -45,7 +45,7 @@ export async function openClusterFile(context: DaemonContext, keys: ClusterKeys)
   const hasMoved = (isKeyNew || isKeyUnknown) && (await hasLeftItsPeers(context, keys, isKeyNew))
   // With a new key, the node may have missed both a rotation and the first document.
   file.update(isKeyNew ? { hasServed: hasServed && !hasMoved, source: source === 'files' ? 'unknown' : source } : {})
-  if (hasMoved && removeFiles(files, stateDirectory, outdated))
+  if (hasMoved && (await removeFiles(files, stateDirectory, outdated)))
     log.warn({ event: 'state-file' }, "this node has moved to another cluster; deleted the previous cluster's state")
   return file
 }
@@ -73,8 +73,8 @@ async function hasLeftItsPeers(context: DaemonContext, keys: ClusterKeys, isKeyN
   return isKeyNew ? bySeed || !byPeer : bySeed && !byPeer
 }
 
-function removeFiles(files: Files, stateDirectory: string, names: readonly string[]): boolean {
+async function removeFiles(files: Files, stateDirectory: string, names: readonly string[]): Promise<boolean> {
   const paths = names.map((name) => join(stateDirectory, name)).filter((path) => files.exists(path))
-  for (const path of paths) files.remove(path, { recursive: true })
+  for (const path of paths) await files.remove(path, { recursive: true })
   return paths.length > 0
 }

@@ -59,7 +59,7 @@ export async function startEarly(host: EarlyHost, configured: ConfigFile): Promi
   const { files, bootId } = host
   const { boottimeMs } = host.clock
   const config = withReach(configured, readReach(files, configured)) ?? configured
-  const left = takeDatapath(files, config.runtimeDirectory, bootId, boottimeMs())
+  const left = await takeDatapath(files, config.runtimeDirectory, bootId, boottimeMs())
   if (left === undefined || config.datapath.engine === 'bpf') return undefined
   const log = host.process.createLogger(config.log)
   const undo: (() => Promise<void> | void)[] = []

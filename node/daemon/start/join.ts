@@ -91,7 +91,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     reloader.services.current.table.all.some(
       (one) => one.protocol === 'udp' && hasPort(one.ports, config.wireguard.port),
     )
-  const mesh = makeMesh({ config, isNewNode: identity.created, isPortServed, log, warnings, note })
+  const mesh = await makeMesh({ config, isNewNode: identity.created, isPortServed, log, warnings, note })
   // Untrusted files have been quarantined by now, so the check can report them.
   owners.check(config)
   // Only a new node waits to learn its public IP, because the node IP is not advertised during the wait. A node that

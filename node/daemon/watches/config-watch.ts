@@ -2,11 +2,11 @@
  * Reports configuration and key files that are broken, or that differ from what the daemon runs with. It polls only
  * their metadata. Peers see the conditions, so the texts name keys and locations, but no values.
  */
+import { createTurns } from '../../../system/turns.ts'
 import type { Condition } from '../../base/conditions/condition.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { errnoOf, problemsOf, sentenceOf } from '../../base/errors.ts'
 import { someOf } from '../../base/format.ts'
-import { Memo } from '../../base/memo.ts'
 import { escapeInvisible } from '../../base/text.ts'
 import { editsError } from '../../features/configuration/replaced-services.ts'
 import { checkStartFiles } from '../../features/configuration/start-files.ts'
@@ -26,46 +26,58 @@ export class ConfigWatch {
   conditions: readonly Condition[] = []
   readonly #context: DaemonContext
   readonly #cluster: Pick<Cluster, 'keys'>
-  readonly #parsed = new Memo<ConfigFile>()
+  readonly #inTurn = createTurns()
+  #isPolling = false
+  #parsed: { stamp: string; file: ConfigFile } | undefined
   /** The files that the last check has read, and what it has compared them with. */
-  readonly #stamps = new Map<string, string>()
+  #stamps = new Map<string, string>()
   #compared: readonly unknown[] = []
   #dueMs = Infinity
 
   constructor(context: DaemonContext, cluster: Pick<Cluster, 'keys'>) {
     this.#context = context
     this.#cluster = cluster
-    context.reloader.onReload((error) => {
-      if (error !== undefined || this.conditions.length > 0) this.#check()
-      else this.#dueMs = Infinity
-    })
+    context.reloader.onReload((error) =>
+      this.#inTurn(async () => {
+        if (error !== undefined || this.conditions.length > 0) await this.#check()
+        else this.#dueMs = Infinity
+      }),
+    )
   }
 
   /** Call it every second. */
   tick(): void {
+    if (this.#isPolling) return
+    this.#isPolling = true
+    void this.#inTurn(() => this.#poll()).finally(() => (this.#isPolling = false))
+  }
+
+  async #poll(): Promise<void> {
     const { host, reloader } = this.#context
     const isSame =
       [reloader.active, this.#cluster.keys].every((one, at) => one === this.#compared[at]) &&
-      [...this.#stamps].every(([path, stamp]) => host.files.stamp(path) === stamp)
+      (await host.files.load(() => [...this.#stamps.keys()].map(host.files.stamp))).join() ===
+        [...this.#stamps.values()].join()
     const nowMs = host.clock.boottimeMs()
     if (isSame && nowMs < this.#dueMs) return
     this.#dueMs = Math.min(this.#dueMs, nowMs + SETTLE_MS)
-    if (nowMs >= this.#dueMs || this.conditions.length > 0) this.#check()
+    if (nowMs >= this.#dueMs || this.conditions.length > 0) await this.#check()
   }
 
-  #check(): void {
+  async #check(): Promise<void> {
     this.#compared = [this.#context.reloader.active, this.#cluster.keys]
-    this.#stamps.clear()
-    this.conditions = this.#find().map((one) => ({ ...one, text: escapeInvisible(one.text) }))
+    this.conditions = (await this.#find()).map((one) => ({ ...one, text: escapeInvisible(one.text) }))
     const isInvalid = this.conditions.some(({ code }) => code === 'config-invalid')
     this.#dueMs = isInvalid ? this.#context.host.clock.boottimeMs() + RETRY_MS : Infinity
   }
 
-  #find(): Condition[] {
+  async #find(): Promise<Condition[]> {
     const { host, reloader, configSource } = this.#context
     const { path, read } = configSource
+    // `load` may repeat these assignments, and its last run sets the final values.
+    const stamps = (this.#stamps = new Map<string, string>())
     const watched = (file: string): string => {
-      this.#stamps.set(file, host.files.stamp(file))
+      stamps.set(file, host.files.stamp(file))
       return file
     }
     const files: Files = {
@@ -76,13 +88,17 @@ export class ConfigWatch {
     }
     let next: ConfigFile | undefined
     try {
-      next = this.#parsed.get([this.#stamps.get(watched(path))], read)
-      for (const { check } of [...reloader.active.services, ...next.services]) if (check?.ca) watched(check.ca)
-      for (const { ca } of Object.values(next.checks ?? {})) if (ca) watched(ca)
-      const { fingerprints, isRetired } = checkStartFiles(files, next, reloader.isShared)
+      const stamp = await files.load(() => stamps.get(watched(path))!)
+      if (stamp !== this.#parsed?.stamp) this.#parsed = { stamp, file: await files.load(read) }
+      const file = (next = this.#parsed.file)
+      const { fingerprints, isRetired } = await files.load(() => {
+        for (const { check } of [...reloader.active.services, ...file.services]) if (check?.ca) watched(check.ca)
+        for (const { ca } of Object.values(file.checks ?? {})) if (ca) watched(ca)
+        return checkStartFiles(files, file, reloader.isShared)
+      })
       if (isRetired)
         return [{ code: 'cluster-key-retired', text: `${next.clusterKeyFile} has a retired key, so reloads fail` }]
-      return this.#differences(next, fingerprints.join() !== this.#cluster.keys.fingerprints.join())
+      return await this.#differences(next, fingerprints.join() !== this.#cluster.keys.fingerprints.join())
     } catch (error) {
       const { message, remedy } = problemsOf(error)[0]!
       const text = (what: string): string => `the daemon would not start again: ${what}`
@@ -95,12 +111,12 @@ export class ConfigWatch {
     }
   }
 
-  #differences(next: ConfigFile, hasOtherKeys: boolean): Condition[] {
+  async #differences(next: ConfigFile, hasOtherKeys: boolean): Promise<Condition[]> {
     const { reloader, warnings } = this.#context
     const { path } = this.#context.configSource
     let result
     try {
-      result = reloader.preview(next)
+      result = await reloader.preview(next)
     } catch (error) {
       if (errnoOf(error) !== 'E_CONFIG_INVALID') throw error
       const text = `${path}, or a file that it names, would break a service of the shared document`

@@ -2,6 +2,7 @@
 import type { HostLog } from '../../../datapath/host/host-context.ts'
 import type { Config } from '../../base/config/keys.ts'
 import type { StateDirectories } from '../../host/files.ts'
+import type { OwnerFinding } from '../../host/files/owners.ts'
 import type { Warnings } from '../../base/warnings.ts'
 
 export class OwnersWatch {
@@ -9,6 +10,7 @@ export class OwnersWatch {
   readonly #warnings: Warnings
   readonly #log: Pick<HostLog, 'warn'>
   #activeWarnings: ReadonlySet<string> = new Set()
+  #isChecking = false
 
   constructor(directories: StateDirectories, warnings: Warnings, log: Pick<HostLog, 'warn'>) {
     this.#directories = directories
@@ -17,7 +19,14 @@ export class OwnersWatch {
   }
 
   check(config: Config): void {
-    const texts = new Set(this.#directories.checkOwnership(config).map(({ found, remedy }) => `${found}; ${remedy}`))
+    if (this.#isChecking) return
+    this.#isChecking = true
+    void this.#directories.checkOwnership(config).then((findings) => this.#report(findings))
+  }
+
+  #report(findings: readonly OwnerFinding[]): void {
+    this.#isChecking = false
+    const texts = new Set(findings.map(({ found, remedy }) => `${found}; ${remedy}`))
     for (const text of texts) {
       if (this.#warnings.raise('file-permissions', text, { key: text })) this.#log.warn({ event: 'owners' }, text)
     }

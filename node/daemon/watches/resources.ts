@@ -29,6 +29,7 @@ export class ResourceWatch {
   readonly #read: HostResources['read']
   /** Resources that are low, and when each was last seen to be low. */
   readonly #shortMs = new Map<string, number>()
+  #isReading = false
 
   constructor(
     directories: readonly string[],
@@ -43,8 +44,11 @@ export class ResourceWatch {
   }
 
   /** Checks the resources. Call it every second. */
-  tick(nowMs: number): void {
-    const { descriptors, free } = this.#read(this.#directories)
+  async tick(nowMs: number): Promise<void> {
+    if (this.#isReading) return
+    this.#isReading = true
+    const { descriptors, free } = await this.#read(this.#directories)
+    this.#isReading = false
     if (descriptors !== undefined) this.#note('file descriptors', descriptorsText(descriptors), nowMs)
     for (const { path, bytes, files } of free) {
       const what = bytes < FREE_BYTES_MIN ? 'less than 1 MiB is free' : files === 0 ? 'no inodes are free' : undefined

@@ -107,12 +107,11 @@ export function wireCore(wiring: Wiring) {
   }
 }
 
-function openSavedState({ host: { files, bootId }, config, exits, undo, log, warnings }: Wiring) {
+function openSavedState({ host: { files, bootId }, config, undo, log, warnings }: Wiring) {
   const drained = new DrainedFile(files, config.runtimeDirectory, bootId)
   const stored = { files, stateDirectory: config.stateDirectory, log, warnings }
   const lastDeploy = storedDeploy(stored)
   const drainedSince = drained.read() ?? (mustStayDrained(lastDeploy.value) ? Date.now() : undefined)
-  undo.add('drained file', () => drained.end(exits.request))
   const indexFile = new MemberIndexFile(files, config.runtimeDirectory, bootId, { log, warnings })
   undo.add(
     'member indices',
@@ -121,6 +120,6 @@ function openSavedState({ host: { files, bootId }, config, exits, undo, log, war
   )
   const verdicts = readVerdicts(files, config.runtimeDirectory, bootId)
   const floatingIps = initialState(files, config, bootId)
-  if (floatingIps === undefined) removeState(files, config.runtimeDirectory)
+  if (floatingIps === undefined) removeState(files, config.runtimeDirectory).catch(() => undefined)
   return { drained, drainedSince, stored, lastDeploy, indexFile, verdicts, floatingIps }
 }

@@ -47,6 +47,8 @@ export function wireFloatingIps(
     log,
     warnings,
   })
+  // Loads the provider's modules during the start. `open` reports a failure.
+  host.providers.floatingIps(settings).catch(() => undefined)
   const failover = new FloatingIps({
     settings,
     nodeAddress: config.nodeAddress,
@@ -79,7 +81,7 @@ export function wireFloatingIps(
     failover.close()
     filter.close()
     await saver.stop({ once: true })
-    if (exits.request?.exit === 'stop') removeState(files, config.runtimeDirectory)
+    if (exits.request?.exit === 'stop') await removeState(files, config.runtimeDirectory)
   })
   return { failover, filter }
 }

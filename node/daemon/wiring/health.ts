@@ -55,7 +55,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
   const health = new HealthWatch({
     responses,
     passed,
-    host,
+    host: { ...host, files: { ...host.files, readCa: reloader.checkFiles.readCa } },
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
     usesAnchor:
       config.floatingIps?.anchors &&
@@ -137,7 +137,7 @@ function wireGates(
   const saver = new Saver({ write, about: 'verdicts-file', harm, log, warnings })
   const close = async (): Promise<void> => {
     await saver.stop({ once: true })
-    if (exits.request?.exit === 'stop') writeVerdicts(files, record.config.runtimeDirectory, bootId, [])
+    if (exits.request?.exit === 'stop') await writeVerdicts(files, record.config.runtimeDirectory, bootId, [])
   }
   undo.add('verdicts', close)
 

@@ -1,6 +1,7 @@
 /** Wires drains and deploys: the node's drain, its services and its sticky clients. */
 import { affinityHash, affinitySeeds, type AffinitySeeds } from '../../../datapath/packet/affinity-hash.ts'
 import { sipKey } from '../../../system/siphash.ts'
+import { Saver } from '../../host/files/saver.ts'
 import { Memo } from '../../base/memo.ts'
 import { HeldClients } from '../../features/flows/affinity/held-clients.ts'
 import type { HealthWatch } from '../../features/health/checks/health-watch.ts'
@@ -47,7 +48,7 @@ export function wireServedFlows(
 }
 
 export function wireDrains(wiring: Wiring, { datapath, control, sockets, localClients, saved }: Core): Drains {
-  const { membership, cluster, undo, eventLog } = wiring
+  const { membership, cluster, exits, undo, eventLog, log, warnings } = wiring
   const nowMs = wiring.host.clock.boottimeMs
   const flows = wireServedFlows(wiring, { datapath, control })
   const memo = new Memo<AffinitySeeds>()
@@ -71,16 +72,24 @@ export function wireDrains(wiring: Wiring, { datapath, control, sockets, localCl
   })
   const stopResponding = held.serve((service) => serviceDrain.isReleased(service))
   undo.add('held clients', stopResponding)
+  let kept: number | undefined
+  const write = () => saved.drained.write(kept)
+  const saver = new Saver({ write, about: 'drained-file', harm: 'the drain state is not saved', log, warnings })
+  undo.add('drained file', async () => {
+    await saver.stop({ once: true })
+    if (exits.request?.exit === 'stop') await saved.drained.write(undefined)
+  })
   const keep = (since: number | undefined) => {
     const was = control.clusterState.own.drained
-    saved.drained.write(since)
+    kept = since
+    void saver.save()
     if (since !== undefined) eventLog.note({ type: 'draining', why: 'drain requested; accepting no new connections' })
     else if (was) eventLog.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
   }
   const moves = new PendingMoves()
   const host = drainedHost(control, sockets, localClients, () => moves.addresses())
   const parts = { datapath, control: host, flows, services: serviceDrain, pinnedCount, keep, wallMs: Date.now, nowMs }
-  return { drain: new Drain(parts, saved.drainedSince), serviceDrain, moves }
+  return { drain: new Drain({ ...parts, settle: () => saver.settle() }, saved.drainedSince), serviceDrain, moves }
 }
 
 export function wireDeploys(

@@ -65,8 +65,7 @@ export function readAccessPlan(files: Files, stateDirectory: string): AccessPlan
 export async function saveAccessPlan(files: Files, stateDirectory: string, plan: AccessPlan | undefined) {
   const path = join(stateDirectory, FILE)
   if (plan !== undefined) {
-    files.makeDirectory(stateDirectory, 0o700)
     // Release 0.4.0 rejects a file without `members`.
-    await files.replace(path, `${JSON.stringify({ ...plan, members: [] })}\n`, 0o600)
-  } else if (files.exists(path)) files.remove(path)
+    await files.replace(path, `${JSON.stringify({ ...plan, members: [] })}\n`, 0o600, { directoryMode: 0o700 })
+  } else await files.remove(path)
 }

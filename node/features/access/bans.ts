@@ -182,7 +182,7 @@ export class Bans {
     return response
   }
 
-  /** Applies a local change, and resolves when it is on disk. If the write fails, the saver warns and retries. */
+  /** Applies a local change, and waits for the disk. If the write fails or is stuck, the saver warns and retries. */
   async #apply(entries: readonly Ban[], nowMs: number, describe: (blocks: string) => string): Promise<void> {
     const changed = this.#list.merge(entries, nowMs)
     if (changed.length === 0) return
@@ -190,7 +190,8 @@ export class Bans {
     this.#enforcing.request()
     const blocks = new Set(changed.map((key) => this.#list.get(key)!.block))
     this.#options.emit({ type: 'ban', why: describe(someOf([...blocks])) })
-    await this.#saver.save().catch(() => undefined)
+    void this.#saver.save()
+    await this.#saver.settle().catch(() => undefined)
   }
 
   #json({ block, untilMs, writer, reason }: Ban, nowMs: number): BanJson {

@@ -63,7 +63,7 @@ export class ClusterFile {
   /** A failed write is retried in the background. */
   update(changes: Partial<ClusterFacts>): void {
     this.#facts = { ...this.#facts, ...changes }
-    if (JSON.stringify(this.#facts) !== JSON.stringify(this.#stored.value)) this.#stored.save(this.#facts, false)
+    if (JSON.stringify(this.#facts) !== JSON.stringify(this.#stored.value)) this.#stored.save(this.#facts)
   }
 
   close(): Promise<void> {

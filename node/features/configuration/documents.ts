@@ -33,6 +33,7 @@ import {
   type SharedDocument,
   type SignedDocument,
 } from './document.ts'
+import { createTurns } from '../../../system/turns.ts'
 import { describeRecovery } from './last-lists.ts'
 import { verifyText } from './operator-key.ts'
 
@@ -71,7 +72,8 @@ export class Documents {
   #damage: { services: unknown[] | undefined } | undefined
   /** The services of a lost change, until they are saved. */
   #lostServices: unknown[] | null = null
-  #lastWrite: Promise<unknown> = Promise.resolve()
+  /** Runs one write at a time. */
+  readonly #inTurn = createTurns()
 
   /** Loads the stored document, and puts it in force. */
   constructor(options: DocumentsOptions) {
@@ -423,20 +425,13 @@ export class Documents {
       await files.replace(join(this.#directory, LOST_FILE), renderServices(lostServices), 0o600)
     if (lostServices === this.#lostServices) this.#lostServices = null
     if (held === undefined) {
-      for (const file of [DOCUMENT_FILE, COPY_FILE]) files.remove(join(this.#directory, file))
+      for (const file of [DOCUMENT_FILE, COPY_FILE]) await files.remove(join(this.#directory, file))
     } else {
       if (held !== this.#saved) await saveDocument(files, this.#directory, held)
       this.#saved = held
       if (held !== this.#copied) await saveDocument(files, this.#directory, held, COPY_FILE)
     }
     this.#saved = this.#copied = held
-  }
-
-  /** Runs one write at a time. */
-  #inTurn(write: () => Promise<void>): Promise<void> {
-    const result = this.#lastWrite.then(write)
-    this.#lastWrite = result.catch(() => undefined)
-    return result
   }
 }
 

@@ -41,7 +41,7 @@ export class HostDefaults {
   /** Call it under the daemon's lock. @returns a function that ends the retries of a failed write */
   save(options: Omit<StateOptions, 'stateDirectory'>): () => Promise<void> {
     const stored = new StoredState(FILE, keptSchema, { ...options, stateDirectory: this.#stateDirectory })
-    if (stored.value?.join() !== this.#kept.join()) stored.save(this.#kept, false)
+    if (stored.value?.join() !== this.#kept.join()) stored.save(this.#kept)
     return () => stored.close()
   }
 

@@ -15,7 +15,7 @@ import { serviceTableOf } from '../../state/services/table.ts'
 type Services = ConfigFile['services']
 
 interface HostFacts {
-  files: Files
+  files: Pick<Files, 'readCa' | 'isExecutable'>
   /** Why the running datapath cannot enforce a gate, if it cannot. */
   obstacle?: string | undefined
   /** The services in force, if only a restart can change them. */

@@ -76,17 +76,19 @@ export class ReplacedServices {
   readonly #directory: string
   readonly #log: Pick<Logger, 'warn'>
   #replaced: Replaced | undefined
-  #lastWrite: Promise<void> = Promise.resolve()
+  /** What an earlier daemon has recorded. */
+  #stored: Replaced | undefined
 
   constructor(files: Files, stateDirectory: string, log: Pick<Logger, 'warn'>) {
     this.#files = files
     this.#directory = stateDirectory
     this.#log = log
+    this.#stored = readReplaced(files, stateDirectory)
   }
 
   /** Call it when a document comes into force. What an earlier daemon has recorded wins over this file. */
   begin(file: ConfigFile): void {
-    this.#replaced ??= readReplaced(this.#files, this.#directory)
+    this.#replaced ??= this.#stored
     if (this.#replaced === undefined) this.accept(file)
   }
 
@@ -96,13 +98,13 @@ export class ReplacedServices {
     const text = JSON.stringify(replaced)
     if (text === JSON.stringify(this.#replaced)) return
     this.#replaced = replaced
-    this.#inTurn((path) => this.#files.replace(path, `${text}\n`, 0o600))
+    this.#change((path) => this.#files.replace(path, `${text}\n`, 0o600))
   }
 
   /** Call it while the file's services are in force. */
   end(): void {
-    this.#replaced = undefined
-    this.#inTurn((path) => this.#files.remove(path))
+    this.#replaced = this.#stored = undefined
+    this.#change((path) => this.#files.remove(path))
   }
 
   /** See `ignoredEdits`. */
@@ -110,9 +112,9 @@ export class ReplacedServices {
     return this.#replaced === undefined ? [] : ignoredEdits(this.#replaced, file, inForce)
   }
 
-  #inTurn(change: (path: string) => Promise<void> | void): void {
-    this.#lastWrite = this.#lastWrite
-      .then(() => change(join(this.#directory, FILE)))
-      .catch((error: unknown) => this.#log.warn({ event: 'document-file', error }, `cannot update ${FILE}`))
+  #change(change: (path: string) => Promise<void>): void {
+    change(join(this.#directory, FILE)).catch((error: unknown) =>
+      this.#log.warn({ event: 'document-file', error }, `cannot update ${FILE}`),
+    )
   }
 }

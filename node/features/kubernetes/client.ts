@@ -2,12 +2,12 @@
  * A minimal client of the Kubernetes API: JSON requests and watch streams, authenticated as the pod's service account.
  * docs/design/kubernetes.md explains why the official client is not used.
  */
-import { readFileSync } from 'node:fs'
 import { request as httpRequest, type IncomingMessage } from 'node:http'
 import { request as httpsRequest } from 'node:https'
 import { createInterface } from 'node:readline'
 import { text } from 'node:stream/consumers'
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
+import { readFile, rereading } from '../../../system/files/reads.ts'
 import { endpointText } from '../../../gossip/endpoint.ts'
 import type { Environment } from '../../base/config/config.ts'
 import type { KubernetesConfig } from '../../base/config/kubernetes-keys.ts'
@@ -65,6 +65,11 @@ export class ApiClient {
   readonly namespace: string
   readonly #server: string
   readonly #directory: string
+  /** The kubelet rotates the token and the CA certificate, so they are read for every request. */
+  readonly #credentials = rereading(() => ({
+    token: this.#read('token'),
+    ca: this.#server.startsWith('https:') ? this.#read('ca.crt') : undefined,
+  }))
   readonly #closed = new AbortController()
   /** End of the pause that the server has asked for, by `kindOf` request. */
   readonly #notBeforeMs = new Map<string, number>()
@@ -140,13 +145,13 @@ export class ApiClient {
     const kind = kindOf(method, path)
     const waitMs = (this.#notBeforeMs.get(kind) ?? 0) - performance.now()
     if (waitMs > 0) await sleep(waitMs, undefined, { signal: this.closed })
-    const isTls = this.#server.startsWith('https:')
+    const { token, ca } = await this.#credentials()
+    const isTls = ca !== undefined
     const options = {
       method,
-      // The kubelet rotates the token and the CA certificate, so read them for every request.
-      ...(isTls && { ca: this.#read('ca.crt') }),
+      ...(isTls && { ca }),
       headers: {
-        authorization: `Bearer ${this.#read('token')}`,
+        authorization: `Bearer ${token}`,
         accept: 'application/json',
         'content-type': method === 'PATCH' ? 'application/merge-patch+json' : 'application/json',
         'user-agent': 'dpr',
@@ -172,7 +177,7 @@ export class ApiClient {
   }
 
   #read(name: string): string {
-    return readFileSync(`${this.#directory}/${name}`, 'utf8').trim()
+    return String(readFile(`${this.#directory}/${name}`, Infinity).bytes ?? '').trim()
   }
 }
 

@@ -3,14 +3,12 @@
  * Secret is installed empty and the first daemon fills it, so no rendering of the chart can replace the key. If a
  * deployment tool empties or re-creates the Secret, the running daemons put the key back.
  */
-import { existsSync, readFileSync } from 'node:fs'
-import { dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { IDaemonSet } from 'kubernetes-models/apps/v1'
 import type { ISecret } from 'kubernetes-models/v1'
 import { parseClusterKey, generateClusterKey } from '../../../gossip/links/cluster-key.ts'
-import { writeFileAtomic } from '../../host/files/atomic-file.ts'
-import { makeDirectory } from '../../host/files/directory.ts'
+import { exists, readFile, withoutBlocking } from '../../../system/files/reads.ts'
+import { replaceFileAtomic } from '../../host/files/atomic-file.ts'
 import { failureText, hasStatus, type ApiClient } from './client.ts'
 import { Reflector } from './reflector.ts'
 
@@ -23,7 +21,7 @@ const RETRY_MS = 2_000
  */
 export async function syncClusterKey(client: ApiClient, name: string, file: string): Promise<boolean> {
   const path = `/api/v1/namespaces/${client.namespace}/secrets/${name}`
-  const local = existsSync(file) ? readFileSync(file, 'utf8') : undefined
+  const local = await withoutBlocking(() => (exists(file) ? readFile(file, Infinity).bytes?.toString() : undefined))
   let secret = await client.request<ISecret>('GET', path)
   if (!secret.data?.[DATA_KEY]) {
     // If the Secret has been recreated, the running daemons still use the previous key.
@@ -37,8 +35,7 @@ export async function syncClusterKey(client: ApiClient, name: string, file: stri
   const key = Buffer.from(secret.data?.[DATA_KEY] ?? '', 'base64').toString()
   parseClusterKey(key)
   if (key === local) return false
-  makeDirectory(dirname(file), 0o700)
-  writeFileAtomic(file, key, { mode: 0o600 })
+  await replaceFileAtomic(file, key, 0o600, { directoryMode: 0o700 })
   return true
 }
 

@@ -4,8 +4,8 @@
  *     API server ─▶ watches.ts ─┬─▶ store-feed.ts, preferred-owners.ts ────▶ service store and VIPs of the daemon
  *     state-file.ts ────────────╯                 ╰─▶ controller.ts ─▶ statuses and Events
  */
-import { existsSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { exists } from '../../../system/files/reads.ts'
 import { boottimeMs } from '../../../system/linux/libc.ts'
 import { NODE_VIPS_MAX, type Config } from '../../base/config/keys.ts'
 import { Memo } from '../../base/memo.ts'
@@ -109,7 +109,7 @@ export class KubernetesSource implements ServiceSource {
       )
     })
     const endMs = boottimeMs() + API_WAIT_MS
-    const canDoWithout = () => boottimeMs() >= endMs && this.#objects !== undefined && existsSync(clusterKeyFile)
+    const canDoWithout = () => boottimeMs() >= endMs && this.#objects !== undefined && exists(clusterKeyFile)
     const isOpen = () => (hasKey && this.#watches.isSynced) || canDoWithout()
     while (!isOpen()) await sleep(POLL_MS, undefined, { signal: aborted })
     this.#isKeyNew = false
@@ -193,7 +193,7 @@ export class KubernetesSource implements ServiceSource {
     await this.#hostPorts?.close()
     if (this.#saveDueMs < Infinity) void this.#saver.save()
     await this.#saver.stop({ once: true })
-    if (isStop && this.#watches.isUninstalled) emptyStateDirectory(this.#config.stateDirectory)
+    if (isStop && this.#watches.isUninstalled) await emptyStateDirectory(this.#config.stateDirectory)
   }
 
   #readWatches(): void {

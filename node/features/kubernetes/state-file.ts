@@ -1,8 +1,6 @@
 /** Stores the last known Kubernetes objects and this node's VIPs, so that a daemon can start without the API server. */
-import { readdirSync, rmSync } from 'node:fs'
+import { readdir } from 'node:fs/promises'
 import { z } from 'zod'
-import { replaceFileAtomic } from '../../host/files/atomic-file.ts'
-import { makeDirectory } from '../../host/files/directory.ts'
 import { readJsonFile } from '../../host/files/json-file.ts'
 import { linuxFiles } from '../../host/linux/files.ts'
 import { objectsSchema } from './objects.ts'
@@ -20,8 +18,7 @@ export function readState(directory: string): { value?: SavedState; problem?: st
 }
 
 export async function writeState(directory: string, state: SavedState): Promise<void> {
-  makeDirectory(directory, 0o700)
-  await replaceFileAtomic(`${directory}/${FILE}`, await inTimeSlices(textOf(state)), 0o600)
+  await linuxFiles.replace(`${directory}/${FILE}`, await inTimeSlices(textOf(state)), 0o600, { directoryMode: 0o700 })
 }
 
 /** Omits the Services that have no effect on the host, and their slices, so that refused Services cannot fill the file. */
@@ -47,8 +44,8 @@ function* textOf({ services, slices, ...rest }: SavedState): Steps<string> {
 }
 
 /** Deletes the files in the state directory, including the keys, after an uninstall. */
-export function emptyStateDirectory(directory: string): void {
-  for (const entry of readdirSync(directory, { withFileTypes: true })) {
-    if (entry.isFile()) rmSync(`${directory}/${entry.name}`, { force: true })
+export async function emptyStateDirectory(directory: string): Promise<void> {
+  for (const entry of await readdir(directory, { withFileTypes: true })) {
+    if (entry.isFile()) await linuxFiles.remove(`${directory}/${entry.name}`)
   }
 }

@@ -125,6 +125,6 @@ export function readClusterKeyFile(files: Files, path: string): ClusterKey {
 }
 
 /** Writes a new cluster key. @throws NodeError E_FILE_EXISTS, E_FILE_UNWRITABLE */
-export function createClusterKeyFile(files: Files, path: string): void {
-  files.write(path, generateClusterKey(), { mode: 0o600, exclusive: true })
+export function createClusterKeyFile(files: Files, path: string): Promise<void> {
+  return files.replace(path, generateClusterKey(), 0o600, { exclusive: true })
 }

@@ -18,7 +18,7 @@ export interface Identity {
   /** Whether the key was just generated, so that no peer knows this id yet. */
   created: boolean
   /** Writes the key to disk. Present only if the first write failed. @throws NodeError E_FILE_UNWRITABLE */
-  save?: () => void
+  save?: () => Promise<void>
 }
 
 /**
@@ -41,13 +41,12 @@ export async function loadOrCreateIdentity(
   if (present !== undefined) return { key: present, path, created: false }
   const key = await generate()
   try {
-    files.makeDirectory(stateDirectory, 0o700)
-    files.write(path, key, { mode: 0o600, exclusive: true })
+    await files.replace(path, key, 0o600, { exclusive: true, directoryMode: 0o700 })
     return { key, path, created: true }
   } catch (error) {
     const errno = error instanceof NodeError ? errnoOf(error.cause) : undefined
     if (isFirst && !FULL.includes(errno)) throw error
-    return { key, path, created: true, save: () => files.write(path, key, { mode: 0o600 }) }
+    return { key, path, created: true, save: () => files.replace(path, key, 0o600) }
   }
 }
 

@@ -35,9 +35,9 @@ export function nextIncarnation(
   return problem === undefined ? { incarnation } : { incarnation, problem }
 }
 
-/** Saves an incarnation to disk synchronously. @throws NodeError E_FILE_UNWRITABLE */
-export function keepIncarnation(files: Files, stateDirectory: string, incarnation: number): void {
-  writeJsonFile(files, join(stateDirectory, FILE), { version: 1, incarnation }, 0o700)
+/** Saves an incarnation. @throws NodeError E_FILE_UNWRITABLE */
+export function keepIncarnation(files: Files, stateDirectory: string, incarnation: number): Promise<void> {
+  return writeJsonFile(files, join(stateDirectory, FILE), { version: 1, incarnation }, 0o700)
 }
 
 /**

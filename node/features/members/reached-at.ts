@@ -218,6 +218,6 @@ export function keepReach(
   files: Files,
   { stateDirectory, nodeAddress }: Pick<Config, 'stateDirectory' | 'nodeAddress'>,
   reachedAt: string,
-): void {
-  writeJsonFile(files, join(stateDirectory, FILE), { version: 1, nodeAddress, reachedAt }, 0o700)
+): Promise<void> {
+  return writeJsonFile(files, join(stateDirectory, FILE), { version: 1, nodeAddress, reachedAt }, 0o700)
 }

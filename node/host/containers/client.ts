@@ -1,6 +1,7 @@
 /** A client of the Docker Engine API on a Unix socket. It can send only GET requests. */
 import { Agent, get, type IncomingMessage, type RequestOptions } from 'node:http'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { withoutBlocking } from '../../../system/files/reads.ts'
 import { errnoOf } from '../../base/errors.ts'
 import type { Container, ContainerEngine, ContainerEvent, ListedContainer } from './engine.ts'
 import { ACTIONS, ObjectSplitter, parseContainer, parseEvent, parseListed } from './messages.ts'
@@ -39,8 +40,8 @@ export class EngineClient implements ContainerEngine {
     this.#options = { timeoutMs: TIMEOUT_MS, wouldStart: wouldStartDocker, ...options }
   }
 
-  ping(): ReturnType<ContainerEngine['ping']> {
-    this.#socket = this.#options.socket ?? defaultSocket(process.env)
+  async ping(): ReturnType<ContainerEngine['ping']> {
+    this.#socket = this.#options.socket ?? (await withoutBlocking(() => defaultSocket(process.env)))
     return this.#request('/_ping', async (response) => {
       requireOk(response)
       await read(response)

@@ -19,6 +19,7 @@ import {
 import { BaseZones } from 'cloudflare/resources/zones/zones'
 import { createClient } from 'cloudflare/tree-shakable'
 import { z } from 'zod'
+import { rereading } from '../../../system/files/reads.ts'
 import { canonicalIp } from '../../base/config/ip.ts'
 import { NodeError } from '../../base/errors.ts'
 import { readToken } from '../provider-api/credentials.ts'
@@ -98,6 +99,7 @@ function clientOf(apiToken: string, baseURL: string, canceled: AbortSignal) {
 export class CloudflareProvider implements ReadableProvider {
   readonly ttlSeconds: number
   readonly #settings: ApiSettings
+  readonly #readToken = rereading(() => readToken(this.#settings.keyFile, CLOUDFLARE_TOKEN))
   #zoneId: string | undefined
   /** The records of the latest `read`. */
   #stored: readonly StoredRecord[] = []
@@ -221,8 +223,8 @@ export class CloudflareProvider implements ReadableProvider {
     fields: z.ZodType,
     request: (client: Client) => PromiseLike<Result>,
   ): Promise<Result> {
-    const { keyFile, endpoint = ENDPOINT } = this.#settings
-    const token = readToken(keyFile, CLOUDFLARE_TOKEN)
+    const { endpoint = ENDPOINT } = this.#settings
+    const token = await this.#readToken()
     try {
       const result = await request(clientOf(token, endpoint, signal))
       fields.parse(result)

@@ -6,6 +6,7 @@
  */
 import { randomInt } from 'node:crypto'
 import { connect, type Socket } from 'node:net'
+import { rereading } from '../../../system/files/reads.ts'
 import { endpointText } from '../../../gossip/endpoint.ts'
 import { NodeError, errnoOf } from '../../base/errors.ts'
 import {
@@ -62,6 +63,7 @@ type ZoneAccess = ZoneSettings & { key: TsigKey }
 export class Rfc2136Provider implements ReadableProvider {
   readonly ttlSeconds: number
   readonly #settings: ZoneSettings
+  readonly #readKey = rereading(() => readTsigKeyFile(this.#settings.keyFile))
 
   constructor(settings: ZoneSettings) {
     this.#settings = settings
@@ -108,7 +110,7 @@ export class Rfc2136Provider implements ReadableProvider {
 
   /** The key file is read for each connection, so that a changed key takes effect immediately. */
   async #withConnection<Result>(signal: AbortSignal, use: (server: DnsConnection) => Promise<Result>): Promise<Result> {
-    const server = new DnsConnection({ ...this.#settings, key: readTsigKeyFile(this.#settings.keyFile) }, signal)
+    const server = new DnsConnection({ ...this.#settings, key: await this.#readKey() }, signal)
     try {
       return await use(server)
     } finally {

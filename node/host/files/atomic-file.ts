@@ -1,5 +1,11 @@
 /** Wraps the atomic file writes of system/files/atomic-file.ts with operator-facing error messages. */
-import { replaceAtomically, writeAtomically, type AtomicWriteOptions } from '../../../system/files/atomic-file.ts'
+import {
+  removeFile,
+  replaceAtomically,
+  writeAtomically,
+  type AtomicWriteOptions,
+  type ReplaceOptions,
+} from '../../../system/files/atomic-file.ts'
 import { NodeError, errnoOf } from '../../base/errors.ts'
 
 /** @throws NodeError E_FILE_UNWRITABLE or E_FILE_EXISTS; the target is then unchanged and no temporary file remains */
@@ -7,23 +13,32 @@ export function writeFileAtomic(path: string, data: string | Uint8Array, options
   try {
     writeAtomically(path, data, options)
   } catch (error) {
-    if (errnoOf(error) === 'EEXIST') throw new NodeError('E_FILE_EXISTS', `${path} already exists`, { cause: error })
     throw unwritable(path, error)
   }
 }
 
-/**
- * Atomically creates or replaces a file without blocking the calling thread.
- * @throws NodeError E_FILE_UNWRITABLE; the target is then unchanged and no temporary file remains
- */
-export async function replaceFileAtomic(path: string, data: string, mode: number): Promise<void> {
+/** Like `writeFileAtomic`, without blocking the thread. */
+export async function replaceFileAtomic(
+  path: string,
+  data: string | Uint8Array,
+  mode: number,
+  options?: ReplaceOptions,
+): Promise<void> {
   try {
-    await replaceAtomically(path, data, mode)
+    await replaceAtomically(path, data, mode, options)
   } catch (error) {
     throw unwritable(path, error)
   }
 }
 
+/** @throws NodeError E_FILE_UNWRITABLE */
+export async function removeIfPresent(path: string, options?: { recursive: true }): Promise<void> {
+  await removeFile(path, options).catch((cause: unknown) => {
+    throw new NodeError('E_FILE_UNWRITABLE', `cannot remove ${path} (${errnoOf(cause) ?? 'error'})`, { cause })
+  })
+}
+
 function unwritable(path: string, error: unknown): NodeError {
+  if (errnoOf(error) === 'EEXIST') return new NodeError('E_FILE_EXISTS', `${path} already exists`, { cause: error })
   return new NodeError('E_FILE_UNWRITABLE', `cannot write ${path} (${errnoOf(error) ?? 'error'})`, { cause: error })
 }

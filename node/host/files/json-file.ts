@@ -1,5 +1,4 @@
 /** Reads and writes the daemon's JSON state files. A missing, damaged or untrusted file never prevents startup. */
-import { dirname } from 'node:path'
 import type { z } from 'zod'
 import { errnoOf } from '../../base/errors.ts'
 import type { Files } from '../files.ts'
@@ -30,7 +29,6 @@ export function readJsonFile<T>(
  * Atomically writes a file with mode 0600, and creates its directory if necessary.
  * @throws NodeError E_FILE_UNWRITABLE
  */
-export function writeJsonFile(files: Files, path: string, value: unknown, directoryMode: number): void {
-  files.makeDirectory(dirname(path), directoryMode)
-  files.write(path, `${JSON.stringify(value)}\n`, { mode: 0o600 })
+export function writeJsonFile(files: Files, path: string, value: unknown, directoryMode: number): Promise<void> {
+  return files.replace(path, `${JSON.stringify(value)}\n`, 0o600, { directoryMode })
 }

@@ -3,8 +3,9 @@
  * files that the operator configured are used regardless of their owner. If a user other than root or the daemon's user
  * can modify a file, or may have done so, `dpr status`, the log and `dpr doctor` report it with a command to fix it.
  */
-import { lstatSync, readdirSync, readlinkSync, statSync, type Stats } from 'node:fs'
+import type { Stats } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
+import { lstat, readdir, readlink, stat } from '../../../system/files/reads.ts'
 import { nameBefore, quarantineFile, trustedUsers } from '../../../system/files/stored-file.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { someOf } from '../../base/format.ts'
@@ -33,7 +34,7 @@ export interface OwnerFinding {
  */
 export function ownersOf({ stateDirectory, runtimeDirectory }: Directories): readonly number[] {
   const made = [join(runtimeDirectory, 'control.sock'), join(stateDirectory, 'identity.key')]
-  const [user] = made.flatMap((path) => statsOf(path, lstatSync)?.uid ?? [])
+  const [user] = made.flatMap((path) => statsOf(path, lstat)?.uid ?? [])
   return user === undefined ? trustedUsers() : [...trustedUsers(), user]
 }
 
@@ -102,11 +103,11 @@ function* stepsTo(path: string): Generator<Step, void> {
       continue
     }
     const next = join(directory, name)
-    const stats = statsOf(next, lstatSync)
+    const stats = statsOf(next, lstat)
     if (stats === undefined) return
     yield { directory, path: next, stats }
     if (stats.isSymbolicLink()) {
-      const target = readlinkSync(next)
+      const target = readlink(next)
       names.unshift(...target.split('/'))
       if (target.startsWith('/')) directory = '/'
       links++
@@ -192,7 +193,7 @@ function checkQuarantine(directory: string): readonly OwnerFinding[] {
 /** Lists a directory in sorted order. Returns an empty list if it cannot be read. */
 export function namesIn(directory: string): readonly string[] {
   try {
-    return readdirSync(directory).toSorted()
+    return readdir(directory).toSorted()
   } catch {
     return []
   }
@@ -204,14 +205,14 @@ function pathsOf(directory: string, names: readonly string[]): readonly string[]
 
 /** Returns the owner of a directory entry, without following symlinks, if the owner is not in `owners`. */
 function foreignOwner(path: string, owners: readonly number[]): number | undefined {
-  const uid = statsOf(path, lstatSync)?.uid
+  const uid = statsOf(path, lstat)?.uid
   return uid === undefined || owners.includes(uid) ? undefined : uid
 }
 
 /** Calls stat. Returns undefined if the file is missing or inaccessible. */
-function statsOf(path: string, stat: typeof statSync = statSync): Stats | undefined {
+function statsOf(path: string, read = stat): Stats | undefined {
   try {
-    return stat(path)
+    return read(path)
   } catch {
     return undefined
   }

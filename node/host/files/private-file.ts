@@ -1,10 +1,10 @@
 /** Reads secret files. They must be accessible only to their owner, and are never replaced silently. */
-import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
+import { readFile, type FileContent } from '../../../system/files/reads.ts'
 import {
   isOpenToOthers,
-  openStored,
   quarantineFile,
+  readUnchecked,
   trustedUsers,
   UntrustedFile,
 } from '../../../system/files/stored-file.ts'
@@ -49,10 +49,9 @@ export function readPrivateFile(file: PrivateFile): Uint8Array | undefined {
 }
 
 function read({ path, code, bytesMax, harm, afterRemoval, isNamed }: PrivateFile): Uint8Array {
-  using file = openStored(path, true)
-  const stats = fstatSync(file.fd)
+  const { stats, bytes } = readUnchecked(path, bytesMax, true)
   const { mode, size, uid } = stats
-  const content = stats.isFile() && size <= bytesMax ? new Uint8Array(readFileSync(file.fd)) : undefined
+  const content = bytes && new Uint8Array(bytes)
   if (!trustedUsers().includes(uid) && (content === undefined || isNamed?.(content) !== true)) {
     throw new UntrustedFile(`it is owned by user ${uid}`)
   }
@@ -81,33 +80,27 @@ export interface KeyFile {
 
 /** Reads the text of a key file. @throws NodeError with one of the given codes */
 export function readKeyFile(path: string, { name, bytesMax, codes, afterExposure }: KeyFile): string {
-  let descriptor: number
+  let file: FileContent
   try {
-    // Open without blocking, because a named pipe would stall the daemon until a writer opens it.
-    descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
+    file = readFile(path, bytesMax)
   } catch (error) {
     const errno = errnoOf(error) ?? 'error'
     const what =
       errno === 'ENOENT' ? `no ${name} at ${escapeInvisible(path)}` : `cannot read the ${name} ${path} (${errno})`
     throw new NodeError(codes.missing, what, { cause: error, ...remedyForUnreadable(errno) })
   }
-  try {
-    // Check the open descriptor, because the path may point to a different file by now.
-    const stats = fstatSync(descriptor)
-    if (!stats.isFile()) throw new NodeError(codes.invalid, `${path} is not a regular file`)
-    const bits = exposedMode(stats.mode)
-    if (bits !== undefined) {
-      throw new NodeError(codes.exposed, `${path} has mode ${bits} and is accessible to other users`, {
-        remedy: `chmod 600 ${path}; if untrusted users may have read the file, ${afterExposure}`,
-      })
-    }
-    if (stats.size > bytesMax) {
-      throw new NodeError(codes.invalid, `${path} is too large for a ${name} (${stats.size} bytes)`)
-    }
-    return decodeText(readFileSync(descriptor))
-  } finally {
-    closeSync(descriptor)
+  const { stats, bytes } = file
+  if (!stats.isFile()) throw new NodeError(codes.invalid, `${path} is not a regular file`)
+  const bits = exposedMode(stats.mode)
+  if (bits !== undefined) {
+    throw new NodeError(codes.exposed, `${path} has mode ${bits} and is accessible to other users`, {
+      remedy: `chmod 600 ${path}; if untrusted users may have read the file, ${afterExposure}`,
+    })
   }
+  if (bytes === undefined) {
+    throw new NodeError(codes.invalid, `${path} is too large for a ${name} (${stats.size} bytes)`)
+  }
+  return decodeText(bytes)
 }
 
 /** Returns the permissions in octal, such as `0644`, if they give other users any access. */

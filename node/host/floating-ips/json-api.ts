@@ -4,6 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { z } from 'zod'
+import { rereading } from '../../../system/files/reads.ts'
 import type { FloatingIpSettings } from '../../base/config/keys.ts'
 import { NodeError } from '../../base/errors.ts'
 import { jsonOf } from '../../base/json.ts'
@@ -74,6 +75,7 @@ export function pollPauseMs(polls: number, addresses: number): number {
 export class JsonApi {
   readonly #dialect: Dialect
   readonly #settings: FloatingIpSettings
+  readonly #readToken = rereading(() => readToken(this.#settings.keyFile, this.#dialect.token))
 
   constructor(dialect: Dialect, settings: FloatingIpSettings) {
     this.#dialect = dialect
@@ -90,8 +92,8 @@ export class JsonApi {
   ): Promise<Result> {
     const dialect = this.#dialect
     const { provider } = dialect
-    const { keyFile, endpoint = dialect.endpoint } = this.#settings
-    const token = readToken(keyFile, dialect.token)
+    const { endpoint = dialect.endpoint } = this.#settings
+    const token = await this.#readToken()
     const request = {
       method,
       headers: { authorization: `Bearer ${token}`, 'user-agent': 'dpr', 'content-type': 'application/json' },
@@ -139,8 +141,8 @@ export class JsonApi {
 
   /** Starts an action that moves an address, and waits at most `moveTimeoutMs` for its end. */
   async runAction(address: string, path: string, body: object, signal: AbortSignal): Promise<void> {
-    const { provider, token, action: schema } = this.#dialect
-    const { addresses, moveTimeoutMs, keyFile } = this.#settings
+    const { provider, action: schema } = this.#dialect
+    const { addresses, moveTimeoutMs } = this.#settings
     const waiting = AbortSignal.any([signal, AbortSignal.timeout(moveTimeoutMs)])
     let action = await this.call(schema, 'POST', path, signal, body)
     const { id } = action
@@ -156,7 +158,7 @@ export class JsonApi {
       })
     }
     if (action.failure === undefined) return
-    const detail = errorDetail(`action ${id}: ${action.failure}`, [readToken(keyFile, token)])
+    const detail = errorDetail(`action ${id}: ${action.failure}`, [await this.#readToken()])
     throw new NodeError('E_PROVIDER_API', `${provider} failed to move ${address} (${detail})`, {
       remedy: "DPR keeps retrying; check the action in the provider's console",
     })

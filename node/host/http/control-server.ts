@@ -3,7 +3,8 @@
  * requests perform actions and take a JSON object. routes.ts defines the routes, and *-api.ts the response types.
  * Limits on connections, sizes and times protect the daemon from misbehaving clients.
  */
-import { lstatSync, rmSync, type BigIntStats } from 'node:fs'
+import type { BigIntStats } from 'node:fs'
+import { lstat, rm } from 'node:fs/promises'
 import { connect } from 'node:net'
 import {
   fastify,
@@ -78,7 +79,8 @@ export function createControlServer(socketPath: string, routes: Routes): HttpSer
       const stopOnce = async (): Promise<void> => {
         await app.close()
         socket?.release()
-        if (socket !== undefined && statsOf(socketPath)?.ino === socket.inode) rmSync(socketPath, { force: true })
+        if (socket !== undefined && (await statsOf(socketPath))?.ino === socket.inode)
+          await rm(socketPath, { force: true })
       }
       stopped ??= stopOnce()
       return stopped
@@ -204,7 +206,7 @@ async function bind(app: FastifyInstance, socketPath: string): Promise<PrivateSo
  * replacing the socket of a running daemon.
  */
 async function refuseLiveSocket(socketPath: string): Promise<void> {
-  const present = statsOf(socketPath)
+  const present = await statsOf(socketPath)
   if (present === undefined) return
   if (!present.isSocket()) {
     throw new NodeError('E_FILE_EXISTS', `${socketPath} exists and is not a socket`, {
@@ -236,12 +238,8 @@ function answers(socketPath: string): Promise<boolean> {
  * Calls lstat.
  * @returns undefined on any error, because the later attempt to bind the socket reports the cause
  */
-function statsOf(path: string): BigIntStats | undefined {
-  try {
-    return lstatSync(path, { bigint: true })
-  } catch {
-    return undefined
-  }
+function statsOf(path: string): Promise<BigIntStats | undefined> {
+  return lstat(path, { bigint: true }).catch(() => undefined)
 }
 
 /** Keeps Fastify from loading its JSON Schema compilers, which take memory and which no route uses. */

@@ -2,11 +2,14 @@
  * Installs and removes the table of access-rules.ts. The table outlives the daemon's cleanup, so it is not in the
  * journal. Its script stays in the runtime directory, from which docs/dpr-nftables.conf restores it after a flush.
  */
-import { existsSync, readFileSync, rmSync, truncateSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
+import { truncate } from 'node:fs/promises'
 import { join } from 'node:path'
+import { removeFile } from '../../../system/files/atomic-file.ts'
+import { exists, withoutBlocking } from '../../../system/files/reads.ts'
 import type { AccessPlan, AccessTable } from '../boot/access-plan.ts'
-import { writeFileAtomic } from '../files/atomic-file.ts'
-import { makeDirectory } from '../files/directory.ts'
+import { replaceFileAtomic } from '../files/atomic-file.ts'
+import { Saver } from '../files/saver.ts'
 import { ACCESS_TABLE, accessScript, DELETE_ACCESS_TABLE, planChain } from './access-rules.ts'
 
 export const LISTS_HOLD =
@@ -14,15 +17,25 @@ export const LISTS_HOLD =
 
 const scriptIn = (runtimeDirectory: string): string => join(runtimeDirectory, 'access.nft')
 
-// The imports are dynamic, because they load native code that most commands do not need.
+let native: ReturnType<typeof importNative> | undefined
+
+/** Loads native code, which most commands do not need. The daemon does so during its start. */
+export const loadNftTools = () => (native ??= importNative())
+
+async function importNative() {
+  const { createCommands } = await import('../../../system/linux/command.ts')
+  const { hasNftChain } = await import('../../../system/linux/nft-generation.ts')
+  return { createCommands, hasNftChain }
+}
+
 async function run(script: string): Promise<void> {
-  await (await import('../../../system/linux/command.ts')).createCommands().run('nft', ['-f', '-'], script)
+  await (await loadNftTools()).createCommands().run('nft', ['-f', '-'], script)
 }
 
 /** False without CAP_NET_ADMIN. */
 async function hasTable(plan?: AccessPlan): Promise<boolean> {
   const chain = plan ? planChain(plan) : 'arriving'
-  return (await import('../../../system/linux/nft-generation.ts')).hasNftChain('inet', ACCESS_TABLE, chain)
+  return (await loadNftTools()).hasNftChain('inet', ACCESS_TABLE, chain)
 }
 
 /** Switches the lists of an eBPF datapath whose daemon has died. @returns false if that is impossible */
@@ -32,7 +45,7 @@ export async function setBpfListsLifted(isLifted: boolean): Promise<boolean> {
 }
 
 export function hasAccessScript(runtimeDirectory: string): boolean {
-  return existsSync(scriptIn(runtimeDirectory))
+  return exists(scriptIn(runtimeDirectory))
 }
 
 export async function areListsHeld(runtimeDirectory: string, plan?: AccessPlan): Promise<boolean> {
@@ -51,27 +64,34 @@ export async function restoreAccessTable(runtimeDirectory: string): Promise<bool
 
 export function accessTable(runtimeDirectory: string): AccessTable {
   const path = scriptIn(runtimeDirectory)
+  let script: string | undefined
+  const write = async (): Promise<void> => {
+    if (script === undefined) return removeFile(path)
+    await replaceFileAtomic(path, script, 0o600, { directoryMode: 0o755 }).catch(async (error: unknown) => {
+      // An outdated script would shut out newly admitted clients.
+      await truncate(path).catch(() => undefined)
+      throw error
+    })
+  }
+  const saver = new Saver({ write, about: 'access-script', harm: 'the script of the access lists is not saved' })
+  const save = (text: string | undefined): Promise<boolean> => {
+    script = text
+    void saver.save()
+    return saver.settle()
+  }
   return {
     async install(plan, isEarly) {
-      const script = accessScript(plan, isEarly)
-      // The file comes first, because nftables.service may be starting. A full disk must not keep out the table.
-      try {
-        makeDirectory(runtimeDirectory, 0o755)
-        writeFileAtomic(path, script, { mode: 0o600 })
-      } catch (error) {
-        // An outdated script would shut out newly admitted clients.
-        if (existsSync(path)) truncateSync(path)
-        throw error
-      } finally {
-        await run(script)
-      }
+      const text = accessScript(plan, isEarly)
+      // The file comes first, because nftables.service may be starting. A full or stuck disk must not keep out the table.
+      await save(text).finally(() => run(text))
     },
     async remove() {
-      if (existsSync(path)) rmSync(path, { force: true })
+      await save(undefined)
       if (!(await hasTable())) return false
       await run(DELETE_ACCESS_TABLE)
       return true
     },
-    state: async (plan) => ((await hasTable(plan)) ? 'installed' : existsSync(path) ? 'lost' : 'removed'),
+    state: async (plan) =>
+      (await hasTable(plan)) ? 'installed' : (await withoutBlocking(() => exists(path))) ? 'lost' : 'removed',
   }
 }

@@ -1,12 +1,12 @@
 /** The files of a Linux host. The CLI uses them too, so this module loads no native code. */
-import { accessSync, constants, rmSync, statSync } from 'node:fs'
+import { constants } from 'node:fs'
 import { basename, dirname } from 'node:path'
 import { removeHalfWritten } from '../../../system/files/atomic-file.ts'
+import { access, stat, withoutBlocking } from '../../../system/files/reads.ts'
 import { readStored, quarantineFile } from '../../../system/files/stored-file.ts'
 import { readCaFile } from '../../base/config/ca-file.ts'
 import type { Files, StateDirectories } from '../files.ts'
-import { writeFileAtomic, replaceFileAtomic } from '../files/atomic-file.ts'
-import { makeDirectory } from '../files/directory.ts'
+import { removeIfPresent, replaceFileAtomic } from '../files/atomic-file.ts'
 import { namesIn, quarantineUntrustedFiles, checkOwnership } from '../files/owners.ts'
 import { readPrivateFile, readKeyFile } from '../files/private-file.ts'
 import { replaceableFile } from '../files/replaceable-file.ts'
@@ -18,8 +18,8 @@ export const linuxFiles: Files = {
   readCa: readCaFile,
   stamp(path) {
     try {
-      const stats = statSync(path, { throwIfNoEntry: false })
-      return stats === undefined ? '' : `${stats.ino} ${stats.size} ${stats.ctimeMs}`
+      const { ino, size, ctimeMs } = stat(path)
+      return `${ino} ${size} ${ctimeMs}`
     } catch (error) {
       return String(error)
     }
@@ -27,22 +27,21 @@ export const linuxFiles: Files = {
   exists: (path) => namesIn(dirname(path)).includes(basename(path)),
   isExecutable(path) {
     try {
-      accessSync(path, constants.X_OK)
-      return statSync(path).isFile()
+      access(path, constants.X_OK)
+      return stat(path).isFile()
     } catch {
       return false
     }
   },
-  write: writeFileAtomic,
+  load: withoutBlocking,
   replace: replaceFileAtomic,
   replaceable: replaceableFile,
-  remove: (path, options) => rmSync(path, { force: true, ...options }),
+  remove: removeIfPresent,
   quarantine: quarantineFile,
-  makeDirectory,
 }
 
 export const linuxDirectories: StateDirectories = {
   quarantineUntrusted: quarantineUntrustedFiles,
   removeHalfWritten,
-  checkOwnership,
+  checkOwnership: (config) => withoutBlocking(() => checkOwnership(config)),
 }

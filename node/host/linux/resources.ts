@@ -1,6 +1,7 @@
 /** Reads and releases the resources of the daemon's process on Linux. */
-import { readdirSync, readFileSync, statfsSync, statSync } from 'node:fs'
+import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { measureMemory } from 'node:vm'
+import { statfs, withoutBlocking } from '../../../system/files/reads.ts'
 import { trimHeap } from '../../../system/linux/libc.ts'
 import { releaseProgramPages } from '../../../system/linux/program-pages.ts'
 import { errnoOf } from '../../base/errors.ts'
@@ -24,18 +25,15 @@ export const linuxResources: HostResources = {
   releaseProgramPages,
 }
 
-/**
- * Reads the current resource usage. Never throws. The reads are synchronous, because the thread pool would cost
- * several times as much as the system calls.
- * @param directories the directories that the daemon writes to
- */
-export function readResources(directories: readonly string[]): ResourceReading {
-  return { descriptors: readDescriptors(), free: directories.map(freeIn).filter((found) => found !== undefined) }
+/** @param directories the directories that the daemon writes to */
+export async function readResources(directories: readonly string[]): Promise<ResourceReading> {
+  const free = await withoutBlocking(() => directories.flatMap((path) => freeIn(path) ?? []))
+  return { descriptors: readDescriptors(), free }
 }
 
 function freeIn(path: string): ResourceReading['free'][number] | undefined {
   try {
-    const { bavail, bsize, files, ffree } = statfsSync(path)
+    const { bavail, bsize, files, ffree } = statfs(path)
     return { path, bytes: bavail * bsize, files: files > 0 ? ffree : undefined }
   } catch {
     return undefined

@@ -3,6 +3,8 @@
  * selects it. Neither is a fallback for the other.
  */
 import { once } from 'node:events'
+import { fromInstanceMetadataSource } from '@smithy/credential-provider-imds'
+import { rereading } from '../../../system/files/reads.ts'
 import { NodeError } from '../../base/errors.ts'
 import { readAwsCredentials, type AwsCredentials, type CredentialSettings } from './credentials.ts'
 
@@ -17,6 +19,7 @@ const CODES = { floatingIps: 'E_PROVIDER_KEY', names: 'E_NAMES_KEY' } as const
 export class AwsCredentialSource {
   readonly #section: keyof typeof CODES
   readonly #settings: CredentialSettings
+  readonly #readFile = rereading(() => readAwsCredentials(this.#settings.keyFile, CODES[this.#section]))
   #cached: { credentials: AwsCredentials & { expiration?: Date }; askedMs: number } | undefined
 
   constructor(section: keyof typeof CODES, settings: CredentialSettings) {
@@ -27,7 +30,7 @@ export class AwsCredentialSource {
   /** A key file is read each time, so that a new key takes effect immediately. @throws NodeError */
   async get(signal: AbortSignal): Promise<AwsCredentials> {
     const code = CODES[this.#section]
-    if (this.#settings.credentials !== 'instance-role') return readAwsCredentials(this.#settings.keyFile, code)
+    if (this.#settings.credentials !== 'instance-role') return this.#readFile()
     const [cached, nowMs] = [this.#cached, Date.now()]
     const isRecent = cached !== undefined && Math.abs(nowMs - cached.askedMs) < REFRESH_MS
     if (isRecent && Number(cached.credentials.expiration) > nowMs + REFRESH_MS) return cached.credentials
@@ -56,7 +59,6 @@ async function fetchRoleCredentials(code: NodeError['code'], canceled: AbortSign
   // Only the SDK's default chain, which DPR does not use, reads this variable.
   if (process.env['AWS_EC2_METADATA_DISABLED']?.toLowerCase() === 'true')
     throw failure('AWS_EC2_METADATA_DISABLED is set', 'unset the variable, or use a key file')
-  const { fromInstanceMetadataSource } = await import('@smithy/credential-provider-imds')
   const signal = AbortSignal.any([canceled, AbortSignal.timeout(FETCH_TIMEOUT_MS)])
   try {
     signal.throwIfAborted()

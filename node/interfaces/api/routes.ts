@@ -124,15 +124,15 @@ export function actionRoutes({
   return {
     '/v1/drain': {
       get: () => drain.left(),
-      post: (body): Promise<DrainJson> => {
-        drain.begin(parseBody(drainBody, body).force)
+      post: async (body): Promise<DrainJson> => {
+        await drain.request(parseBody(drainBody, body).force)
         return drain.left()
       },
     },
     '/v1/undrain': {
-      post: (body): Promise<DrainJson> => {
+      post: async (body): Promise<DrainJson> => {
         parseBody(emptyBody, body)
-        deploys.undrain()
+        await deploys.undrain()
         return drain.left()
       },
     },
@@ -142,6 +142,7 @@ export function actionRoutes({
     },
     '/v1/weights': {
       get: () => weights.list(),
+      postMsMax: CONFIG_QUERY_MS_MAX,
       post: (body) => {
         const { service, percent } = parseBody(weightBody, body)
         return weights.set(service, percent)

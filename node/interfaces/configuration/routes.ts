@@ -61,9 +61,10 @@ export interface ConfigSources extends TrialSources {
   health: TrialSources['health'] & { readonly unsettled: readonly string[]; isTested: (service: string) => boolean }
   /** The configuration file as it was last loaded. */
   file: () => ConfigFile
-  isFileEdited: () => boolean
+  isFileEdited: ValidatorSources['isFileEdited']
+  readCheckFiles: ValidatorSources['readCheckFiles']
   /** The configuration that a reload would put in force. */
-  reloaded: () => ConfigFile
+  reloaded: () => Promise<ConfigFile>
   check: ValidatorSources['check']
   checkFirewall: ValidatorSources['checkFirewall']
   /** Whether the datapath and the host's filters match the cluster state. */
@@ -84,6 +85,7 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
     stateDirectory,
     hasKeys: () => Boolean(file().operatorKeys?.length),
     isFileEdited: sources.isFileEdited,
+    readCheckFiles: sources.readCheckFiles,
     fileServices,
     servicesInForce,
     check,
@@ -126,7 +128,7 @@ export function serveConfig(sources: ConfigSources): { routes: Routes; close: ()
     },
     '/v1/reload/trial': {
       ...LIMITS,
-      post: async () => ({ outages: await reloadOutages(sources, sources.reloaded()) }),
+      post: async () => ({ outages: await reloadOutages(sources, await sources.reloaded()) }),
     },
     '/v1/config/nodes': { ...LIMITS, post: (body) => queryReports(sources, parseBody(nodesBody, body).skip) },
     '/v1/config/validate': {

@@ -29,7 +29,9 @@ export function serveTokens({ cluster, config, peers, nowMs }: TokenSources): { 
   const { membership, tokens } = cluster
   const closers = [
     tokens.open({ config, peers, secret: () => cluster.keys.secret }),
-    membership.onAsk(TOPIC_TOKENS, (from, request) => Buffer.from(JSON.stringify(tokens.answer(request, from)))),
+    membership.onAsk(TOPIC_TOKENS, async (from, request) =>
+      Buffer.from(JSON.stringify(await tokens.answer(request, from))),
+    ),
   ]
 
   async function askAll(request: TokensRequest) {
@@ -59,7 +61,8 @@ export function serveTokens({ cluster, config, peers, nowMs }: TokenSources): { 
       },
     },
     '/v1/tokens/create': {
-      post(body): NewTokenJson {
+      postMsMax: CONFIG_QUERY_MS_MAX,
+      post(body): Promise<NewTokenJson> {
         const own = peers().find(({ self }) => self)
         return tokens.store.issue(config(), parseBody(createBody, body).ttlMs, own)
       },
@@ -68,7 +71,7 @@ export function serveTokens({ cluster, config, peers, nowMs }: TokenSources): { 
       postMsMax: CONFIG_QUERY_MS_MAX,
       async post(body): Promise<RevokedTokenJson> {
         const { id } = parseBody(revokeBody, body)
-        const own = tokens.answer({ revoke: id }, membership.id).was
+        const { was: own } = await tokens.answer({ revoke: id }, membership.id)
         if (own !== undefined) return { id, issuer: config().name, was: own }
         const { answers, unanswered } = await askAll({ revoke: id })
         const { issuer, was } = answers.find((answer) => answer.was !== undefined) ?? {}

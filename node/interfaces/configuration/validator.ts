@@ -30,7 +30,9 @@ export interface ValidatorSources {
   nowMs: () => number
   stateDirectory: string
   hasKeys: () => boolean
-  isFileEdited: () => boolean
+  isFileEdited: () => Promise<boolean>
+  /** Rereads the CA certificates and programs, on which `check` depends. */
+  readCheckFiles: () => Promise<void>
   fileServices: () => unknown[]
   servicesInForce: () => unknown[]
   /** The services of the file and those in force, both with their named checks resolved. */
@@ -69,6 +71,7 @@ export class Validator {
     const steps = this.#steps(from, json, page, cpu)
     this.#running.add(from)
     try {
+      await this.#of.readCheckFiles()
       for (;;) {
         // The budget allows a burst that would stall gossip, so each slice is followed by a pause of equal length.
         while (nowMs() < this.#pauseEndMs) await sleep(Math.ceil(this.#pauseEndMs - nowMs()))
@@ -132,7 +135,7 @@ export class Validator {
         .slice(0, ITEMS_MAX)
         .map(({ message, remedy }) => ({ message: printable(message), remedy: printable(remedy) })),
       fileHash,
-      isFileEdited: isFileEdited(),
+      isFileEdited: await isFileEdited(),
       fileDifferences: fileDifferences.slice(0, ITEMS_MAX).map(printable),
       relaxed: relaxedServices(diff).slice(0, ITEMS_MAX),
     }
@@ -154,7 +157,7 @@ export class Validator {
     const path = `${stateDirectory}/write-test`
     try {
       await files.replace(path, ' '.repeat(bytes), 0o600)
-      files.remove(path)
+      await files.remove(path)
       return []
     } catch (error) {
       const message = `cannot store the document: ${problemsOf(error)[0]!.message}`

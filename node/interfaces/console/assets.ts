@@ -7,6 +7,7 @@ import { existsSync, globSync, readFileSync } from 'node:fs'
 import { stripTypeScriptTypes } from 'node:module'
 import { join, extname } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { readFile, withoutBlocking } from '../../../system/files/reads.ts'
 
 const NODE = join(import.meta.dirname, '../..')
 
@@ -55,25 +56,14 @@ export interface Asset {
 }
 
 /** Returns a loader for each file, keyed by URL path. */
-export function assets(): ReadonlyMap<string, () => Asset> {
+export function assets(): ReadonlyMap<string, () => Promise<Asset>> {
   const own = globSync(`${PAGE}/*.{ts,js,css,svg}`, { cwd: NODE })
   const files = [...own, ...SHARED_MODULES.map((name) => (existsSync(join(NODE, name)) ? name : stripped(name)))]
-  const isCheckout = own.some((name) => name.endsWith('.ts'))
-  const found = new Map<string, () => Asset>()
-  for (const name of files) {
-    const make = (): Asset => ({ type: TYPES[extname(name)]!, text: textOf(join(NODE, name)) })
-    // In a checkout, files are not cached, so that edits appear on the next page load.
-    const read = isCheckout ? make : once(make)
+  return new Map([
     // Imports always use the .ts name, even if the installed file is .js.
-    found.set(`/${name.replace(/\.js$/u, '.ts')}`, read)
-  }
-  for (const name of LIBRARIES) {
-    found.set(
-      `/lib/${name}.js`,
-      once(() => ({ type: TYPES['.js']!, text: readFileSync(libraryFile(name), 'utf8') })),
-    )
-  }
-  return found
+    ...files.map((name) => [`/${name.replace(/\.js$/u, '.ts')}`, loaderOf(join(NODE, name))] as const),
+    ...LIBRARIES.map((name) => [`/lib/${name}.js`, loaderOf(libraryFile(name))] as const),
+  ])
 }
 
 /** Returns the page's HTML, and the hashes of its inline scripts for the Content Security Policy. */
@@ -95,13 +85,13 @@ export function libraryFile(name: (typeof LIBRARIES)[number]): string {
   return existsSync(beside) ? beside : fileURLToPath(import.meta.resolve(name))
 }
 
-function textOf(path: string): string {
-  const text = readFileSync(path, 'utf8')
-  return path.endsWith('.ts') ? stripTypeScriptTypes(text) : text
-}
-
-/** Computes a value on first use, so that an unused console costs nothing. */
-function once<Value>(make: () => Value): () => Value {
-  let value: Value | undefined
-  return () => (value ??= make())
+/** Reads the file on first use, so that an unused console costs nothing. In a checkout, edits appear on the next load. */
+function loaderOf(path: string): () => Promise<Asset> {
+  let asset: Asset | undefined
+  return async () => {
+    if (asset !== undefined && !import.meta.filename.endsWith('.ts')) return asset
+    const text = String((await withoutBlocking(() => readFile(path, Infinity))).bytes)
+    const type = TYPES[extname(path)] ?? TYPES['.js']!
+    return (asset = { type, text: path.endsWith('.ts') ? stripTypeScriptTypes(text) : text })
+  }
 }

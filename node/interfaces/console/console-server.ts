@@ -54,8 +54,8 @@ export function createConsoleServer(createListener: HostServers['console'], opti
   }
   for (const [path, read] of files) {
     served[path] = {
-      get(_params, reply) {
-        const { type, text } = read()
+      async get(_params, reply) {
+        const { type, text } = await read()
         reply.type(type)
         return text
       },

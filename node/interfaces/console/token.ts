@@ -17,15 +17,15 @@ const FILE_BYTES_MAX = 256
 const TOKEN = /^([\w-]{16,128})$/u
 const PROXY_LINE = new RegExp(`^proxy_set_header ${PROXY_HEADER} "?([\\w-]{16,128})"?;$`, 'iu')
 
-/** Runs a file write, either immediately or later, when the disk is writable again. */
-export type Keep = (write: () => void) => void
+/** Runs a file write. It may hide a failure, and retry later. */
+export type Keep = (write: () => Promise<void>) => Promise<void>
 
 const atOnce: Keep = (write) => write()
 
 /** @throws NodeError E_CONSOLE_TOKEN, or any error from `keep` */
-export function loadOrCreateToken(files: Files, stateDirectory: string, keep = atOnce): string {
+export async function loadOrCreateToken(files: Files, stateDirectory: string, keep = atOnce): Promise<string> {
   const file = { path: join(stateDirectory, TOKEN_FILE), harm: 'other users could view the cluster' }
-  return loadOrCreate(files, { ...file, form: TOKEN, what: 'token', textOf: (token) => token }, keep).secret
+  return (await loadOrCreate(files, { ...file, form: TOKEN, what: 'token', textOf: (token) => token }, keep)).secret
 }
 
 export interface ProxySecret {
@@ -37,7 +37,11 @@ export interface ProxySecret {
 }
 
 /** @throws NodeError E_CONSOLE_TOKEN, or any error from `keep` */
-export function loadOrCreateProxySecret(files: Files, stateDirectory: string, keep = atOnce): ProxySecret {
+export async function loadOrCreateProxySecret(
+  files: Files,
+  stateDirectory: string,
+  keep = atOnce,
+): Promise<ProxySecret> {
   const path = join(stateDirectory, PROXY_FILE)
   const textOf = (secret: string): string => `proxy_set_header ${PROXY_HEADER} "${secret}";`
   const file = {
@@ -47,7 +51,7 @@ export function loadOrCreateProxySecret(files: Files, stateDirectory: string, ke
     what: `line "${textOf('…')}"`,
     textOf,
   }
-  return { ...loadOrCreate(files, file, keep), path }
+  return { ...(await loadOrCreate(files, file, keep)), path }
 }
 
 interface SecretFile {
@@ -60,11 +64,11 @@ interface SecretFile {
   textOf: (secret: string) => string
 }
 
-function loadOrCreate(
+async function loadOrCreate(
   files: Files,
   { path, harm, form, what, textOf }: SecretFile,
   keep: Keep,
-): { secret: string; isNew: boolean } {
+): Promise<{ secret: string; isNew: boolean }> {
   const present = files.readSecret({
     path,
     code: 'E_CONSOLE_TOKEN',
@@ -74,7 +78,7 @@ function loadOrCreate(
   })
   if (present === undefined) {
     const secret = randomBytes(SECRET_BYTES).toString('base64url')
-    keep(() => files.write(path, `${textOf(secret)}\n`, { mode: 0o600 }))
+    await keep(() => files.replace(path, `${textOf(secret)}\n`, 0o600))
     return { secret, isNew: true }
   }
   const secret = form.exec(Buffer.from(present).toString('latin1').trim())?.[1]

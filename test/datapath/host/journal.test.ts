@@ -151,20 +151,20 @@ it('the lock does not follow a symlink', () => {
   expect(existsSync(join(directory, 'theirs'))).toBe(false)
 })
 
-it.runIf(isRoot)('another user cannot block the lock by creating its file (needs root)', () => {
+it.runIf(isRoot)('another user cannot block the lock by creating its file (needs root)', async () => {
   writeFileSync(join(directory, 'host.lock'), '')
   chownSync(join(directory, 'host.lock'), OUTSIDER, OUTSIDER)
   const lock = takeHostLock(directory)
   expect(statSync(join(directory, 'host.lock')).uid).toBe(0)
-  lock.release()
+  await lock.release()
   expect(readdirSync(directory)).toEqual(['host.lock.untrusted-1'])
 })
 
-it('the lock is exclusive and can be taken again after release', () => {
+it('the lock is exclusive and can be taken again after release', async () => {
   const lock = takeHostLock(directory)
   expect(() => takeHostLock(directory)).toThrow(expect.objectContaining({ code: 'E_HOST_BUSY' }))
-  lock.release()
-  takeHostLock(directory).release()
+  await lock.release()
+  await takeHostLock(directory).release()
 })
 
 it('refuses a change that only a release before 0.4.0 can revert, until the next boot', async () => {

@@ -23,18 +23,18 @@ const left: SavedDatapath = {
 }
 
 describe('the saved datapath state', () => {
-  it('is read once', () => {
-    saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
-    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
-    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toBeUndefined()
+  it('is read once', async () => {
+    await saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
+    expect(await takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
+    expect(await takeDatapath(linuxFiles, directory, 'boot', 999)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 
-  it('has the field names that earlier releases read and write', () => {
+  it('has the field names that earlier releases read and write', async () => {
     const saved = { ...left, snapshot: { ...snapshot, addresses: [{ ...snapshot.addresses[0]!, entryNode: B }] } }
-    saveDatapath(linuxFiles, directory, 'boot', 1_000, saved)
+    await saveDatapath(linuxFiles, directory, 'boot', 1_000, saved)
     const stored: unknown = deserialize(readFileSync(join(directory, 'datapath.bin')))
-    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(saved)
+    expect(await takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(saved)
     expect(JSON.stringify(stored)).not.toMatch(/"(?:entryNode|hashTable|vip)"/u)
     expect(stored).toMatchObject({
       format: 1,
@@ -49,19 +49,19 @@ describe('the saved datapath state', () => {
   it.each([
     ['from an earlier boot', 'other', 999],
     ['too late', 'boot', 1_000],
-  ])('is ignored and deleted %s', (_what, boot, nowMs) => {
-    saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
-    expect(takeDatapath(linuxFiles, directory, boot, nowMs)).toBeUndefined()
+  ])('is ignored and deleted %s', async (_what, boot, nowMs) => {
+    await saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
+    expect(await takeDatapath(linuxFiles, directory, boot, nowMs)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 
-  it('is not written through a planted symlink', () => {
+  it('is not written through a planted symlink', async () => {
     const theirs = join(directory, 'theirs')
     writeFileSync(theirs, 'theirs')
     for (const name of ['datapath.bin', 'datapath.bin.tmp']) symlinkSync(theirs, join(directory, name))
-    saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
+    await saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
     expect(readFileSync(theirs, 'utf8')).toBe('theirs')
-    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
+    expect(await takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
     for (const name of readdirSync(directory)) rmSync(join(directory, name))
   })
 
@@ -73,22 +73,22 @@ describe('the saved datapath state', () => {
     ['a service without its access lists', { services: [{ ...snapshot.services[0], access: 0 }] }],
     ['a slot out of range', { services: [{ ...snapshot.services[0], slot: SERVICE_SLOTS }] }],
     ['a table without a ring', { tables: [{ ...snapshot.tables[0], ring: null }] }],
-  ])('is ignored with %s', (_what, damage) => {
-    saveDatapath(linuxFiles, directory, 'boot', 1_000, { ...left, snapshot: { ...snapshot, ...damage } })
-    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toBeUndefined()
+  ])('is ignored with %s', async (_what, damage) => {
+    await saveDatapath(linuxFiles, directory, 'boot', 1_000, { ...left, snapshot: { ...snapshot, ...damage } })
+    expect(await takeDatapath(linuxFiles, directory, 'boot', 999)).toBeUndefined()
   })
 
-  it('keeps an infinite limit, the last slot, and the fields of other releases', () => {
+  it('keeps an infinite limit, the last slot, and the fields of other releases', async () => {
     const tables = snapshot.tables.map((table) => ({ ...table, localLimit: Infinity, hasLocalClients: true }))
     const services = [{ ...snapshot.services[0]!, slot: SERVICE_SLOTS - 1 }]
     const saved = { ...left, snapshot: { ...snapshot, tables, services } }
-    saveDatapath(linuxFiles, directory, 'boot', 1_000, saved)
-    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(saved)
+    await saveDatapath(linuxFiles, directory, 'boot', 1_000, saved)
+    expect(await takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(saved)
   })
 
-  it('is ignored if corrupt', () => {
+  it('is ignored if corrupt', async () => {
     writeFileSync(join(directory, 'datapath.bin'), 'what?')
-    expect(takeDatapath(linuxFiles, directory, 'boot', 1)).toBeUndefined()
+    expect(await takeDatapath(linuxFiles, directory, 'boot', 1)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 })

@@ -71,7 +71,7 @@ it.runIf(process.getuid!() === 0)('ignores files that another user has written (
 
 it("clears a dead daemon's drain state, even if there is nothing else to clean up", async () => {
   const dir = scratchDirectory('stopped')
-  new DrainedFile(linuxFiles, dir, 'boot-1').write(5_000)
+  await new DrainedFile(linuxFiles, dir, 'boot-1').write(5_000)
   const log = { info: () => undefined, warn: () => undefined }
   expect(await undoStoppedHost(dir, log)).toBe(false)
   expect(existsSync(join(dir, 'drained.json'))).toBe(false)

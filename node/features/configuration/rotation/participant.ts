@@ -7,6 +7,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { clusterKeyText } from '../../../../gossip/links/cluster-key.ts'
+import { createTurns } from '../../../../system/turns.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { problemsOf } from '../../../base/errors.ts'
@@ -39,13 +40,12 @@ export class RotationParticipant {
   readonly close: () => void
   readonly #options: ParticipantOptions
   #nonce = randomUUID()
-  #writing: Promise<unknown> | undefined
+  readonly #inTurn = createTurns()
 
   constructor(options: ParticipantOptions) {
     this.#options = options
     this.close = options.cluster.membership.onAsk(TOPIC_ROTATION, async (from, request) => {
-      while (this.#writing !== undefined) await this.#writing
-      const result = await this.#handle(from, request).catch((error: unknown) => ({
+      const result = await this.#inTurn(() => this.#handle(from, request)).catch((error: unknown) => ({
         problem: problemsOf(error)[0]!.message.slice(0, PROBLEM_CHARACTERS_MAX),
       }))
       const { secret, rotation = '' } = options.cluster.keys
@@ -60,8 +60,8 @@ export class RotationParticipant {
   }
 
   async #handle(from: string, request: RotationRequest): Promise<Partial<RotationResponse>> {
-    const { cluster, config } = this.#options
-    const keyFile = this.#replaceableKeyFile()
+    const { cluster, config, files } = this.#options
+    const keyFile = await files.load(() => this.#replaceableKeyFile())
     if (request.step === undefined) return {}
     const step = readStep(request.step.text)
     if (step === undefined || verifyText(request.step, 'rotation', config().operatorKeys) !== 'valid')
@@ -70,12 +70,7 @@ export class RotationParticipant {
     // The step is a replay, or a concurrent command was faster. The sender learns the current state.
     if (step.nonce !== this.#nonce) return {}
     if (step.action === 'share') return { secret: this.#secretOf(step.newKey) }
-    const taken = this.#take(step, request, keyFile).finally(() => {
-      this.#nonce = randomUUID()
-      this.#writing = undefined
-    })
-    this.#writing = taken.catch(() => undefined)
-    await taken
+    await this.#take(step, request, keyFile).finally(() => (this.#nonce = randomUUID()))
     return {}
   }
 
@@ -96,7 +91,7 @@ export class RotationParticipant {
     const config = this.#options.config()
     const primary = digestOf(cluster.keys.secret)
     const pending = readStep(readSignedStep(cluster.keys.rotation ?? '')?.text ?? '')
-    const { retired } = readRotationFile(files, config.stateDirectory)
+    const { retired } = await files.load(() => readRotationFile(files, config.stateDirectory))
     const isInOrder =
       action === 'accept'
         ? pending?.newKey !== primary && digestOf(Buffer.from(secret, 'hex')) === newKey
@@ -105,7 +100,7 @@ export class RotationParticipant {
       throw new Error(`the step "${action}" does not match the keys of this node`)
 
     const writeKey = async (digest: string): Promise<void> => {
-      if (digestOf(readClusterKeyFile(files, keyFile).secret) === digest) return
+      if (digestOf(await files.load(() => readClusterKeyFile(files, keyFile).secret)) === digest) return
       await files.replace(keyFile, clusterKeyText(Buffer.from(this.#secretOf(digest), 'hex')), 0o600)
     }
     const save = (during: string[], secrets: string[], ...retiring: string[]) =>
@@ -124,7 +119,7 @@ export class RotationParticipant {
       const current = this.#secretOf(primary)
       await (action === 'accept' ? save([oldKey], [current, secret]) : save([], [current], oldKey))
     }
-    await cluster.setKeys(readClusterKeys(files, this.#options.config()))
+    await cluster.setKeys(await files.load(() => readClusterKeys(files, this.#options.config())))
     note(`cluster key rotation, step "${action}": the keys are now ${cluster.keys.fingerprints.join(', ')}`)
   }
 

@@ -61,7 +61,7 @@ export class PinnedClients {
     this.#files = files
     this.#path = join(runtimeDirectory, FILE)
     this.#inherited = new Map(readJsonFile(this.#files, this.#path, FILE_BYTES_MAX, fileSchema).value?.tables)
-    removePinnedClients(files, runtimeDirectory)
+    removePinnedClients(files, runtimeDirectory).catch(() => undefined)
   }
 
   /** Sets the listener that is called when `apply` has a new result. */
@@ -112,10 +112,10 @@ export class PinnedClients {
   }
 
   /** Saves the pins for the next daemon, and closes. @throws NodeError E_FILE_UNWRITABLE */
-  leave(): void {
+  async leave(): Promise<void> {
     const tables = [...this.#tables].flatMap(([key, { clients }]) => (clients.length > 0 ? [[key, clients]] : []))
     this.close()
-    if (tables.length > 0) writeJsonFile(this.#files, this.#path, { version: 1, tables }, 0o755)
+    if (tables.length > 0) await writeJsonFile(this.#files, this.#path, { version: 1, tables }, 0o755)
   }
 
   close(): void {
@@ -164,8 +164,8 @@ function isRestarting({ isReturning, policy }: KnownMember): boolean {
 }
 
 /** Removes the pins that a restarting daemon has left. */
-export function removePinnedClients(files: Files, runtimeDirectory: string): void {
-  files.remove(join(runtimeDirectory, FILE), { recursive: true })
+export function removePinnedClients(files: Files, runtimeDirectory: string): Promise<void> {
+  return files.remove(join(runtimeDirectory, FILE), { recursive: true })
 }
 
 /** Returns the affinity tables by index. */

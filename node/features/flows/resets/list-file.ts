@@ -33,8 +33,8 @@ export function readLists(files: Files, runtimeDirectory: string): z.output<type
   return readJsonFile(files, join(runtimeDirectory, FILE), BYTES_MAX, schema).value
 }
 
-export function removeLists(files: Files, runtimeDirectory: string): void {
-  files.remove(join(runtimeDirectory, FILE))
+export function removeLists(files: Files, runtimeDirectory: string): Promise<void> {
+  return files.remove(join(runtimeDirectory, FILE))
 }
 
 export interface ListFileOptions {
@@ -77,7 +77,7 @@ export class ListFile {
 
   async remove(): Promise<void> {
     await this.#saver.stop({ once: false })
-    removeLists(this.#options.files, this.#options.runtimeDirectory)
+    await removeLists(this.#options.files, this.#options.runtimeDirectory)
   }
 
   #write(): Promise<void> {

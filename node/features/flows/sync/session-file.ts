@@ -57,8 +57,8 @@ function decode(text: string): Stored {
   return deserialize(body) as Stored
 }
 
-export function removeSessionFile(files: Pick<Files, 'remove'>, directory: string): void {
-  files.remove(join(directory, FILE))
+export function removeSessionFile(files: Pick<Files, 'remove'>, directory: string): Promise<void> {
+  return files.remove(join(directory, FILE))
 }
 
 export class SessionFile {
@@ -83,7 +83,7 @@ export class SessionFile {
     try {
       const bytes = files.read(join(directory, FILE), BYTES_MAX)
       // A file that crashes the daemon must not be used twice.
-      removeSessionFile(files, directory)
+      await removeSessionFile(files, directory)
       const stored = decode(bytes.toString())
       if (stored.format !== FORMAT || stored.bootId !== bootId) return
       for (const flows of stored.pages) {
@@ -121,7 +121,7 @@ export class SessionFile {
     this.#isClosed = true
     await this.#saving
     try {
-      removeSessionFile(this.#place.files, this.#place.directory)
+      await removeSessionFile(this.#place.files, this.#place.directory)
     } catch (error) {
       this.#context.reportError(error, 'session file')
     }

@@ -9,6 +9,7 @@
  *
  * A failure lasts until the node is undrained, by the operator or by a later deploy that succeeds.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { z } from 'zod'
 import { DEPLOY_PHASES, type DeployJson, type DeployPhase, type DeployStep } from '../../../base/schema/deploy-api.ts'
 import type { Drain } from '../drain/drain.ts'
@@ -76,11 +77,10 @@ export interface DeployParts {
     unproven(gapsBefore: Gaps, among?: readonly string[]): string[]
   }
   nameOf: (id: string) => string
-  /**
-   * Stores the deploy for the next daemon.
-   * @param isRequired whether to throw if the deploy cannot be stored
-   */
-  save: (record: DeployRecord, isRequired: boolean) => void
+  /** Begins to store the deploy for the next daemon. */
+  save: (record: DeployRecord) => void
+  /** Whether the last record is on disk. @throws NodeError E_FILE_UNWRITABLE */
+  isSaved: () => boolean
   report: (why: string, level: 'info' | 'warn') => void
   nowMs: () => number
 }
@@ -118,6 +118,8 @@ function scopeOf(record: DeployRecord): DeployScope {
 export class Deploy {
   readonly #parts: DeployParts
   #record: DeployRecord | undefined
+  /** The record that was last given to `save`. It is ahead of `#record` while a phase waits for the disk. */
+  #saving: DeployRecord | undefined
   #phaseSinceMs: number
   #tickedMs: number
   #clientSilentMs = 0
@@ -218,7 +220,7 @@ export class Deploy {
     // A repair must prove that all services of the failed deploy are healthy.
     const failed = this.hasFailed ? before!.failedServices : []
     const services = selected && failed && [...new Set([...failed, ...selected])]
-    this.#enter('waiting', { ...(this.hasFailed ? before : fresh), id, force, services }, true)
+    this.#enter('waiting', { ...(this.hasFailed ? before : fresh), id, force, services })
     this.#parts.turn.request(this.#parts.nextTicket(), this.#isStarted)
   }
 
@@ -237,8 +239,7 @@ export class Deploy {
       turn.start()
       this.#enter('starting')
     } else if (phase === 'starting' && step === 'run' && turn.isStartConfirmed && this.#hasReleased()) {
-      this.#enter('running', {}, true)
-      report('deploy: running the command', 'info')
+      if (this.#enterWhenSaved('running')) report('deploy: running the command', 'info')
     } else if (phase === 'running' && step === 'finish') {
       health.restart()
       this.#enter('checking')
@@ -257,7 +258,7 @@ export class Deploy {
       if (services && !force && failure === null && drain.sinceWallMs === undefined) drain.refuseIfLast(services)
       const before = failure === null && { staysDrained: drain.sinceWallMs !== undefined, gapsBefore: health.gaps() }
       // Store the phase first, so that the next daemon undoes the drain after a crash.
-      this.#enter('draining', { ...before }, true)
+      if (!this.#enterWhenSaved('draining', { ...before })) return
       if (!services) drain.begin(force)
       report('deploy: this node has the turn', 'info')
       return
@@ -352,10 +353,22 @@ export class Deploy {
     return this.#parts.nowMs() - this.#phaseSinceMs
   }
 
-  /** @param isRequired whether the phase must be stored before it takes effect */
-  #enter(phase: DeployPhase, change: Partial<DeployRecord> = {}, isRequired = false): void {
+  /** Enters a phase only once it is on disk. The client's next step tries again. @returns whether it was entered */
+  #enterWhenSaved(phase: DeployPhase, change: Partial<DeployRecord> = {}): boolean {
+    this.#save({ ...this.#record!, ...change, phase })
+    if (!this.#parts.isSaved()) return false
+    this.#enter(phase, change)
+    return true
+  }
+
+  #save(record: DeployRecord): void {
+    if (!isDeepStrictEqual(record, this.#saving)) this.#parts.save(record)
+    this.#saving = record
+  }
+
+  #enter(phase: DeployPhase, change: Partial<DeployRecord> = {}): void {
     const record = { ...this.#record!, ...change, phase }
-    this.#parts.save(record, isRequired)
+    this.#save(record)
     this.#record = record
     this.#phaseSinceMs = this.#parts.nowMs()
     this.#stuckSinceMs = undefined

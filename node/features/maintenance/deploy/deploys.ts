@@ -25,7 +25,7 @@ export interface DeploysOptions extends StateOptions {
   record: StoredState<DeployRecord>
   membership: Pick<Membership, 'id' | 'members' | 'ask' | 'onAsk'>
   control: { readonly clusterState: ClusterState }
-  drain: DeployParts['drain']
+  drain: DeployParts['drain'] & { settle(): Promise<unknown> }
   services: DeployParts['services']
   isMoving: DeployParts['isMoving']
   /** This node, with the real health of its withdrawn services. */
@@ -75,6 +75,7 @@ export class Deploys {
       id: membership.id,
       grant: this.#grant,
       record,
+      isSaved: () => record.saver.isSaved(),
       drain,
       services,
       isMoving: options.isMoving,
@@ -95,9 +96,11 @@ export class Deploys {
         level === 'warn' ? eventLog.record({ type: 'draining', why }, level) : log.info({ event: 'deploy' }, why),
       nowMs: options.nowMs,
     })
-    this.#stopResponding = membership.onAsk(TOPIC_DEPLOY, (from, request) =>
-      encode(this.#participant.respond(from, request)),
-    )
+    this.#stopResponding = membership.onAsk(TOPIC_DEPLOY, async (from, request) => {
+      const response = this.#participant.respond(from, request)
+      const isUnsaved = response.vote === 'granted' && !(await this.#grant.saver.settle())
+      return encode(isUnsaved ? { ...response, vote: undefined } : response)
+    })
     this.#wake()
   }
 
@@ -115,7 +118,7 @@ export class Deploys {
   }
 
   /** See `Deploy.step`. @throws NodeError E_USAGE if this node does not run one of the services */
-  step(request: StepRequest): DeployJson {
+  async step(request: StepRequest): Promise<DeployJson> {
     const { clusterState } = this.#options.control
     if (request.id !== this.json?.id) for (const name of request.services ?? []) requireLocalService(clusterState, name)
     if (this.json?.phase === 'starting') this.#options.responses.beforeDeploy(this.json.services)
@@ -124,12 +127,19 @@ export class Deploys {
       return { ...deploy, ...this.#health.notesOn(deploy) }
     } finally {
       this.#wake()
+      await this.#settle()
     }
   }
 
   /** See `Deploy.undrain`. */
-  undrain(): void {
+  async undrain(): Promise<void> {
     this.#participant.deploy.undrain()
+    await this.#settle()
+  }
+
+  /** Delays a response until its state is on disk. A write that fails or is stuck raises a warning instead. */
+  async #settle(): Promise<void> {
+    await Promise.allSettled([this.#options.record.saver.settle(), this.#options.drain.settle()])
   }
 
   async close(): Promise<void> {

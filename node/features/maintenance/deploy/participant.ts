@@ -25,7 +25,6 @@ export class Participant {
     this.#viewOf = viewOf
   }
 
-  /** @throws if a grant cannot be stored */
   respond(from: string, request: Request): Response {
     const { hasFailed, isActive } = this.deploy
     if (request.type === 'vote') return { ...this.#voter.vote(from, request), hasFailed, ...this.#viewOf(from) }

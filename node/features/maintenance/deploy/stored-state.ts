@@ -31,7 +31,7 @@ export function readStoredState<Value>(
 export class StoredState<Value> {
   readonly #files: Files
   readonly #path: string
-  readonly #saver: Saver
+  readonly saver: Saver
   #value: Value | undefined
 
   /** Reads the file. A damaged file is logged and ignored. */
@@ -42,33 +42,33 @@ export class StoredState<Value> {
     if (problem !== undefined) log.warn({ event: 'state-file' }, problem)
     this.#value = value
     const harm = `${file} is out of date`
-    this.#saver = new Saver({ write: () => this.#write(this.#value), about: file, harm, log, warnings })
+    this.saver = new Saver({ write: () => this.#write(this.#value), about: file, harm, log, warnings })
   }
 
   get value(): Value | undefined {
     return this.#value
   }
 
+  /** Sets the value at once, and writes it in the background. A failed write is retried. */
+  readonly save = (value: Value | undefined): void => {
+    this.#value = value
+    void this.saver.save()
+  }
+
   /**
-   * @param isRequired if false, a failed write is retried in the background
+   * Sets the value once it is on disk. Calls must not overlap.
    * @throws NodeError E_FILE_UNWRITABLE, in which case nothing has changed
    */
-  readonly save = (value: Value | undefined, isRequired: boolean): void => {
-    try {
-      this.#write(value)
-      this.#value = value
-    } catch (error) {
-      if (isRequired) throw error
-      this.#value = value
-      void this.#saver.save()
-    }
+  async commit(value: Value): Promise<void> {
+    await this.#write(value)
+    this.#value = value
   }
 
   close(): Promise<void> {
-    return this.#saver.stop({ once: true })
+    return this.saver.stop({ once: true })
   }
 
-  #write(value: Value | undefined): void {
-    writeJsonFile(this.#files, this.#path, { version: 1, value }, 0o700)
+  #write(value: Value | undefined): Promise<void> {
+    return writeJsonFile(this.#files, this.#path, { version: 1, value }, 0o700)
   }
 }

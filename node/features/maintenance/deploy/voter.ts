@@ -5,7 +5,7 @@
  *     free ──▶ granted ──▶ started ──▶ expired: blocks other nodes until the holder releases it or is forgotten
  *       ▲─────────┴── release, or expiry before the start
  *
- * The grant is stored before it is given, so that a restart of the voter cannot give the vote to a second node.
+ * The caller sends `granted` only once the grant is on disk, so that a restart cannot give the vote to a second node.
  */
 import { z } from 'zod'
 import { attemptSchema, isBefore, TICKET_MAX } from './messages.ts'
@@ -23,11 +23,8 @@ export interface VoterParts {
   send: Send
   /** Whether a node is still a member that can deploy. The grant of any other node is void. */
   isMember: (id: string) => boolean
-  /**
-   * Stores the grant for the next daemon.
-   * @param isRequired whether to throw if the grant cannot be stored
-   */
-  save: (grant: Grant | undefined, isRequired: boolean) => void
+  /** Begins to store the grant for the next daemon. */
+  save: (grant: Grant | undefined) => void
   nowMs: () => number
 }
 
@@ -50,7 +47,6 @@ export class Voter {
     return Math.min(TICKET_MAX, 1 + Math.max(0, ...[...this.#queue.values()].map(({ ticket }) => ticket)))
   }
 
-  /** @throws if the grant cannot be stored, in which case it is not given */
   vote(from: string, { attempt, ticket, isHolder, isStarted }: VoteRequest): Pick<Response, 'vote' | 'other'> {
     if (!this.#parts.isMember(from)) return {}
     const nowMs = this.#parts.nowMs()
@@ -66,9 +62,8 @@ export class Voter {
     if (grant === undefined && !isHolder && !isStarted && first !== from) return { vote: 'queued', other: first }
     const isRenewal = grant !== undefined && !isBefore(grant.attempt, attempt)
     if (!isRenewal || (isStarted && !grant.isStarted)) {
-      const given = { holder: from, attempt, isStarted }
-      this.#parts.save(given, true)
-      this.#grant = given
+      this.#grant = { holder: from, attempt, isStarted }
+      this.#parts.save(this.#grant)
     }
     this.#untilMs = nowMs + GRANT_MS
     return { vote: 'granted' }
@@ -78,7 +73,7 @@ export class Voter {
     if (!keepsPlace) this.#queue.delete(from)
     if (this.#grant?.holder !== from || isBefore(attempt, this.#grant.attempt)) return
     this.#grant = undefined
-    this.#parts.save(undefined, false)
+    this.#parts.save(undefined)
   }
 
   #validGrant(nowMs: number): Grant | undefined {

@@ -1,5 +1,6 @@
 /** Run-time weights: this node's fixed shares of the new connections of its services (`dpr node weight`). */
 import { z } from 'zod'
+import { createTurns } from '../../../../system/turns.ts'
 import type { RecordPublisher } from '../../members/record-publisher.ts'
 import type { WeightJson, WeightsJson } from '../../../base/schema/deploy-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
@@ -19,6 +20,7 @@ export interface WeightsOptions extends StateOptions {
 
 export class Weights {
   readonly #options: WeightsOptions
+  readonly #inTurn = createTurns()
   readonly #stored: StoredState<z.infer<typeof weightsSchema>>
 
   /** Applies the stored weights. Create it before the node starts serving. */
@@ -37,7 +39,11 @@ export class Weights {
    * @param percent null clears the weight
    * @throws NodeError E_USAGE, E_FILE_UNWRITABLE; nothing has changed then
    */
-  set(name: string, percent: number | null): WeightsJson {
+  set(name: string, percent: number | null): Promise<WeightsJson> {
+    return this.#inTurn(() => this.#set(name, percent))
+  }
+
+  async #set(name: string, percent: number | null): Promise<WeightsJson> {
     const clusterState = this.#options.control.latest()
     const names = clusterState.stored.table.all.map((service) => service.name)
     const weights = new Map(this.#stored.value)
@@ -45,10 +51,7 @@ export class Weights {
     if (percent === null) weights.delete(name)
     else weights.set(name, percent)
     // Drop the weights of removed services, which limits the size of the file.
-    this.#stored.save(
-      [...weights].filter(([each]) => names.includes(each)),
-      true,
-    )
+    await this.#stored.commit([...weights].filter(([each]) => names.includes(each)))
     this.#apply()
     const why = percent === null ? `fixed share of ${name} cleared` : `fixed share of ${name} set to ${percent}%`
     this.#options.eventLog.record({ type: 'policy', why })

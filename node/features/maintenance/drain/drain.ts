@@ -18,14 +18,13 @@ import { TCP_FIN_WAIT2, TCP_SYN_RECV, type LocalSockets } from '../../../../syst
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../../system/ip/protocols.ts'
 import type { DrainJson } from '../../../base/schema/drain-api.ts'
 import { hasPort } from '../../../base/config/ports.ts'
-import { NodeError, errnoOf } from '../../../base/errors.ts'
+import { NodeError } from '../../../base/errors.ts'
 import type { Files } from '../../../host/files.ts'
 import type { LocalClient } from '../../../host/sockets.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { firstWord, someOf } from '../../../base/format.ts'
 import type { Service } from '../../../state/services/service.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
-import type { ExitRequest } from '../../../host/process/exits.ts'
 import { serviceLookup, type ServedFlows } from './served-flows.ts'
 import type { ServiceDrain } from './service-drain.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
@@ -68,11 +67,10 @@ export interface DrainParts {
   services: Pick<ServiceDrain, 'selection' | 'isArriving' | 'update'>
   /** See `HeldClients.pinnedCount`. */
   pinnedCount: (services: readonly Service[]) => number
-  /**
-   * Persists the drain's start time for the next daemon; undefined clears it.
-   * @throws NodeError E_FILE_UNWRITABLE
-   */
+  /** Begins to store the drain's start time for the next daemon; undefined clears it. */
   keep(sinceWallMs: number | undefined): void
+  /** See `Saver.settle`. */
+  settle(): Promise<unknown>
   wallMs: () => number
   nowMs: () => number
 }
@@ -113,7 +111,7 @@ export class Drain {
   /**
    * Starts a drain. Does nothing if a drain is already in progress.
    * @param force drain even if this node is the last healthy backend node of a service
-   * @throws NodeError E_DRAIN_LAST, E_FILE_UNWRITABLE
+   * @throws NodeError E_DRAIN_LAST
    */
   begin(force: boolean): void {
     if (this.#sinceWallMs !== undefined) return
@@ -122,6 +120,24 @@ export class Drain {
     this.#parts.keep(sinceWallMs)
     this.#sinceWallMs = sinceWallMs
     this.#parts.control.drain(true)
+  }
+
+  /**
+   * Like `begin`, and waits for the disk. A stuck disk does not delay the drain.
+   * @throws NodeError E_DRAIN_LAST, or E_FILE_UNWRITABLE after undoing the drain
+   */
+  async request(force: boolean): Promise<void> {
+    if (this.#sinceWallMs !== undefined) return
+    this.begin(force)
+    await this.settle().catch((error: unknown) => {
+      this.end()
+      throw error
+    })
+  }
+
+  /** See `Saver.settle`. */
+  settle(): Promise<unknown> {
+    return this.#parts.settle()
   }
 
   /** @throws NodeError E_DRAIN_LAST if this node is the last healthy backend node of a service, or of one of these */
@@ -144,7 +160,7 @@ export class Drain {
     throw new NodeError('E_DRAIN_LAST', `cannot drain: this is the last healthy node of ${names}`)
   }
 
-  /** Ends the drain, so that the node accepts new flows again. Idempotent. @throws NodeError E_FILE_UNWRITABLE */
+  /** Ends the drain, so that the node accepts new flows again. Idempotent. */
   end(): void {
     if (this.#stopping) throw new NodeError('E_STOPPING', 'cannot undrain: this node is stopping')
     this.#parts.keep(undefined)
@@ -352,24 +368,10 @@ export class DrainedFile {
     return saved?.bootId === this.#bootId ? saved.sinceWallMs : undefined
   }
 
-  /** Clears the drain state if the daemon exits because of a stop. @param request the shutdown request, if any */
-  end(request: ExitRequest | undefined): void {
-    if (request?.exit === 'stop') this.write(undefined)
-  }
-
   /** Saves the drain's start time; undefined removes the file. @throws NodeError E_FILE_UNWRITABLE */
-  write(sinceWallMs: number | undefined): void {
-    if (sinceWallMs === undefined) this.#remove()
-    else writeJsonFile(this.#files, this.#path, { version: 1, bootId: this.#bootId, sinceWallMs }, 0o755)
-  }
-
-  #remove(): void {
-    try {
-      this.#files.remove(this.#path)
-    } catch (error) {
-      const why = errnoOf(error) ?? 'error'
-      throw new NodeError('E_FILE_UNWRITABLE', `cannot remove ${this.#path} (${why})`, { cause: error })
-    }
+  write(sinceWallMs: number | undefined): Promise<void> {
+    if (sinceWallMs === undefined) return this.#files.remove(this.#path)
+    return writeJsonFile(this.#files, this.#path, { version: 1, bootId: this.#bootId, sinceWallMs }, 0o755)
   }
 }
 

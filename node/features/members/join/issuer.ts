@@ -53,9 +53,9 @@ export class TokenIssuer implements JoinIssuer {
   }
 
   /** Answers a member's `dpr token list` or `dpr token revoke`. @throws NodeError E_FILE_UNWRITABLE */
-  answer({ revoke }: TokensRequest, from: string): TokensResponse {
+  async answer({ revoke }: TokensRequest, from: string): Promise<TokensResponse> {
     if (revoke === undefined) return { tokens: this.store.valid() }
-    const was = this.store.revoke(revoke)
+    const was = await this.store.revoke(revoke)
     if (was === 'valid') this.#log.info({ event: 'token-revoked', id: revoke, by: from }, 'revoked a join token')
     return { tokens: [], was }
   }

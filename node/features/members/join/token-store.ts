@@ -1,11 +1,12 @@
 /**
  * The tokens that this node has issued, in `join-tokens.json`. The daemon writes the file, and `dpr token` does while
- * no daemon runs. A change is saved before it is reported. An unusable file counts as empty, which admits nobody.
+ * no daemon runs, so it is read only once. A change is saved before it is reported. An unusable file counts as empty, which admits nobody.
  */
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { publicKeyOfSeed, SEED_BYTES, tokenIdOf } from '../../../../gossip/join.ts'
+import { createTurns } from '../../../../system/turns.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { hostAddress } from '../../../base/config/placeholder.ts'
 import { NodeError } from '../../../base/errors.ts'
@@ -53,11 +54,21 @@ interface StoreOptions {
 export class TokenStore {
   readonly #options: StoreOptions
   readonly #path: string
-  #cached: { stamp: string; entries: ReadonlyMap<string, Entry> } | undefined
+  readonly #inTurn = createTurns()
+  #entries: ReadonlyMap<string, Entry>
 
   constructor(options: StoreOptions) {
     this.#options = options
     this.#path = join(options.stateDirectory, 'join-tokens.json')
+    const { value, problem } = readJsonFile(
+      options.files,
+      this.#path,
+      FILE_BYTES_MAX,
+      fileSchema,
+      'a list of join tokens',
+    )
+    if (problem !== undefined) options.onProblem(problem)
+    this.#entries = byId(value?.tokens ?? [])
   }
 
   /**
@@ -65,17 +76,11 @@ export class TokenStore {
    * @param own this node in the member list, if a daemon runs
    * @throws NodeError E_USAGE, E_FILE_UNWRITABLE
    */
-  issue(config: Config, ttlMs: number, own?: Pick<PeerJson, 'address' | 'ownAddresses'>): NewTokenJson {
+  async issue(config: Config, ttlMs: number, own?: Pick<PeerJson, 'address' | 'ownAddresses'>): Promise<NewTokenJson> {
     refuseOnKubernetes(config)
     if (ttlMs !== 0 && !(ttlMs >= TOKEN_TTL_MS_MIN && ttlMs <= TOKEN_TTL_MS_MAX)) {
       throw new NodeError('E_USAGE', `the token's TTL is too ${ttlMs < TOKEN_TTL_MS_MIN ? 'short' : 'long'}`, {
         remedy: 'use 1s to 365d, or 0 for a token that never expires',
-      })
-    }
-    const entries = [...this.#read().values()]
-    if (entries.filter((entry) => this.#stateOf(entry) === 'valid').length >= VALID_TOKENS_MAX) {
-      throw new NodeError('E_USAGE', `this node has ${VALID_TOKENS_MAX} valid tokens already`, {
-        remedy: 'use one token for several nodes, or revoke some with dpr token revoke',
       })
     }
     const [holderSeed, issuerSeed] = [randomBytes(SEED_BYTES), randomBytes(SEED_BYTES)]
@@ -84,7 +89,14 @@ export class TokenStore {
     const createdAtMs = Date.now()
     const expiresAtMs = ttlMs === 0 ? null : createdAtMs + Math.round(ttlMs)
     const keys = { holderKey: holderKey.toString('hex'), issuerSeed: issuerSeed.toString('hex') }
-    this.#write([...entries, { ...keys, cluster, createdAtMs, expiresAtMs, isRevoked: false }])
+    await this.#inTurn(() => {
+      if (this.valid().length >= VALID_TOKENS_MAX) {
+        throw new NodeError('E_USAGE', `this node has ${VALID_TOKENS_MAX} valid tokens already`, {
+          remedy: 'use one token for several nodes, or revoke some with dpr token revoke',
+        })
+      }
+      return this.#write([...this.#entries.values(), { ...keys, cluster, createdAtMs, expiresAtMs, isRevoked: false }])
+    })
     const addresses = [own?.address, own?.ownAddresses, config.reachedAt, hostAddress(config), config.nodeAddressIpv6]
     const token = encodeToken({
       from: config.name,
@@ -98,17 +110,15 @@ export class TokenStore {
     return { id: tokenIdOf(holderKey), issuer: config.name, createdAtMs, expiresAtMs, token }
   }
 
-  /** Costs one `stat` while the file is unchanged. */
   find(id: string): { verdict: TokenState; holderKey: Uint8Array; issuerSeed: Uint8Array } | undefined {
-    const isCached = this.#cached?.stamp === this.#options.files.stamp(this.#path)
-    const entry = (isCached ? this.#cached!.entries : this.#read()).get(id)
+    const entry = this.#entries.get(id)
     if (entry === undefined) return undefined
     const [holderKey, issuerSeed] = [Buffer.from(entry.holderKey, 'hex'), Buffer.from(entry.issuerSeed, 'hex')]
     return { verdict: this.#stateOf(entry), holderKey, issuerSeed }
   }
 
   valid(): Omit<TokenJson, 'issuer'>[] {
-    return [...this.#read()]
+    return [...this.#entries]
       .filter(([, entry]) => this.#stateOf(entry) === 'valid')
       .map(([id, { createdAtMs, expiresAtMs }]) => ({ id, createdAtMs, expiresAtMs }))
   }
@@ -118,12 +128,13 @@ export class TokenStore {
    * @returns the token's previous state; undefined if this node has not issued it
    * @throws NodeError E_FILE_UNWRITABLE
    */
-  revoke(id: string): TokenState | undefined {
-    const entries = this.#read()
-    const entry = entries.get(id)
-    if (entry === undefined) return undefined
-    if (!entry.isRevoked) this.#write([...new Map(entries).set(id, { ...entry, isRevoked: true }).values()])
-    return this.#stateOf(entry)
+  revoke(id: string): Promise<TokenState | undefined> {
+    return this.#inTurn(async () => {
+      const entry = this.#entries.get(id)
+      if (entry?.isRevoked === false)
+        await this.#write([...new Map(this.#entries).set(id, { ...entry, isRevoked: true }).values()])
+      return entry && this.#stateOf(entry)
+    })
   }
 
   /** Only the primary key counts. Otherwise a leaked token would fetch the new key during a rotation. */
@@ -133,22 +144,16 @@ export class TokenStore {
     return cluster === digestOf(this.#options.secret()) ? 'valid' : 'rotated'
   }
 
-  #read(): ReadonlyMap<string, Entry> {
-    const { files, onProblem } = this.#options
-    const stamp = files.stamp(this.#path)
-    const { value, problem } = readJsonFile(files, this.#path, FILE_BYTES_MAX, fileSchema, 'a list of join tokens')
-    if (problem !== undefined) onProblem(problem)
-    const entries = new Map(value?.tokens.map((entry) => [tokenIdOf(Buffer.from(entry.holderKey, 'hex')), entry]))
-    this.#cached = { stamp, entries }
-    return entries
-  }
-
-  #write(entries: readonly Entry[]): void {
+  async #write(entries: readonly Entry[]): Promise<void> {
     const dropped = new Set(entries.filter((entry) => this.#stateOf(entry) !== 'valid').slice(0, -INVALID_TOKENS_MAX))
     const tokens = entries.filter((entry) => !dropped.has(entry))
-    this.#cached = undefined
-    writeJsonFile(this.#options.files, this.#path, { version: 1, tokens }, 0o700)
+    await writeJsonFile(this.#options.files, this.#path, { version: 1, tokens }, 0o700)
+    this.#entries = byId(tokens)
   }
+}
+
+function byId(entries: readonly Entry[]): ReadonlyMap<string, Entry> {
+  return new Map(entries.map((entry) => [tokenIdOf(Buffer.from(entry.holderKey, 'hex')), entry]))
 }
 
 export function refuseOnKubernetes(config: Config): void {

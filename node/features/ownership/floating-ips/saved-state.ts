@@ -61,8 +61,8 @@ export function saveState(
   { runtimeDirectory, floatingIps }: Place,
   bootId: string,
   state: SavedState,
-): void {
-  writeJsonFile(
+): Promise<void> {
+  return writeJsonFile(
     files,
     join(runtimeDirectory, FILE),
     { version: 1, bootId, provider: floatingIps?.provider, ...state },
@@ -71,10 +71,11 @@ export function saveState(
 }
 
 /** Removes the saved state. @returns the addresses that the node had claimed */
-export function removeState(files: Files, runtimeDirectory: string): string[] {
+export async function removeState(files: Files, runtimeDirectory: string): Promise<string[]> {
   const path = join(runtimeDirectory, FILE)
-  const { addresses = [] } = readJsonFile(files, path, BYTES_MAX, fileSchema).value?.record ?? {}
-  files.remove(path, { recursive: true })
+  const { value } = await files.load(() => readJsonFile(files, path, BYTES_MAX, fileSchema))
+  const { addresses = [] } = value?.record ?? {}
+  await files.remove(path, { recursive: true })
   return addresses.filter(({ epoch }) => epoch > 0).map(({ address }) => address)
 }
 
@@ -93,11 +94,8 @@ export class JoinedFile {
   /** @returns whether this node has ever known a peer */
   see(hasPeer: boolean): boolean {
     if (this.#hasJoined || !hasPeer) return this.#hasJoined
-    try {
-      writeJsonFile(this.#files, this.#path, { version: 1 }, 0o700)
-    } catch {
-      // The member file in the same directory reports the failure.
-    }
+    // The member file in the same directory reports a failure.
+    writeJsonFile(this.#files, this.#path, { version: 1 }, 0o700).catch(() => undefined)
     return (this.#hasJoined = true)
   }
 }

@@ -36,10 +36,10 @@ export function writeVerdicts(
   runtimeDirectory: string,
   bootId: string,
   verdicts: readonly Verdict[],
-): void {
+): Promise<void> {
   const path = join(runtimeDirectory, FILE)
-  if (verdicts.length === 0) files.remove(path, { recursive: true })
-  else writeJsonFile(files, path, { version: 1, bootId, verdicts }, 0o755)
+  if (verdicts.length === 0) return files.remove(path, { recursive: true })
+  return writeJsonFile(files, path, { version: 1, bootId, verdicts }, 0o755)
 }
 
 /** Returns the inputs of the member record of a starting daemon. */

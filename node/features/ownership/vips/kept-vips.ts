@@ -147,7 +147,7 @@ export class KeptVips {
   #set(vips: string[]): void {
     if (vips.join() === this.#kept.join()) return
     this.#parts.advertise(vips)
-    this.#parts.stored.save(vips, false)
+    this.#parts.stored.save(vips)
   }
 }
 

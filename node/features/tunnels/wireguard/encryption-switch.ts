@@ -72,6 +72,6 @@ export class EncryptionSwitch {
 
   #save(): void {
     const isOn = this.#stage === 'on'
-    if (this.#stage !== 'new' && this.#stored.value !== isOn) this.#stored.save(isOn, false)
+    if (this.#stage !== 'new' && this.#stored.value !== isOn) this.#stored.save(isOn)
   }
 }

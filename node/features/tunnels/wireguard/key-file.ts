@@ -1,9 +1,8 @@
 /** This node's WireGuard key pair. The private key is stored in wg(8) format, and the public key is derived from it. */
 import { createPrivateKey, createPublicKey, generateKeyPairSync, type KeyObject } from 'node:crypto'
-import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { writeFileAtomic } from '../../../host/files/atomic-file.ts'
-import { makeDirectory } from '../../../host/files/directory.ts'
+import { exists, withoutBlocking } from '../../../../system/files/reads.ts'
+import { replaceFileAtomic } from '../../../host/files/atomic-file.ts'
 import { NodeError } from '../../../base/errors.ts'
 import { readPrivateFile } from '../../../host/files/private-file.ts'
 
@@ -25,13 +24,13 @@ export interface WireguardKey {
 }
 
 /** Runs a disk write, either immediately or with retries until it succeeds. */
-type Keep = (write: () => void) => void
+export type Keep = (write: () => Promise<void>) => Promise<void>
 
 /**
  * Loads the key from the state directory, or creates and saves one with mode 0600.
  * @throws NodeError E_WIREGUARD_KEY if the file exists but is unusable, or any error from `keep`
  */
-export function loadOrCreateWireguardKey(stateDirectory: string, keep?: Keep): WireguardKey {
+export async function loadOrCreateWireguardKey(stateDirectory: string, keep?: Keep): Promise<WireguardKey> {
   return readWireguardKey(stateDirectory) ?? createWireguardKey(stateDirectory, keep)
 }
 
@@ -56,17 +55,19 @@ export function readWireguardKey(stateDirectory: string, read = readPrivateFile)
 }
 
 /** Generates a key pair that replaces any existing one. @throws NodeError E_FILE_UNWRITABLE if `keep` throws it */
-export function createWireguardKey(stateDirectory: string, keep: Keep = (write) => write()): WireguardKey {
+export async function createWireguardKey(
+  stateDirectory: string,
+  keep: Keep = (write) => write(),
+): Promise<WireguardKey> {
   const pair = generateKeyPairSync('x25519')
   const [privateKey, publicKey] = [textOf(pair.privateKey, 'd'), textOf(pair.publicKey, 'x')]
   const [path, publicPath] = [join(stateDirectory, WIREGUARD_KEY_FILE), join(stateDirectory, PUBLIC_FILE_NAME)]
-  const isFirst = !existsSync(publicPath) && !existsSync(path)
-  keep(() => {
-    makeDirectory(stateDirectory, 0o700)
+  const isFirst = await withoutBlocking(() => !exists(publicPath) && !exists(path))
+  await keep(async () => {
     // Write the private key last, because the daemon reads only that file. If either write fails, the old key pair
     // stays in effect.
-    writeFileAtomic(publicPath, `${publicKey}\n`, { mode: 0o644 })
-    writeFileAtomic(path, `${privateKey}\n`, { mode: 0o600 })
+    await replaceFileAtomic(publicPath, `${publicKey}\n`, 0o644, { directoryMode: 0o700 })
+    await replaceFileAtomic(path, `${privateKey}\n`, 0o600)
   })
   return { privateKey, publicKey, isFirst }
 }

@@ -31,10 +31,11 @@ import type { Config } from '../../../base/config/keys.ts'
 import type { EncryptionJson } from '../../../base/schema/control-api.ts'
 import { STARTUP_HOLD_MS } from '../../../base/constants.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
+import { createTurns } from '../../../../system/turns.ts'
 import { Saver } from '../../../host/files/saver.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { Warnings } from '../../../base/warnings.ts'
-import { createWireguardKey, loadOrCreateWireguardKey, type WireguardKey } from './key-file.ts'
+import { createWireguardKey, loadOrCreateWireguardKey, type Keep, type WireguardKey } from './key-file.ts'
 import { Handshakes, KeyOrigins, peersOf, type MemberPeer } from './peers.ts'
 import { encryptionOf, encryptsByDefault, type EncryptionKeys } from '../../../base/config/encryption.ts'
 
@@ -87,7 +88,7 @@ export interface MeshInputs {
  * Creates the mesh. Returns undefined if encryption is off.
  * @throws NodeError E_WIREGUARD_KEY
  */
-export function makeMesh(setup: MeshSetup): WireguardMesh | undefined {
+export async function makeMesh(setup: MeshSetup): Promise<WireguardMesh | undefined> {
   const { log, warnings } = setup
   const { stateDirectory } = setup.config
   const encryption = encryptionOf(setup.config)
@@ -98,14 +99,15 @@ export function makeMesh(setup: MeshSetup): WireguardMesh | undefined {
     log,
     warnings,
   }
-  const keep = (write: () => void): void => void new Saver({ write, ...saverOptions }).save()
-  const key = (setup.isNewNode ? createWireguardKey : loadOrCreateWireguardKey)(stateDirectory, keep)
+  const keep: Keep = (write) => new Saver({ write, ...saverOptions }).save().catch(() => undefined)
+  const key = await (setup.isNewNode ? createWireguardKey : loadOrCreateWireguardKey)(stateDirectory, keep)
   return new WireguardMesh({ ...setup, scope: encryption, key, commands: createCommands(), now: boottimeMs })
 }
 
 export class WireguardMesh {
   /** Names of the interfaces that the mesh creates. */
   readonly devices: readonly string[]
+  readonly #creating = createTurns()
   readonly #options: MeshOptions
   readonly #startedMs: number
   readonly #origins = new KeyOrigins()
@@ -311,9 +313,9 @@ export class WireguardMesh {
   async rotate(publish: (publicKey: string) => void): Promise<{ before: string; publicKey: string }> {
     const { config, commands, note } = this.#options
     const [device] = this.devices as [string]
+    const key = await this.#creating(() => createWireguardKey(config.stateDirectory))
     while (this.#doing !== undefined) await this.#doing
     const before = this.#key.publicKey
-    const key = createWireguardKey(config.stateDirectory)
     this.#key = key
     const change = async (): Promise<void> => {
       publish(key.publicKey)

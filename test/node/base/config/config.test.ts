@@ -191,7 +191,7 @@ describe('loadConfig', () => {
   })
 
   test('a directory is E_CONFIG_MISSING with the reason', () => {
-    expect(() => loadConfig({ file: dir, env: {}, flags: {} })).toThrow(`cannot read ${dir} (EISDIR)`)
+    expect(() => loadConfig({ file: dir, env: {}, flags: {} })).toThrow(`${dir} is not a regular file`)
   })
 
   test('an oversized file is not parsed', () => {

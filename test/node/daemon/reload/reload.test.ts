@@ -6,7 +6,7 @@ import { Withdrawals } from '../../../../node/daemon/reload/withdrawals.ts'
 import { earlyLinuxHost } from '../../../../node/host/linux/early-host.ts'
 import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { serviceTableOf } from '../../../../node/state/services/table.ts'
-import { readClusterKeys } from '../../../../node/features/members/cluster-keys.ts'
+import { readClusterKeys, type ClusterKeys } from '../../../../node/features/members/cluster-keys.ts'
 import { parseConfig } from '../../../../node/base/config/config.ts'
 import { NodeError } from '../../../../node/base/errors.ts'
 import { createLogger } from '../../../../node/base/log.ts'
@@ -60,7 +60,7 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
   const parts: ReloaderParts = {
     failover: { setHooks: () => undefined },
     names: { update: () => undefined },
-    cluster: { policy: { isSet: false }, adopt: () => heard.push('cluster') },
+    cluster: { keys: {} as ClusterKeys, policy: { isSet: false }, adopt: () => heard.push('cluster') },
     control: {
       adopt: ({ capacity, published }) =>
         heard.push(`control ${capacity}${published.map((one) => ` ${one}`).join('')}`),
@@ -95,7 +95,7 @@ describe('the learned public IP', () => {
   const own = { publishNodeAddress: true, addressing: 'ipip', encryption: 'all' }
   const LEARNED = '203.0.113.1'
 
-  test('applies until the configuration sets one, and is propagated only on change', () => {
+  test('applies until the configuration sets one, and is propagated only on change', async () => {
     key('one')
     let next = config({}, own)
     const heard: (string | undefined)[] = []
@@ -104,12 +104,12 @@ describe('the learned public IP', () => {
     one.connect({ ...parts, control: { ...parts.control, adopt: ({ reachedAt }) => heard.push(reachedAt) } })
     expect([one.learnReach('10.1.0.1'), one.isReachLearned, heard]).toEqual([true, true, []])
     expect([one.learnReach(LEARNED), one.config.reachedAt]).toEqual([true, LEARNED])
-    expect(one.reload()).toEqual({ changed: [], needRestart: [] })
+    expect(await one.reload()).toEqual({ changed: [], needRestart: [] })
     expect([one.config.reachedAt, one.isReachLearned]).toEqual([LEARNED, true])
     expect([one.learnReach('10.1.0.1'), one.config.reachedAt]).toEqual([true, undefined])
     one.learnReach(LEARNED)
     next = config({}, { ...own, reachedAt: '203.0.113.2' })
-    expect(one.reload()).toEqual({ changed: ['reachedAt'], needRestart: [] })
+    expect(await one.reload()).toEqual({ changed: ['reachedAt'], needRestart: [] })
     expect([one.config.reachedAt, one.isReachLearned]).toEqual(['203.0.113.2', false])
     expect(heard).toEqual([LEARNED, LEARNED, undefined, LEARNED, '203.0.113.2'])
   })
@@ -121,35 +121,41 @@ describe('the learned public IP', () => {
   })
 })
 
-test('a partly applied reload is explained in the status, the events and systemd, until the file matches', () => {
+test('a partly applied reload is explained in the status, the events and systemd, until the file matches', async () => {
   key('one')
   const { parts, told, warnings, notified } = reloader()
   let next = config({ port: 7_601 }, { capacity: 2 })
   const one = new Reloader(earlyLinuxHost(), config({}), () => next, parts.log)
   one.connect(parts)
-  one.reload()
+  await one.reload()
   const text = 'configuration only partly reloaded (applied: capacity); restart the daemon to apply gossip.port'
   expect([warnings.texts, told, notified]).toEqual([[text], [`reloaded: ${text}`], [`STATUS=${text}`]])
   next = config({}, { capacity: 2 })
-  one.reload()
+  await one.reload()
   expect([warnings.texts, notified.at(-1)]).toEqual([[], 'STATUS='])
 })
 
-test("a failed reload is explained in systemd's status line", () => {
+test("a failed reload is explained in systemd's status line", async () => {
   const { reloader: one, parts, notified } = reloader()
   one.connect(parts)
-  expect(() => one.reload()).toThrow(NodeError)
+  await expect(one.reload()).rejects.toThrow(NodeError)
   expect(notified).toEqual([expect.stringMatching(/^STATUS=reload failed, and nothing was applied: .*\/one/u)])
 })
 
 describe('a reload requested during startup', () => {
+  const connected = (one: Reloader, parts: ReloaderParts) =>
+    new Promise((resolve) => {
+      one.onReload(resolve)
+      one.connect(parts)
+    })
+
   test('runs once after all components are connected', async () => {
     key('one')
     const { reloader: one, parts, heard, told } = reloader()
     await one.reloadQuietly()
     await one.reloadQuietly()
     expect(one.config.capacity).toBe(1)
-    one.connect(parts)
+    await connected(one, parts)
     expect(told).toEqual(['reloaded: configuration reloaded: capacity'])
     expect([one.config.capacity, heard]).toEqual([2, ['control 2', 'cluster', '1 probe keys']])
   })
@@ -164,7 +170,7 @@ describe('a reload requested during startup', () => {
     // The next configuration cannot be put in force: its key file is missing.
     const { reloader: one, parts, heard } = reloader()
     await one.reloadQuietly()
-    one.connect(parts)
+    await connected(one, parts)
     expect([one.config.capacity, heard]).toEqual([1, []])
   })
 })
@@ -244,7 +250,7 @@ describe('rereading the configuration', () => {
       ],
     ]
     for (const [gossip, rest, changed, needRestart] of rows) {
-      const found = reread(linuxFiles, before, () => config(gossip, rest))
+      const found = reread(before, config(gossip, rest))
       expect([found.changed.toSorted(), found.needRestart.toSorted()]).toEqual([changed, needRestart])
     }
   })
@@ -252,17 +258,17 @@ describe('rereading the configuration', () => {
   test("applies changed keys of an existing section, and the section's removal", () => {
     key('one')
     const before = config({}, { names: NAMES })
-    const found = reread(linuxFiles, before, () => config({}, { names: { ...NAMES, ttlSeconds: 60 } }))
+    const found = reread(before, config({}, { names: { ...NAMES, ttlSeconds: 60 } }))
     expect([found.changed, found.config.names?.ttlSeconds]).toEqual([['names.ttlSeconds'], 60])
-    expect(reread(linuxFiles, before, () => config({}))).toMatchObject({ changed: ['names'], needRestart: [] })
-    expect(reread(linuxFiles, before, () => config({})).config).not.toHaveProperty('names')
+    expect(reread(before, config({}))).toMatchObject({ changed: ['names'], needRestart: [] })
+    expect(reread(before, config({})).config).not.toHaveProperty('names')
   })
 
   test('applies the reported keys and leaves the rest unchanged', () => {
     key('one')
     const before = config({ seeds: ['10.1.0.2:7600'] })
     const next = { capacity: 3, policy: { name: 'hash', slowStartMs: 1 }, log: { level: 'warn', format: 'pretty' } }
-    const { config: now } = reread(linuxFiles, before, () => config({ allow: [ID] }, next))
+    const { config: now } = reread(before, config({ allow: [ID] }, next))
     expect(now).toEqual({
       ...before,
       capacity: 3,
@@ -271,50 +277,42 @@ describe('rereading the configuration', () => {
       log: { ...before.log, level: 'warn' },
     })
     // Changes that wait for a restart are named again by the next reload.
-    expect(reread(linuxFiles, now, () => config({ allow: [ID] }, next)).needRestart.toSorted()).toEqual([
-      'gossip.seeds',
-      'log.format',
-    ])
+    expect(reread(now, config({ allow: [ID] }, next)).needRestart.toSorted()).toEqual(['gossip.seeds', 'log.format'])
   })
 
   test('keeps the startup services with addressing nat', () => {
     key('one')
     const nat = { addressing: 'nat', publishedRanges: ['10.1.0.101/32'] }
     const next = { ...nat, services: [{ protocol: 'tcp', port: 443 }] }
-    expect(reread(linuxFiles, config({}, nat), () => config({}, next)).needRestart).toEqual(['services'])
+    expect(reread(config({}, nat), config({}, next)).needRestart).toEqual(['services'])
   })
 
   test('defers a VIP that depends on a new range or a new node IP until the restart', () => {
     key('one')
     const before = config({}, { published: ['10.1.0.101'] })
     const wider = { publishedRanges: ['10.1.0.96/28', '10.1.0.112/28'], published: ['10.1.0.101', '10.1.0.113'] }
-    const reloaded = reread(linuxFiles, before, () => config({}, { ...wider, capacity: 2 }))
+    const reloaded = reread(before, config({}, { ...wider, capacity: 2 }))
     expect(reloaded).toMatchObject({ changed: ['capacity'], config: { published: ['10.1.0.101'], capacity: 2 } })
     expect(reloaded.needRestart.toSorted()).toEqual(['published', 'publishedRanges'])
     const moved = { nodeAddress: '10.1.0.2', publishedRanges: ['10.1.0.1/32'], published: ['10.1.0.1'] }
-    expect(reread(linuxFiles, before, () => config({}, moved)).changed).toEqual([])
+    expect(reread(before, config({}, moved)).changed).toEqual([])
     const inOld = { publishedRanges: wider.publishedRanges, published: ['10.1.0.102'] }
-    expect(reread(linuxFiles, before, () => config({}, inOld))).toMatchObject({ changed: ['published'] })
+    expect(reread(before, config({}, inOld))).toMatchObject({ changed: ['published'] })
   })
 
   test('reports a removed key', () => {
     key('one')
     const before = config({ mdns: false, allow: [ID] }, { attachments: [{ interface: 'eth0' }] })
-    const { needRestart, config: now } = reread(linuxFiles, before, () => config({}))
+    const { needRestart, config: now } = reread(before, config({}))
     expect(needRestart.toSorted()).toEqual(['attachments', 'gossip.mdns'])
     expect('allow' in now.gossip).toBe(false)
   })
 
-  test('throws on an invalid configuration', () => {
+  test('throws on an invalid key file', async () => {
     key('one')
-    const before = config({})
-    const broken = () => {
-      throw new NodeError('E_CONFIG_INVALID', 'broken')
-    }
-    expect(() => reread(linuxFiles, before, broken)).toThrow('broken')
-    expect(() => reread(linuxFiles, before, () => config({ otherClusterKeyFiles: [key('two', 'nonsense')] }))).toThrow(
-      expect.objectContaining({ code: 'E_CLUSTER_KEY_INVALID' }),
-    )
+    const made = reloader(config({}), config({ otherClusterKeyFiles: [key('two', 'nonsense')] }))
+    made.reloader.connect(made.parts)
+    await expect(made.reloader.reload()).rejects.toMatchObject({ code: 'E_CLUSTER_KEY_INVALID' })
   })
 })
 
@@ -408,9 +406,9 @@ describe('with a shared document', () => {
     return { ...made, one, reload, first: () => one.services.current.table.all[0]! }
   }
 
-  it('an outdated list of services blocks no reload, and is reported as not in force', () => {
+  it('an outdated list of services blocks no reload, and is reported as not in force', async () => {
     const { one, reload, told, notified } = sharing([shop])
-    expect(reload({ capacity: 2 })).toEqual({ changed: ['capacity'], needRestart: [], notInForce: ['services'] })
+    expect(await reload({ capacity: 2 })).toEqual({ changed: ['capacity'], needRestart: [], notInForce: ['services'] })
     for (const text of [told.at(-1), notified.at(-1)]) expect(text).toContain('not in force')
     one.useShared(null)
     expect(notified.at(-1)).not.toContain('not in force')
@@ -425,11 +423,11 @@ describe('with a shared document', () => {
     ['shop (check)', [{ ...old, check: { type: 'http' } }]],
     ['tcp/25 (added)', [old, { protocol: 'tcp', port: 25 }]],
     ['shop (removed)', [{ ...old, name: 'store' }]],
-  ])('a reload fails for the edit %s, and changes nothing', (edit, services) => {
+  ])('a reload fails for the edit %s, and changes nothing', async (edit, services) => {
     const { one, reload } = sharing([shop], { services: [old] })
-    expect(() => reload({ services, capacity: 2 })).toThrow(`${edit} in the file is not in force`)
+    await expect(reload({ services, capacity: 2 })).rejects.toThrow(`${edit} in the file is not in force`)
     expect(one.config.capacity).not.toBe(2)
-    expect(reload({ capacity: 2 }).changed).toEqual(['capacity'])
+    expect((await reload({ capacity: 2 })).changed).toEqual(['capacity'])
   })
 
   it.each<[string, object[], object, object]>([
@@ -453,17 +451,17 @@ describe('with a shared document', () => {
       { services: [old] },
       { services: [{ ...old, check: { type: 'http' } }] },
     ],
-  ])('a reload accepts an edit that %s', (_, shared, keys, edit) => {
+  ])('a reload accepts an edit that %s', async (_, shared, keys, edit) => {
     const { one, reload } = sharing(shared, keys)
-    reload(edit)
+    await reload(edit)
     one.useShared([{ ...shop, port: 444 }])
-    expect(reload({ ...edit, capacity: 2 }).changed).toEqual(['capacity'])
+    expect((await reload({ ...edit, capacity: 2 })).changed).toEqual(['capacity'])
   })
 
-  it('a reload changes a named check, but cannot remove it', () => {
+  it('a reload changes a named check, but cannot remove it', async () => {
     const { reload, first } = sharing(named, { checks: { own: { type: 'tcp' } } })
-    expect(reload({ checks: { own: { type: 'http' } } }).changed).toEqual(['checks'])
-    expect(() => reload({ checks: undefined })).toThrow('does not fit the shared document')
+    expect((await reload({ checks: { own: { type: 'http' } } })).changed).toEqual(['checks'])
+    await expect(reload({ checks: undefined })).rejects.toThrow('does not fit the shared document')
     expect(first().check?.type).toBe('http')
   })
 
@@ -479,11 +477,11 @@ describe('with a shared document', () => {
     expect(recordProblems(crowded, services)[0]!.message).toContain(`the limit is ${RECORD_BYTES_MAX}`)
   })
 
-  it('an existing problem blocks no reload, and a reload fixes it', () => {
+  it('an existing problem blocks no reload, and a reload fixes it', async () => {
     const { one, reload, first } = sharing(named, { checks: { own: { type: 'https', ca: '/nonexistent/ca.pem' } } })
-    reload({ capacity: 2 })
+    await reload({ capacity: 2 })
     expect([first().check?.type, one.sharedProblems.length]).toEqual(['missing', 1])
-    reload({ checks: { own: { type: 'tcp' } } })
+    await reload({ checks: { own: { type: 'tcp' } } })
     expect([first().check?.type, one.sharedProblems.length]).toEqual(['tcp', 0])
   })
 

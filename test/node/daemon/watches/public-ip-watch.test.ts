@@ -70,6 +70,8 @@ async function pass(watch: PublicIpWatch, seconds: number): Promise<void> {
   for (let i = 0; i < seconds; i++) {
     watch.poll(() => passedOn)
     await vi.advanceTimersByTimeAsync(1_000)
+    // Waits for the directory's earlier writes, which take real time.
+    await linuxFiles.remove(`${stateDirectory}/none`)
   }
 }
 

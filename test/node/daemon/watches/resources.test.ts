@@ -15,10 +15,10 @@ function watch() {
   const warnings = new Warnings()
   const events: string[] = []
   const record = ({ type, why }: RecordedEvent, level = 'info') => void events.push(`${level} ${type} ${why}`)
-  const resources = new ResourceWatch(['/s'], warnings, { record }, () => state.now)
+  const resources = new ResourceWatch(['/s'], warnings, { record }, async () => state.now)
   let nowMs = 0
-  const run = (ms: number) => {
-    for (const endMs = nowMs + ms; nowMs < endMs; nowMs += CHECK_EVERY_MS) resources.tick(nowMs)
+  const run = async (ms: number) => {
+    for (const endMs = nowMs + ms; nowMs < endMs; nowMs += CHECK_EVERY_MS) await resources.tick(nowMs)
   }
   return { state, warnings, events, run }
 }
@@ -30,16 +30,16 @@ describe('a shortage of', () => {
     ["descriptors, too few even to count them", { descriptors: 'none' }, /^out of file descriptors: /u],
     ['disk space', { free: [{ path: '/s', bytes: FREE_BYTES_MIN - 1, files: 9 }] }, /^less than 1 MiB is free in \/s: .* Free up disk space/u],
     ['inodes', { free: [{ path: '/s', bytes: 1e9, files: 0 }] }, /^no inodes are free in \/s: /u],
-  ])('%s', (_, reading, text) => {
+  ])('%s', async (_, reading, text) => {
     const { state, warnings, events, run } = watch()
-    run(10_000)
+    await run(10_000)
     state.now = { ...WELL, ...reading }
-    run(600_000)
+    await run(600_000)
     expect(warnings.texts).toEqual([expect.stringMatching(text)])
     // The shortage is told once, however long it lasts.
     expect(events).toEqual([`warn resources ${warnings.texts[0]}`])
     state.now = WELL
-    run(CLEAR_AFTER_MS + CHECK_EVERY_MS)
+    await run(CLEAR_AFTER_MS + CHECK_EVERY_MS)
     expect(warnings.texts).toEqual([])
     expect(events.slice(1)).toEqual([expect.stringMatching(/^info resources enough .* again$/u)])
   }) // prettier-ignore
@@ -48,26 +48,26 @@ describe('a shortage of', () => {
     ['nothing', {}],
     ['resources with unknown usage', { descriptors: undefined, free: [] }],
     ['inodes on a file system without an inode limit', { free: [{ path: '/s', bytes: 1e9, files: undefined }] }],
-  ])('not: %s', (_, reading) => {
+  ])('not: %s', async (_, reading) => {
     const { state, warnings, events, run } = watch()
     state.now = { ...WELL, ...reading }
-    run(60_000)
+    await run(60_000)
     expect([warnings.texts, events]).toEqual([[], []])
   })
 })
 
-it('a flapping shortage is reported once', () => {
+it('a flapping shortage is reported once', async () => {
   const { state, events, run } = watch()
   for (let i = 0; i < 20; i++) {
     state.now = { ...WELL, ...(i % 2 === 0 && { descriptors: { open: 999, max: 1_000 } }) }
-    run(CHECK_EVERY_MS)
+    await run(CHECK_EVERY_MS)
   }
   expect(events).toHaveLength(1)
 })
 
-it('is read correctly for this process', () => {
+it('is read correctly for this process', async () => {
   const dir = scratchDirectory('resources')
-  const { descriptors, free } = readResources([dir, '/nowhere'])
+  const { descriptors, free } = await readResources([dir, '/nowhere'])
   expect(descriptors).toMatchObject({ open: expect.any(Number), max: expect.any(Number) })
   expect((descriptors as { open: number }).open).toBeGreaterThan(3)
   expect(free).toEqual([{ path: dir, bytes: expect.any(Number), files: expect.any(Number) }])

@@ -18,9 +18,9 @@ test.each([
   const files = {
     ...linuxFiles,
     read: () => Buffer.from(content),
-    async replace(_path: string, data: string) {
+    async replace(_path: string, data: string | Uint8Array) {
       documents.receive(arriving)
-      content = data
+      content = String(data)
     },
   }
   const documents: Documents = new Documents({

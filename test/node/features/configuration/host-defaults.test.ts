@@ -26,14 +26,14 @@ function node(isUpgraded: boolean, changed: Partial<HostFacts> = {}) {
     localClientsFallback: () => undefined,
     ...changed,
   }
-  return (keys: object): string => {
+  return async (keys: object): Promise<string> => {
     const services = [{ protocol: 'tcp', port: 80 }]
     const file = parseConfig(
       JSON.stringify({ name: 'h1', nodeAddress: '10.1.0.1', services, stateDirectory, ...keys }),
       'h1',
     )
     const defaults = new HostDefaults({ files, facts }, file)
-    defaults.save({ files, log: pino({ enabled: false }), warnings: new Warnings() })
+    await defaults.save({ files, log: pino({ enabled: false }), warnings: new Warnings() })()
     serve()
     const { tunnels, privateAddress } = defaults.fill(file)
     return `${tunnels} ${privateAddress}`
@@ -48,16 +48,16 @@ test.each([
   ['the same without eBPF', CLEAR, { hasUdpTunnels: () => false }, 'ip auto'],
   ['a cloud with NAT', CLEAR, IN_CLOUD, 'udp withhold'],
   ['both keys', { ...CLEAR, tunnels: 'ip', privateAddress: 'auto' }, IN_CLOUD, 'ip auto'],
-])('a new node, also after a restart: %s', (_name, keys, facts, expected) => {
+])('a new node, also after a restart: %s', async (_name, keys, facts, expected) => {
   const start = node(false, facts)
-  expect([start(keys), start(keys)]).toEqual([expected, expected])
+  expect([await start(keys), await start(keys)]).toEqual([expected, expected])
 })
 
-test('an upgraded node keeps its tunnels and its DNS record until its file has set each key', () => {
+test('an upgraded node keeps its tunnels and its DNS record until its file has set each key', async () => {
   const start = node(true, IN_CLOUD)
-  expect([start(CLEAR), start(CLEAR)]).toEqual(['ip publish', 'ip publish'])
-  start({ ...CLEAR, tunnels: 'udp' })
-  expect(start(CLEAR)).toBe('udp publish')
-  start({ ...CLEAR, privateAddress: 'auto' })
-  expect(start(CLEAR)).toBe('udp withhold')
+  expect([await start(CLEAR), await start(CLEAR)]).toEqual(['ip publish', 'ip publish'])
+  await start({ ...CLEAR, tunnels: 'udp' })
+  expect(await start(CLEAR)).toBe('udp publish')
+  await start({ ...CLEAR, privateAddress: 'auto' })
+  expect(await start(CLEAR)).toBe('udp withhold')
 })

@@ -136,10 +136,10 @@ describe('a discovered address', () => {
     expect(withReach(configOf({ encryption: 'none', tunnels: 'ip' }), PRIVATE)).toBeDefined()
   })
 
-  test('is saved for the next start with the same node IP', () => {
+  test('is saved for the next start with the same node IP', async () => {
     const config = configOf({})
     expect(readReach(linuxFiles, config)).toBeUndefined()
-    keepReach(linuxFiles, config, PUBLIC)
+    await keepReach(linuxFiles, config, PUBLIC)
     expect(readReach(linuxFiles, config)).toBe(PUBLIC)
     expect(readReach(linuxFiles, configOf({ nodeAddress: '10.0.0.3' }))).toBeUndefined()
     expect(evaluatePublicIp(config)).toEqual([{ status: 'ok', found: `peers reach this host at ${PUBLIC}` }])

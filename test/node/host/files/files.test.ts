@@ -248,7 +248,7 @@ describe('the identity file', () => {
     writeFileSync(join(dir, 'file'), '')
     await expect(loadOrCreateIdentity(linuxFiles, join(dir, 'file', 'state'), generate)).rejects.toMatchObject({
       code: 'E_FILE_UNWRITABLE',
-      message: `cannot create ${join(dir, 'file')} (EEXIST)`,
+      message: `cannot write ${join(dir, 'file/state/identity.key')} (ENOTDIR)`,
     })
   })
 })

@@ -10,7 +10,7 @@ import { scratchDirectory } from '../../../scratch.ts'
 const ATOMIC = join(import.meta.dirname, '../../../../node/host/files/atomic-file.ts')
 const PRELOAD = join(import.meta.dirname, 'crash-at-write.ts')
 
-describe('a writer that is killed', () => {
+describe('a writer that is killed', async () => {
   it.each([
     ['writeFileAtomic', "writeFileAtomic(process.argv[1], 'new', { mode: 0o600 })"],
     ['replaceFileAtomic', "await replaceFileAtomic(process.argv[1], 'new', 0o600)"],
@@ -39,30 +39,30 @@ function script(name: string, call: string): string {
 }
 
 /** Takes the next incarnation and keeps it, as a daemon does at its start. */
-function live(dir: string, wallMs: number): ReturnType<typeof nextIncarnation> {
+async function live(dir: string, wallMs: number): Promise<ReturnType<typeof nextIncarnation>> {
   const next = nextIncarnation(linuxFiles, dir, wallMs)
-  keepIncarnation(linuxFiles, dir, next.incarnation)
+  await keepIncarnation(linuxFiles, dir, next.incarnation)
   return next
 }
 
 describe('the incarnation number', () => {
-  it('follows the wall clock, and still increases if the clock went back', () => {
+  it('follows the wall clock, and still increases if the clock went back', async () => {
     const dir = scratchDirectory('persist')
-    expect(live(dir, 5_000_900)).toEqual({ incarnation: 5_000 })
-    expect(live(dir, 5_000_900)).toEqual({ incarnation: 5_032 })
-    expect(live(dir, 1_000)).toEqual({ incarnation: 5_064 })
-    expect(live(dir, 9_000_000)).toEqual({ incarnation: 9_000 })
+    expect(await live(dir, 5_000_900)).toEqual({ incarnation: 5_000 })
+    expect(await live(dir, 5_000_900)).toEqual({ incarnation: 5_032 })
+    expect(await live(dir, 1_000)).toEqual({ incarnation: 5_064 })
+    expect(await live(dir, 9_000_000)).toEqual({ incarnation: 9_000 })
     expect(readdirSync(dir)).toEqual(['incarnation.json'])
   })
 
   it.each(['', '{"version":1,"incarn', '{"version":1,"incarnation":1e300}', '\0\0\0'])(
     'from a corrupt file is ignored and reported: %j',
-    (text) => {
+    async (text) => {
       const dir = scratchDirectory('persist')
       writeFileSync(join(dir, 'incarnation.json'), text)
-      const { incarnation, problem } = live(dir, 5_000_000)
+      const { incarnation, problem } = await live(dir, 5_000_000)
       expect([incarnation, problem?.startsWith('ignoring ')]).toEqual([5_000, true])
-      expect(live(dir, 0)).toEqual({ incarnation: 5_032 })
+      expect(await live(dir, 0)).toEqual({ incarnation: 5_032 })
     },
   )
 })

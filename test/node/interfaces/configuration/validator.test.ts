@@ -15,11 +15,12 @@ const withCheck = (send: string) => [{ name: 'db', protocol: 'tcp', port: 1, che
 
 function validator(problems = 0, nowMs = () => 0): Validator {
   return new Validator({
-    files: { replace: async () => undefined, remove: () => undefined },
+    files: { replace: async () => undefined, remove: async () => undefined },
     nowMs,
     stateDirectory: '/state',
     hasKeys: () => true,
-    isFileEdited: () => false,
+    isFileEdited: async () => false,
+    readCheckFiles: async () => undefined,
     fileServices: () => [],
     servicesInForce: () => [],
     resolved: () => [withCheck('secret'), withCheck('other secret')],
@@ -48,6 +49,7 @@ test('a validation pauses the next one for as long as it has taken', async () =>
   const node = validator(0, () => nowMs)
   const slow = { ...NO_CPU_ACCOUNT, work: <T>(act: () => T) => ((nowMs += 5), act()) }
   const both = Promise.all(['h1', 'h2'].map((from) => node.receive(from, pagesOf('[]')[0]!, slow)))
+  await expect.poll(() => nowMs).toBeGreaterThan(0)
   expect(nowMs).toBe(5)
   nowMs = 10
   await both

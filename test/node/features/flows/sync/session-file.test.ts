@@ -13,8 +13,8 @@ it.each([
   let bytes: Buffer = Buffer.of()
   const files = {
     read: () => bytes,
-    replace: async (_path: string, data: string) => void (bytes = Buffer.from(data)),
-    remove: () => void (bytes = Buffer.of()),
+    replace: async (_path: string, data: string | Uint8Array) => void (bytes = Buffer.from(data)),
+    remove: async () => void (bytes = Buffer.of()),
   }
   const start = (bootId: string) => SyncBench.start({ sessionFile: { files, directory: '/run/dpr', bootId } })
   const a = await start('first')
@@ -33,8 +33,8 @@ it("restores a node IP's redirected session once its dead backend node answers a
   let text = ''
   const files = {
     read: () => Buffer.from(text),
-    replace: async (_path: string, data: string) => void (text = data),
-    remove: () => undefined,
+    replace: async (_path: string, data: string | Uint8Array) => void (text = String(data)),
+    remove: async () => undefined,
   }
   const start = () => SyncBench.start({ sessionFile: { files, directory: '/run/dpr', bootId: 'first' } })
   const a = await start()
@@ -59,8 +59,8 @@ async function savedSessions() {
   let text = ''
   const files = {
     read: () => Buffer.from(text),
-    replace: async (_path: string, data: string) => void (text = data),
-    remove: () => undefined,
+    replace: async (_path: string, data: string | Uint8Array) => void (text = String(data)),
+    remove: async () => undefined,
   }
   const start = () => SyncBench.start({ sessionFile: { files, directory: '/run/dpr', bootId: 'first' } })
   const a = await start()

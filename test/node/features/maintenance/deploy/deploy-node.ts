@@ -52,6 +52,7 @@ export function participantOf(node: DeployNode): Participant {
     id: 'h1',
     grant: { value: undefined, save: () => undefined },
     record: { value: node.record, save: (record) => void (node.record = record) },
+    isSaved: () => true,
     send: (_to, _request, done) => clock.at(clock.now() + 5, () => done?.({ vote: 'granted', ...viewOf() })),
     voters: () => ['h1', 'h2'].map((id) => ({ id, isLive: true })),
     isMember: () => true,

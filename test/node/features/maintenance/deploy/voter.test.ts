@@ -1,4 +1,4 @@
-/** A voter's grant under late and reordered messages, and with a full disk. */
+/** A voter's grant under late and reordered messages. */
 import { expect, test } from 'vitest'
 import type { Attempt } from '../../../../../node/features/maintenance/deploy/messages.ts'
 import { GRANT_MS, Voter, type VoterParts } from '../../../../../node/features/maintenance/deploy/voter.ts'
@@ -22,12 +22,4 @@ test.each<[string, (voter: Voter) => unknown, boolean]>([
   receive(voter)
   nowMs += GRANT_MS
   expect(vote(voter, 'h2', [1, 1])).toBe(blocks ? 'expired' : 'granted')
-})
-
-test('a voter that cannot store its grant does not vote', () => {
-  const save: VoterParts['save'] = (_, isRequired) => {
-    if (isRequired) throw new Error('the disk is full')
-  }
-  const voter = new Voter({ ...PARTS, save })
-  for (let round = 0; round < 2; round++) expect(() => vote(voter, 'h1', [1, 1])).toThrow('full')
 })

@@ -33,22 +33,22 @@ function start(peers: Member[] = [peer()], stateDirectory = scratchDirectory('we
     },
   })
   const { post } = actionRoutes({ weights } as Partial<RouteActions> as RouteActions)['/v1/weights']!
-  return { node, stateDirectory, set: (service: string, percent: unknown) => post!({ service, percent }) }
+  return { node, stateDirectory, set: (service: string, percent: unknown) => Promise.try(post!, { service, percent }) }
 }
 
-test('a weight is advertised, listed, restored at the next start, and cleared', () => {
+test('a weight is advertised, listed, restored at the next start, and cleared', async () => {
   const { node, stateDirectory, set } = start()
-  expect(set('web', 12.5)).toEqual({
+  expect(await set('web', 12.5)).toEqual({
     weights: [{ service: 'web', node: 'h1', self: true, percent: 12.5 }],
     warnings: [],
   })
   expect(start([], stateDirectory).node.shares).toEqual({ web: 0.125 })
-  expect(set('web', null)).toEqual({ weights: [], warnings: [] })
+  expect(await set('web', null)).toEqual({ weights: [], warnings: [] })
   expect([node.shares, start([], stateDirectory).node.shares]).toEqual([{}, {}])
 })
 
-test.each([0, 0.1, 0.3, 33.3, 57.3, 99.9, 100])('%d %% is kept exactly', (percent) => {
-  expect(start().set('web', percent)).toMatchObject({ weights: [{ percent }] })
+test.each([0, 0.1, 0.3, 33.3, 57.3, 99.9, 100])('%d %% is kept exactly', async (percent) => {
+  expect(await start().set('web', percent)).toMatchObject({ weights: [{ percent }] })
 })
 
 test.each([
@@ -58,23 +58,23 @@ test.each([
   ['web', -1, {}],
   ['web', 0.05, {}],
   ['web', '5', {}],
-])('%s %j is refused', (service, percent, error) => {
+])('%s %j is refused', async (service, percent, error) => {
   const { node, set } = start()
-  expect(() => set(service, percent)).toThrow(expect.objectContaining({ code: 'E_USAGE', ...error }))
+  await expect(set(service, percent)).rejects.toThrow(expect.objectContaining({ code: 'E_USAGE', ...error }))
   expect(node.shares).toEqual({})
 })
 
-test('a weight that cannot be stored is not applied', () => {
+test('a weight that cannot be stored is not applied', async () => {
   const file = join(scratchDirectory('weights'), 'file')
   writeFileSync(file, '')
   const { node, set } = start([], join(file, 'state'))
-  expect(() => set('web', 5)).toThrow(expect.objectContaining({ code: 'E_FILE_UNWRITABLE' }))
+  await expect(set('web', 5)).rejects.toThrow(expect.objectContaining({ code: 'E_FILE_UNWRITABLE' }))
   expect(node.shares).toEqual({})
 })
 
 test.each([
   ['add up to 120%, so they are scaled', [peer(0.7)]],
   ['add up to 60%, but these nodes get all connections', [peer(0.1)]],
-])('warns: %s', (text, peers) => {
-  expect(start(peers).set('web', 50)).toMatchObject({ warnings: [expect.stringContaining(text)] })
+])('warns: %s', async (text, peers) => {
+  expect(await start(peers).set('web', 50)).toMatchObject({ warnings: [expect.stringContaining(text)] })
 })

@@ -116,6 +116,7 @@ function node(
     services: { selection: options.selection, isArriving: ({ isActive }) => isActive, update: () => [] },
     pinnedCount: () => options.pinned ?? 0,
     keep: (since) => void kept.push(since),
+    settle: async () => true,
     wallMs: () => 5_000,
     nowMs: () => NOW_MS,
   })
@@ -277,28 +278,17 @@ describe('a drain request', () => {
     expect([told, kept]).toEqual([[true], []])
   })
 
-  it('survives a daemon restart, but not a reboot or a corrupt file', () => {
+  it('survives a daemon restart, but not a reboot or a corrupt file', async () => {
     const dir = scratchDirectory('drained')
     const file = new DrainedFile(linuxFiles, join(dir, 'run'), 'boot-1')
     expect(file.read()).toBeUndefined()
-    file.write(5_000)
+    await file.write(5_000)
     expect(new DrainedFile(linuxFiles, join(dir, 'run'), 'boot-1').read()).toBe(5_000)
     expect(new DrainedFile(linuxFiles, join(dir, 'run'), 'boot-2').read()).toBeUndefined()
     writeFileSync(join(dir, 'run', 'drained.json'), '{"version":1,"bootId"')
     expect(file.read()).toBeUndefined()
-    file.write(undefined)
-    file.write(undefined)
-    expect(file.read()).toBeUndefined()
-  })
-
-  it('is cleared only by a requested stop', () => {
-    const dir = scratchDirectory('drained')
-    const file = new DrainedFile(linuxFiles, dir, 'boot-1')
-    file.write(5_000)
-    file.end(undefined)
-    file.end({ exit: 'restart', by: 'SIGTERM' })
-    expect(file.read()).toBe(5_000)
-    file.end({ exit: 'stop', by: 'SIGINT' })
+    await file.write(undefined)
+    await file.write(undefined)
     expect(file.read()).toBeUndefined()
   })
 })

@@ -55,8 +55,8 @@ function issuerIn(stateDirectory = scratchDirectory('tokens')) {
 async function running(options: NodeOptions = {}, stateDirectory?: string) {
   const own = issuerIn(stateDirectory)
   const node = await cleanups.startNode(0, { ...options, issuer: own.issuer })
-  const issue = (ttlMs = HOUR_MS) => {
-    const { id, token } = own.store.issue(own.state.config, ttlMs)
+  const issue = async (ttlMs = HOUR_MS) => {
+    const { id, token } = await own.store.issue(own.state.config, ttlMs)
     return { id, token: { ...decodeToken(token), port: node.port } }
   }
   return { ...own, ...node, issue }
@@ -84,7 +84,7 @@ function setClock(aheadMs: number): void {
 
 test('several hosts get the key and the current settings at once, past an allow list, and none becomes a peer', async () => {
   const { issue, state, membership, events } = await running({ allowList: [] })
-  const { token } = issue()
+  const { token } = await issue()
   // The grant spans several Noise messages.
   const allow = Array.from({ length: 8_000 }, (_, i) => `10.2.${i >> 8}.${i & 255}/32`)
   const services = [0, 1, 2, 3, 4, 5, 6, 7].map(
@@ -99,7 +99,7 @@ test('several hosts get the key and the current settings at once, past an allow 
 
 test('neither the token nor the wire has the cluster key, and neither the file nor the wire has the secret', async () => {
   const { issue, state, file, port } = await running()
-  const { token } = issue()
+  const { token } = await issue()
   const seen: Buffer[] = []
   const relay = createServer((client) => {
     const server = connect(port, HOST)
@@ -130,8 +130,8 @@ test.each<[string, (issuer: Issuer, id: string) => unknown, object]>([
   ['rotated', ({ state }) => (state.secret = Buffer.alloc(32)), refusal('E_CLUSTER_KEY_REFUSED', 'key was rotated')],
 ])('a token that is %s is refused, reported and not listed', async (verdict, spoil, error) => {
   const issuer = await running()
-  const { id, token } = issuer.issue()
-  spoil(issuer, id)
+  const { id, token } = await issuer.issue()
+  await spoil(issuer, id)
   await expect(redeemed(token)).rejects.toMatchObject(error)
   expect(issuer.store.valid()).toEqual([])
   expect(issuer.events).toMatchObject([{ type: 'stranger', reason: expect.stringContaining(verdict) }])
@@ -139,7 +139,7 @@ test.each<[string, (issuer: Issuer, id: string) => unknown, object]>([
 
 test("the issuer's record decides the expiry, and a TTL of 0 has none", async () => {
   const { issue } = await running()
-  const [short, endless] = [issue().token, issue(0).token]
+  const [short, endless] = [(await issue()).token, (await issue(0)).token]
   expect(await redeemed({ ...short, expiresAtMs: 1 })).toMatchObject({ from: 'h1' })
   setClock(1_000_000 * HOUR_MS)
   await expect(redeemed({ ...short, expiresAtMs: null })).rejects.toMatchObject({ code: 'E_TOKEN_REFUSED' })
@@ -151,7 +151,7 @@ test.each<[string, Partial<Token>, object]>([
   ["a node without the issuer's key", { issuerKey: OTHER }, refusal('E_TOKEN_REFUSED', 'does not know the token')],
   ['the key of another cluster', { cluster: OTHER }, refusal('E_TOKEN_INVALID', 'did not send the key of the cluster')],
 ])('%s is refused', async (_, change, error) => {
-  const { token } = (await running()).issue()
+  const { token } = await (await running()).issue()
   await expect(redeemed({ ...token, ...change })).rejects.toMatchObject(error)
 })
 
@@ -160,20 +160,20 @@ test('the id of a token gets no response beyond the nonce', async () => {
   const socket = connect(port, HOST)
   let bytes = 0
   const closed = new Promise((resolve) => socket.on('error', () => undefined).once('close', resolve))
-  socket.on('data', (chunk: Buffer) => (bytes += chunk.length)).write(issue().id.padEnd(44, 'x'))
+  socket.on('data', (chunk: Buffer) => (bytes += chunk.length)).write((await issue()).id.padEnd(44, 'x'))
   await closed
   await until('the report', () => events.length > 0)
   expect(bytes).toBeLessThanOrEqual(24)
   expect(events).toMatchObject([{ type: 'stranger', reason: 'the peer uses a different cluster key' }])
 })
 
-test('a token that is revoked during the handshake gets no key', async () => {
-  const { issue, store, issuer, port } = await running()
-  const { id, token } = issue()
+test('a token that becomes invalid during the handshake gets no key', async () => {
+  const { issue, state, issuer, port } = await running()
+  const { token } = await issue()
   const find = issuer.find.bind(issuer)
   issuer.find = (wanted) => {
     const found = find(wanted)
-    store.revoke(id)
+    state.secret = Buffer.alloc(32)
     return found
   }
   const keys = { holderSeed: Buffer.from(token.holderSeed, 'hex'), issuerKey: Buffer.from(token.issuerKey, 'hex') }
@@ -183,7 +183,7 @@ test('a token that is revoked during the handshake gets no key', async () => {
 test('a join waits for an issuer that is down or starting, also beside a node that does not know the token', async () => {
   const { store, state, stateDirectory } = issuerIn()
   const port = await freePort()
-  const token = { ...decodeToken(store.issue(state.config, HOUR_MS).token), port }
+  const token = { ...decodeToken((await store.issue(state.config, HOUR_MS)).token), port }
   const seeds = `10.1.0.2:${(await cleanups.startNode(1)).port}`
   await expect(redeemed(token, { seeds, waitMs: 0 })).rejects.toMatchObject(
     refusal('E_JOIN_UNREACHABLE', `h1, which issued the token, does not respond (${HOST}:${port}`),
@@ -197,31 +197,34 @@ test('a join waits for an issuer that is down or starting, also beside a node th
 
 test('--seeds names the address of an issuer behind NAT', async () => {
   const { issue, port } = await running()
-  const token = { ...issue().token, port: await freePort() }
+  const token = { ...(await issue()).token, port: await freePort() }
   expect(await redeemed(token, { seeds: `198.51.100.1:${port}` })).toMatchObject({ from: 'h1' })
 })
 
-test('a revocation that cannot be saved is an error, and a damaged file admits nobody', () => {
-  const { store, state, file, problems, stateDirectory } = issuerIn()
-  const { id } = store.issue(state.config, HOUR_MS)
+test('a revocation that cannot be saved is an error, and a damaged file admits nobody', async () => {
+  const { store, state, file, stateDirectory } = issuerIn()
+  const { id } = await store.issue(state.config, HOUR_MS)
   const files = {
     ...linuxFiles,
-    write: (_: string, data: string | Uint8Array) => linuxFiles.write(join(file, 'x'), data, { mode: 0o600 }),
+    replace: (_: string, data: string | Uint8Array) => linuxFiles.replace(join(file, 'x'), data, 0o600),
   }
   const broken = new TokenStore({ files, stateDirectory, secret: () => state.secret, onProblem: () => undefined })
-  expect(() => broken.revoke(id)).toThrow(expect.objectContaining({ code: 'E_FILE_UNWRITABLE' }))
+  await expect(broken.revoke(id)).rejects.toThrow(expect.objectContaining({ code: 'E_FILE_UNWRITABLE' }))
   expect(broken.find(id)?.verdict).toBe('valid')
   writeFileSync(file, '{"version":')
-  expect([store.find(id), store.find(id), problems.length]).toEqual([undefined, undefined, 1])
+  const next = issuerIn(stateDirectory)
+  expect([next.store.find(id), next.problems.length]).toEqual([undefined, 1])
 })
 
-test('the largest list of tokens fits into a response and into the file', { tags: 'long' }, () => {
+test('the largest list of tokens fits into a response and into the file', { tags: 'long' }, async () => {
   const { store, state, issuer } = issuerIn()
-  const ids = Array.from({ length: VALID_TOKENS_MAX }, () => store.issue(state.config, HOUR_MS).id)
-  expect(() => store.issue(state.config, HOUR_MS)).toThrow('valid tokens already')
+  const ids = await Promise.all(
+    Array.from({ length: VALID_TOKENS_MAX }, async () => (await store.issue(state.config, HOUR_MS)).id),
+  )
+  await expect(store.issue(state.config, HOUR_MS)).rejects.toThrow('valid tokens already')
   state.secret = Buffer.alloc(32)
-  for (let i = 0; i < VALID_TOKENS_MAX; i++) store.issue(state.config, HOUR_MS)
-  expect(readTokensResponse(Buffer.from(JSON.stringify(issuer.answer({}, 'h2'))))?.tokens).toHaveLength(
+  for (let i = 0; i < VALID_TOKENS_MAX; i++) await store.issue(state.config, HOUR_MS)
+  expect(readTokensResponse(Buffer.from(JSON.stringify(await issuer.answer({}, 'h2'))))?.tokens).toHaveLength(
     VALID_TOKENS_MAX,
   )
   expect([store.find(ids[0]!), store.find(ids.at(-1)!)?.verdict]).toEqual([undefined, 'rotated'])

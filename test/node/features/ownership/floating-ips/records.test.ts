@@ -50,45 +50,50 @@ describe('the field of a member record', () => {
 describe('the next daemon', () => {
   const FRESH = { address: VIP, epoch: 0, isReady: false, isAssigned: false }
   const takeovers = { [VIP]: { takenFrom: [ID], hasSeenOwner: true } }
-  function saved() {
+  async function saved() {
     const runtimeDirectory = mkdtempSync(join(tmpdir(), 'dpr-floating-'))
     onTestFinished(() => rmSync(runtimeDirectory, { recursive: true }))
     const floatingIps = { provider: 'hetzner', addresses: [VIP], keyFile: '/key', moveTimeoutMs: 1_000 } as const
     const config = { runtimeDirectory, floatingIps }
-    saveState(linuxFiles, config, 'boot', { record: { server: '42', addresses: [OWNED] }, takeovers })
+    await saveState(linuxFiles, config, 'boot', { record: { server: '42', addresses: [OWNED] }, takeovers })
     return config
   }
 
-  it('keeps the claims and takeovers, until it has read the assignment', () => {
+  it('keeps the claims and takeovers, until it has read the assignment', async () => {
     const addresses = [{ ...OWNED, isReady: false, isAssigned: false }]
-    expect(initialState(linuxFiles, saved(), 'boot')).toEqual({ record: { server: '42', addresses }, takeovers })
+    expect(initialState(linuxFiles, await saved(), 'boot')).toEqual({ record: { server: '42', addresses }, takeovers })
   })
 
-  it('has no claims after a stop, which learns what was claimed', () => {
-    const config = saved()
+  it('has no claims after a stop, which learns what was claimed', async () => {
+    const config = await saved()
     expect([
-      removeState(linuxFiles, config.runtimeDirectory),
-      removeState(linuxFiles, config.runtimeDirectory),
+      await removeState(linuxFiles, config.runtimeDirectory),
+      await removeState(linuxFiles, config.runtimeDirectory),
     ]).toEqual([[VIP], []])
     expect(initialState(linuxFiles, config, 'boot')!.record.addresses).toEqual([FRESH])
   })
 
-  it('knows that the node has had a peer', () => {
-    const directory = saved().runtimeDirectory
-    const seen = [false, true, false].map((hasPeer) => new JoinedFile(linuxFiles, directory).see(hasPeer))
+  it('knows that the node has had a peer', async () => {
+    const directory = (await saved()).runtimeDirectory
+    const seen = []
+    for (const hasPeer of [false, true, false]) {
+      seen.push(new JoinedFile(linuxFiles, directory).see(hasPeer))
+      // Waits for the directory's earlier writes.
+      await linuxFiles.remove(join(directory, 'none'))
+    }
     expect(seen).toEqual([false, true, true])
   })
 
-  it('follows a changed list of addresses', () => {
-    const config = saved()
+  it('follows a changed list of addresses', async () => {
+    const config = await saved()
     const floatingIps = { ...config.floatingIps, addresses: ['203.0.113.11'] }
     expect(initialState(linuxFiles, { ...config, floatingIps }, 'boot')!.record.addresses).toEqual([
       { ...FRESH, address: '203.0.113.11' },
     ])
   })
 
-  it('starts afresh after a reboot, a change of provider, or with a damaged file', () => {
-    const config = saved()
+  it('starts afresh after a reboot, a change of provider, or with a damaged file', async () => {
+    const config = await saved()
     const fresh = { record: { addresses: [FRESH] }, takeovers: {} }
     expect(initialState(linuxFiles, config, 'next boot')).toEqual(fresh)
     expect(

@@ -18,34 +18,38 @@ function stateWith(...files: string[]): string {
   return stateDirectory
 }
 
-function start(stateDirectory: string, encryption?: EncryptionScope): EncryptionSwitch {
+async function start(stateDirectory: string, encryption?: EncryptionScope): Promise<EncryptionSwitch> {
   const config = { stateDirectory, encryption, publishNodeAddress: true, wireguard: { device: 'dprwg0', port: 51_820 } }
   const log = { info: ignore, warn: ignore }
-  return new EncryptionSwitch({ config, files: linuxFiles, log, warnings: new Warnings(), note: ignore })
+  const started = new EncryptionSwitch({ config, files: linuxFiles, log, warnings: new Warnings(), note: ignore })
+  await started.close()
+  return started
 }
 
 it.each([
   ['a first start', [], 'new'],
   ['an upgrade', ['members.json'], 'pending'],
   ['a damaged stage', ['members.json', 'wireguard.key', 'encryption.json'], 'new'],
-])('%s', (_, files, stage) => {
-  expect(start(stateWith(...files)).stage).toBe(stage)
+])('%s', async (_, files, stage) => {
+  expect((await start(stateWith(...files))).stage).toBe(stage)
 })
 
-it('a restart changes the stage neither before nor after the switch', () => {
+it('a restart changes the stage neither before nor after the switch', async () => {
   const state = stateWith('members.json')
-  start(state)
+  await start(state)
   writeFileSync(join(state, 'wireguard.key'), '')
-  const restarted = start(state)
+  const restarted = await start(state)
   expect(restarted.stage).toBe('pending')
   const members = [memberOf('h1', {}, { self: true }), memberOf('h2', { encryptionStage: 'ready' })]
   restarted.follow({ members, handshakes: new Set(['id-h2']), isAwaiting: false, nowMs: 0 })
+  await restarted.close()
   rmSync(join(state, 'wireguard.key'))
-  expect(start(state).stage).toBe('on')
+  expect((await start(state)).stage).toBe('on')
 })
 
-it('removing the key keeps encryption on, and after none the node waits for its cluster', () => {
+it('removing the key keeps encryption on, and after none the node waits for its cluster', async () => {
   const state = stateWith('members.json')
-  const stages = (['all', undefined, 'none', undefined] as const).map((key) => start(state, key).stage)
+  const stages = []
+  for (const key of ['all', undefined, 'none', undefined] as const) stages.push((await start(state, key)).stage)
   expect(stages).toEqual(['on', 'on', 'off', 'pending'])
 })

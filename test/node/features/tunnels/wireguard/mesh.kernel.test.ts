@@ -20,7 +20,7 @@ const device = `m${process.pid}`
 const warnings = new Warnings()
 const directories = [0, 1].map(() => mkdtempSync(join(tmpdir(), 'dpr-mesh-'))) as [string, string]
 const commands = createCommands(`${directories[1]}:${systemPath()}`)
-const { privateKey, publicKey } = createWireguardKey(directories[1])
+const { privateKey, publicKey } = await createWireguardKey(directories[1])
 const members = [memberOf('h2', { accepts: ['10.1.0.101'], encryption: { scope: 'all', publicKey, port: 51_820 } })]
 let nowMs = 0
 let mesh: WireguardMesh
@@ -36,7 +36,7 @@ beforeAll(async () => {
     warnings,
     note: () => undefined,
     scope: 'all',
-    key: createWireguardKey(stateDirectory),
+    key: await createWireguardKey(stateDirectory),
     commands,
     now: () => nowMs,
   })

@@ -22,27 +22,27 @@ describe('the key file', () => {
     path = join(directory, 'wireguard.key')
   })
 
-  test('is created once with owner-only access, and replaced on demand', () => {
+  test('is created once with owner-only access, and replaced on demand', async () => {
     expect(readWireguardKey(directory)).toBeUndefined()
-    const first = loadOrCreateWireguardKey(directory)
+    const first = await loadOrCreateWireguardKey(directory)
     expect(statSync(path).mode & 0o777).toBe(0o600)
     expect(readFileSync(path, 'latin1')).toMatch(/^[A-Za-z0-9+/]{43}=\n$/u)
-    expect(loadOrCreateWireguardKey(directory)).toEqual({ ...first, isFirst: false })
-    const second = createWireguardKey(directory)
+    expect(await loadOrCreateWireguardKey(directory)).toEqual({ ...first, isFirst: false })
+    const second = await createWireguardKey(directory)
     expect(second.publicKey).not.toBe(first.publicKey)
-    expect(loadOrCreateWireguardKey(directory)).toEqual({ ...second, isFirst: false })
+    expect(await loadOrCreateWireguardKey(directory)).toEqual({ ...second, isFirst: false })
   })
 
-  test.runIf(isInstalled('wg'))('the public key matches the one that wg(8) derives (needs wg)', () => {
-    const { publicKey } = createWireguardKey(directory)
+  test.runIf(isInstalled('wg'))('the public key matches the one that wg(8) derives (needs wg)', async () => {
+    const { publicKey } = await createWireguardKey(directory)
     expect(execFileSync('wg', ['pubkey'], { input: readFileSync(path), encoding: 'latin1' }).trim()).toBe(publicKey)
     expect(readWireguardKey(directory)!.publicKey).toBe(publicKey)
   })
 
-  test('only the first key is withheld from peers until this node is ready', () => {
-    expect(loadOrCreateWireguardKey(directory).isFirst).toBe(true)
+  test('only the first key is withheld from peers until this node is ready', async () => {
+    expect((await loadOrCreateWireguardKey(directory)).isFirst).toBe(true)
     rmSync(path)
-    const { isFirst, publicKey } = loadOrCreateWireguardKey(directory)
+    const { isFirst, publicKey } = await loadOrCreateWireguardKey(directory)
     expect(isFirst).toBe(false)
     expect(readFileSync(join(directory, 'wireguard.pub'), 'latin1')).toBe(`${publicKey}\n`)
   })
@@ -52,16 +52,18 @@ describe('the key file', () => {
     ['a key that is too short', `${Buffer.alloc(31).toString('base64')}\n`],
     ['base64 with trailing data', `${Buffer.alloc(32).toString('base64')}x\n`],
     ['nothing', ''],
-  ])('%s: is rejected and left unchanged', (_, content) => {
+  ])('%s: is rejected and left unchanged', async (_, content) => {
     writeFileSync(path, content, { mode: 0o600 })
-    expect(() => loadOrCreateWireguardKey(directory)).toThrow(expect.objectContaining({ code: 'E_WIREGUARD_KEY' }))
+    await expect(loadOrCreateWireguardKey(directory)).rejects.toThrow(
+      expect.objectContaining({ code: 'E_WIREGUARD_KEY' }),
+    )
     expect(readFileSync(path, 'latin1')).toBe(content)
   })
 
-  test('is rejected if other users can read it', () => {
-    createWireguardKey(directory)
+  test('is rejected if other users can read it', async () => {
+    await createWireguardKey(directory)
     chmodSync(path, 0o640)
-    expect(() => loadOrCreateWireguardKey(directory)).toThrow(/mode 0640/u)
+    await expect(loadOrCreateWireguardKey(directory)).rejects.toThrow(/mode 0640/u)
   })
 })
 
