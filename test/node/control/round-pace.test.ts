@@ -23,17 +23,19 @@ it.each([
 })
 
 /** Runs a node and a peer with the same traffic for 30 s, and counts the work that is due in the last 10 s. */
-function run({ flowsPerSecond, activeFlows, requests }) {
+function run(flowsPerSecond: number, activeFlows: number, figures: Partial<RequestFigures> | undefined) {
+  const requests = figures as RequestFigures
   const pace = new RoundPace()
   const members = [
     { self: false, status: 'alive', report: { load: activeFlows, requests }, record: { capacityFlows: 1 } },
-  ]
-  const membershipState = {}
+  ] as unknown as ClusterState['members']
+  const membershipState = {} as ClusterState['membershipState']
   const work = { round: 0, report: 0 }
   for (let nowMs = 0; nowMs < 30_000; nowMs += 100) {
     const due = pace.due(nowMs)
     if (due === undefined) continue
-    pace.noteReport({ requests }, { flowsStarted: Math.floor((flowsPerSecond * nowMs) / 1_000), activeFlows }, nowMs)
+    const flowsStarted = Math.floor((flowsPerSecond * nowMs) / 1_000)
+    pace.noteReport({ requests }, { flowsStarted, activeFlows, pathsVersion: 0 }, nowMs)
     if (due === 'round') pace.noteRound({ members, membershipState, nowMs })
     if (nowMs >= 20_000) work[due]++
   }
@@ -41,7 +43,7 @@ function run({ flowsPerSecond, activeFlows, requests }) {
 }
 
 it.each([0.3, 3, 300])('the daemon does the same work with %d requests in flight', (inFlight) => {
-  const { work } = run({ flowsPerSecond: 20, activeFlows: Math.ceil(inFlight), requests: { inFlight, rate: 20 } })
+  const { work } = run(20, Math.ceil(inFlight), { inFlight, rate: 20 })
   expect(work).toEqual({ round: 10, report: 40 })
 })
 
@@ -53,5 +55,5 @@ it.each([
   ['with a hung server', 0, 5, { inFlight: 5, rate: 0 }, false],
   ['with open connections whose requests are not measured', 0, 5, undefined, false],
 ])('whether a node is at rest %s', (_, flowsPerSecond, activeFlows, requests, expected) => {
-  expect(run({ flowsPerSecond, activeFlows, requests }).isAtRest).toBe(expected)
+  expect(run(flowsPerSecond, activeFlows, requests).isAtRest).toBe(expected)
 })
