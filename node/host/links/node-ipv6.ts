@@ -18,8 +18,8 @@ export function stableIpv6Of(
     .split('\n')
     .toSorted()
     .flatMap((line) => {
-      const [hex, , , scope, flags = '', name] = line.trim().split(/\s+/u)
-      if (scope !== SCOPE_GLOBAL || (Number.parseInt(flags, 16) & UNUSABLE) !== 0) return []
+      const [hex, , , scope, flags = '', name = ''] = line.trim().split(/\s+/u)
+      if (!interfaces.includes(name) || scope !== SCOPE_GLOBAL || (Number.parseInt(flags, 16) & UNUSABLE) !== 0) return []
       const address = formatIpv6(Buffer.from(hex!, 'hex'))
       return vips.includes(address) ? [] : { name, address }
     })

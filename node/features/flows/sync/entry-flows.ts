@@ -266,7 +266,7 @@ export class EntryFlows {
       this.counters.flowsPulled += progress.taken - taken
       if (!hasFlows) {
         this.counters.flowsRefused += progress.refused - refused
-        this.#changed()
+        this.#endPull(pair.address)
       }
     }
   }
@@ -345,6 +345,12 @@ export class EntryFlows {
     })
     count(sync, taken)
     sync.hasOwnFlows = true
+    this.#endPull(address)
+  }
+
+  #endPull(address: string): void {
+    // The last pull ends the sync, whose event states its duration.
+    this.isPulled(address)
     this.#changed()
   }
 

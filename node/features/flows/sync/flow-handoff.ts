@@ -62,7 +62,7 @@ export class FlowHandoff {
     this.#context = context
     this.#resumed = new Set(options.resumed)
     this.#own = new OwnFlows({ ...options, lists, reportError: (error) => reportError(error, 'sockets') })
-    this.#entry = new EntryFlows(context, this.#own, () => this.#misses.update())
+    this.#entry = new EntryFlows(context, this.#own, () => this.#misses.outdate())
     this.#updates = new FlowUpdates(context)
     this.#copies = new SessionCopies(context)
     this.#file = options.sessionFile && new SessionFile(context, options.sessionFile)
@@ -103,20 +103,20 @@ export class FlowHandoff {
     this.#seeMembers()
     // Flow entries kept across a daemon restart are still valid, unless another node owned the address in between.
     this.#entry.begin(address, epoch, previous, this.#resumed.delete(address) && previous === undefined)
-    this.#misses.update()
+    this.#misses.outdate()
   }
 
   /** Repeats the flow sync for an address whose flows another node has kept placing. Open flows keep their entries. */
   repeat(address: string): void {
     this.#seeMembers()
     this.#entry.repeat(address)
-    this.#misses.update()
+    this.#misses.outdate()
   }
 
   /** Ends the flow sync for an address that this node no longer announces or claims. The flow entries are kept. */
   end(address: string): void {
     this.#entry.end(address)
-    this.#misses.update()
+    this.#misses.outdate()
   }
 
   /** Whether the flow sync for an address is complete, which takes at most 3 s. False if no sync was started. */

@@ -34,8 +34,6 @@ export interface FlowMissInputs {
 }
 
 export class FlowMissActions {
-  /** Incremented whenever the result of `of` may have changed. */
-  version = 0
   readonly #context: SyncContext & FlowMissInputs
   readonly #entry: EntryFlows
   readonly #lookup: FlowLookup
@@ -45,6 +43,8 @@ export class FlowMissActions {
   readonly #unseen: Set<string>
   #hasMetPeer = false
   #actions = ''
+  #version = 0
+  #isOutdated = false
 
   constructor(context: SyncContext & FlowMissInputs, entry: EntryFlows, lookup: FlowLookup) {
     this.#context = context
@@ -54,6 +54,12 @@ export class FlowMissActions {
     this.#startedMs = context.now()
     this.#unseen = new Set(context.known)
     this.#unseen.delete(context.membership.id)
+  }
+
+  /** Incremented whenever the result of `of` may have changed. */
+  get version(): number {
+    if (this.#isOutdated) this.update()
+    return this.#version
   }
 
   /** Whether a node that cannot be asked may have flows. */
@@ -67,6 +73,7 @@ export class FlowMissActions {
   }
 
   of(address: string): SnapshotAddress['flowMisses'] {
+    if (this.#isOutdated) this.update()
     const { reconciler, view, isAnyUndecided, now } = this.#context
     const isStarting = this.#isAnyUnseen(STARTUP_HOLD_MS)
     if (view().isAnycast(address)) {
@@ -107,9 +114,15 @@ export class FlowMissActions {
     return this.#isAlone ? { do: 'local' } : { do: 'ask' }
   }
 
-  /** Call it every control loop round, and whenever a flow sync has changed. */
+  /** Call it whenever a flow sync has changed. An update covers all addresses, so hundreds of changes share one. */
+  outdate(): void {
+    this.#isOutdated = true
+  }
+
+  /** Call it every control loop round. */
   update(): void {
     const { reconciler, now } = this.#context
+    this.#isOutdated = false
     if (this.#isAnyUnseen(UNSEEN_MS)) {
       const awaited = new Set(this.#entry.syncs.keys().flatMap((address) => this.#entry.awaited(address)))
       for (const { id } of reconciler.peers) if (!awaited.has(id)) this.#unseen.delete(id)
@@ -124,7 +137,7 @@ export class FlowMissActions {
       this.#isAnybodyOut,
     ]
     const actions = JSON.stringify([conditions, ...this.#entry.syncs.keys().map((one) => [one, this.of(one)])])
-    if (actions !== this.#actions) this.version++
+    if (actions !== this.#actions) this.#version++
     this.#actions = actions
   }
 

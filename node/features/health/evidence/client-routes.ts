@@ -64,6 +64,17 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
   const uplink = routes.defaultInterface() ?? wanted[0]?.ifindex
   const vpn = wanted.find((own) => own.vpn)
   const found = new Map<string, ClientLink | undefined>()
+  /** Reading these takes time in proportion to the number of VIPs, so all VIPs of an interface and family share them. */
+  const facts = new Map<string, { ipv6?: string | undefined; routers: string[] }>()
+  const factsOf = (name: string, isIpv6: boolean) =>
+    facts.getOrInsertComputed(`${name} ${isIpv6}`, () =>
+      isIpv6
+        ? {
+            ipv6: stableIpv6Of(interfaces.ipv6Listing(), [name], plan.vips),
+            routers: routes.ipv6GatewaysOf(name).map((one) => formatIpv6(one)),
+          }
+        : { routers: routes.gatewaysOf(name).map(formatIpv4) },
+    )
 
   function find(vip: Vip): ClientLink | undefined {
     const address = shownAddress(vip)
@@ -75,7 +86,8 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
       const source = isIpv6 ? config.nodeAddressIpv6 : isPlaceholder(vpn.address) ? undefined : vpn.address
       return { link, source, nextHop: address, router: undefined, isAttached: true }
     }
-    const subnetOn = ({ subnets }: (typeof links)[0]) => subnets.find(({ block }) => isIn(block, parseIp(address)!))
+    const ip = parseIp(address)!
+    const subnetOn = ({ subnets }: (typeof links)[0]) => subnets.find(({ block }) => isIn(block, ip))
     const lengthOn = (one: (typeof links)[0]): number => subnetOn(one)!.block.prefixLength
     const [onLink] = links
       .filter(subnetOn)
@@ -84,10 +96,9 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     if (link === undefined) return undefined
     const { name, ifindex, mac, subnets, isAttached } = link
     const ipv4 = [subnetOn(link), ...subnets].find((one) => one && !isIpv6Text(one.address))?.address
-    const source = isIpv6 ? stableIpv6Of(interfaces.ipv6Listing(), [name], plan.vips) : ipv4
-    const [router, ...others] = isIpv6
-      ? routes.ipv6GatewaysOf(name).map((one) => formatIpv6(one))
-      : routes.gatewaysOf(name).map(formatIpv4)
+    const { ipv6, routers } = factsOf(name, isIpv6)
+    const source = isIpv6 ? ipv6 : ipv4
+    const [router, ...others] = routers
     // If a provider moves the address, its router selects the host, regardless of ARP replies.
     const isRouted = vip.isFloatingIp === true || config.hooks.announce !== undefined
     const nextHop = onLink === undefined || (isRouted && router !== undefined) ? router : address
