@@ -3,7 +3,7 @@
  * the type of its key decides what a scalar means (spellings.ts). Aliases and merge keys (yaml.org/type/merge.html) are
  * resolved here, because the library's conversion loses the typed text and takes quadratic time. Pure.
  */
-import { isAlias, isMap, isNode, isScalar, isSeq, parseDocument, Scalar, type Node, type YAMLMap } from 'yaml'
+import { isAlias, isMap, isNode, isScalar, isSeq, Lexer, parseDocument, Scalar, type Node, type YAMLMap } from 'yaml'
 import type { Problem } from '../errors.ts'
 import { HIDDEN } from '../secrets.ts'
 import { escapeInvisible } from '../text.ts'
@@ -15,6 +15,10 @@ import { Ambiguous, isMapping, itemSlot, keySlot, readEscapes, readTyped, takesN
 
 /** Where the YAML library's messages go on to quote the file, which may have a secret there. */
 const QUOTED_SOURCE = /(?:; please use|(?<=\S): |(?<=escape sequence|YAML version|unresolved plain scalar) | \S*!).*/isu
+/** Maximum values as written, because the parser needs 1 KB for each. Services of 1 MiB as JSON have fewer. */
+const WRITTEN_VALUES_MAX = 300_000
+/** The tokens that a value or key follows. */
+const INDICATORS = new Set(',:?-[{')
 /** Maximum values after aliases are expanded. It lets all 1,024 services share a list of 1,024 entries. */
 const VALUES_MAX = 1_200_000
 /** A text counts as one more value for each this many characters. */
@@ -39,6 +43,10 @@ export function parseYaml(text: string, name: string): YamlFile | { problems: Pr
     const before = text.slice(0, offset)
     return `${name}:${before.split('\n').length}:${offset - before.lastIndexOf('\n')}`
   }
+  if (text.length > WRITTEN_VALUES_MAX && hasTooManyValues(text)) {
+    const message = `${name} has too many values: the limit is ${WRITTEN_VALUES_MAX}`
+    return { problems: [{ message, remedy: 'use shorter lists, or share them with YAML aliases' }] }
+  }
   const { contents, errors } = parseDocument(text, { prettyErrors: false, uniqueKeys: false, logLevel: 'error' })
   // Report only the first syntax error. Later ones usually follow from it.
   const [syntax] = errors
@@ -59,6 +67,11 @@ export function parseYaml(text: string, name: string): YamlFile | { problems: Pr
     whereKey: (path) => at(tree.offsetOf(path, 'key')),
   }
   return { value: tree.read() ?? {}, place }
+}
+
+function hasTooManyValues(text: string): boolean {
+  const indicators = Iterator.from(new Lexer().lex(text)).filter((token) => INDICATORS.has(token))
+  return indicators.drop(WRITTEN_VALUES_MAX).next().done !== true
 }
 
 /** Whether a file is meant as a services file: it has `services`, or a typo of it, and no other key of a node. */

@@ -59,6 +59,7 @@ test.each([
   ],
   ['an alias bomb', `x-0: &0 [a, a]\n${lines(40, (n) => `x-${n + 1}: &${n + 1} [*${n}, *${n}]`)}`, EXPANDS],
   ['a merge bomb', `x-0: &0 { a: 1 }\n${lines(40, (n) => `x-${n + 1}: &${n + 1} { <<: [*${n}, *${n}] }`)}`, EXPANDS],
+  ['a long list, before parsing it', `x-a: [${'1,'.repeat(300_000)}`, 'too many values: the limit is 300000'],
   ['aliases of a long text', `x-a: [&a ${'x'.repeat(64_000)}${', *a'.repeat(1_200)}]`, EXPANDS],
   [
     'deeply nested aliases',
