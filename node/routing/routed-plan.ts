@@ -3,7 +3,7 @@ import type { RoutedAddress, RoutedPlan, RoutedRule } from '../../datapath/host/
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { failsClosed, hasGate, needsDaemon, needsEnforcement } from '../base/config/gates.ts'
-import { isIn, parseIp, parseIpBlock } from '../base/config/ip.ts'
+import { enclosingBlocks } from '../base/config/ip.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { longestMatch } from '../host/links/pool-subnets.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
@@ -47,6 +47,10 @@ export function routedPlan(inputs: RoutedInputs): RoutedPlan | undefined {
       ({ mode, allowedPaths }) =>
         mode === 'mac' || mode === 'nat' || (mode === 'ipip' && allowedPaths.encryption === 'none'),
     )
+  const excluding = new Map<string, Set<Service>>()
+  const excludes = (service: Service, nodeIp: string | undefined): boolean =>
+    nodeIp !== undefined &&
+    excluding.getOrInsertComputed(nodeIp, () => excludingServices(services.states, nodeIp)).has(service)
   // A service that lists a VIP takes precedence over one without `vips`.
   const ordered = services.states.toSorted((a, b) => Number(!a.service.vips) - Number(!b.service.vips))
   const ofServices = ordered.flatMap((state) => {
@@ -152,8 +156,10 @@ function decide(state: ServiceState, { vip, awaitsStart }: Address, inputs: Rout
   }
 }
 
-function excludes({ allow, deny = [] }: Service, address: string | undefined): boolean {
-  if (address === undefined) return false
-  const contains = (block: string) => isIn(parseIpBlock(block)!, parseIp(address)!)
-  return allow?.some(contains) === false || deny.some(contains)
+/** Compares the blocks as text, which is canonical, because parsing full lists would stall the daemon. */
+function excludingServices(states: readonly ServiceState[], address: string): Set<Service> {
+  const listed = states.map(({ service }) => service).filter(({ allow, deny }) => allow ?? deny)
+  const blocks = new Set(listed.length === 0 ? [] : enclosingBlocks(`${address}/${isIpv6Text(address) ? 128 : 32}`))
+  const contains = (block: string): boolean => blocks.has(block)
+  return new Set(listed.filter(({ allow, deny = [] }) => allow?.some(contains) === false || deny.some(contains)))
 }

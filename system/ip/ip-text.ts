@@ -23,15 +23,25 @@ export function formatIpv4(address: number): string {
 /** Parses an IPv6 address in any notation into 16 bytes. Returns undefined if it is invalid or has a zone ID. */
 export function parseIpv6(text: string): Uint8Array<ArrayBuffer> | undefined {
   if (!isIPv6(text) || text.includes('%')) return undefined
-  return Uint8Array.from(ipv6Groups(text).flatMap((group) => [group >>> 8, group & 0xff]))
+  const bytes = new Uint8Array(16)
+  ipv6Groups(text).forEach((group, i) => {
+    bytes[2 * i] = group >>> 8
+    bytes[2 * i + 1] = group
+  })
+  return bytes
 }
 
 /** Returns the eight 16-bit groups of a valid IPv6 address. */
 export function ipv6Groups(text: string): number[] {
-  const [front, back] = (text.includes('.') ? canonical(text) : text)
-    .split('::')
-    .map((half) => (half === '' ? [] : half.split(':').map((group) => parseInt(group, 16))))
-  return [...front!, ...Array<number>(8 - front!.length - (back?.length ?? 0)).fill(0), ...(back ?? [])]
+  const parts = (text.includes('.') ? canonical(text) : text).split(':')
+  const groups = [0, 0, 0, 0, 0, 0, 0, 0]
+  // The parts after `::` count from the end.
+  let shift = 0
+  parts.forEach((part, i) => {
+    if (part === '') shift = groups.length - parts.length
+    else groups[i + shift] = parseInt(part, 16)
+  })
+  return groups
 }
 
 /** Formats an IPv6 address in canonical form (RFC 5952): lower case, with the longest run of zeros compressed. */

@@ -69,6 +69,14 @@ export function isIn(block: IpBlock, address: Ip): boolean {
   return typeof block.base === typeof address && ipBlockOf(address, block.prefixLength).base === block.base
 }
 
+const ALL_LENGTHS = Array.from({ length: 129 }, (_, length) => length)
+
+/** Lists the blocks that contain `inner`, including `inner` itself. @param lengths the prefix lengths to consider */
+export function enclosingBlocks(inner: string, lengths: Iterable<number> = ALL_LENGTHS): string[] {
+  const { base, prefixLength } = parseIpBlock(inner)!
+  return [...lengths].filter((length) => length <= prefixLength).map((length) => formatIpBlock(ipBlockOf(base, length)))
+}
+
 /** Returns, for each address family present, the smallest block that contains all addresses of that family. */
 export function coveringBlocks(addresses: readonly Ip[]): IpBlock[] {
   return ['number', 'bigint'].flatMap((type) => {

@@ -44,6 +44,9 @@ const ADDRESS_LISTS = [
 /** No valid document has more different addresses. */
 const ADDRESSES_MAX = PREFIXES_MAX + FRONTENDS_MAX
 
+/** Reading this much JSON takes about 20 ms. */
+const SLICE_CHARACTERS = 8_192
+
 export interface Entry {
   /** Position in the document. */
   index: number
@@ -65,6 +68,18 @@ const readings = new WeakMap<readonly unknown[], Reading>()
 export function readEntries(services: readonly unknown[]): Reading {
   if (!readings.has(services)) Array.from(readEntriesInSteps(services))
   return readings.get(services)!
+}
+
+/** Does the work of a later `readEntries`, and lets the event loop run in between. */
+export async function readEntriesAhead(services: readonly unknown[] | null): Promise<void> {
+  if (services === null) return
+  const steps = readEntriesInSteps(services)
+  for (let index = 0, characters = 0; steps.next().done !== true; index++) {
+    characters += JSON.stringify(services[index]).length
+    if (characters < SLICE_CHARACTERS) continue
+    characters = 0
+    await new Promise(setImmediate)
+  }
 }
 
 /** Does the work of a later `readEntries`, and yields after each entry. */

@@ -31,13 +31,7 @@ export function subnetOf(block: string): string | undefined {
   return SUBNETTED.some((range) => isIn(range, base)) ? formatIpBlock(ipBlockOf(base, 64)) : undefined
 }
 
-const ALL_LENGTHS = Array.from({ length: 129 }, (_, length) => length)
-
-/** Lists the blocks that contain `inner`, including `inner` itself. @param lengths the prefix lengths to consider */
-export function enclosingBlocks(inner: string, lengths: Iterable<number> = ALL_LENGTHS): string[] {
-  const { base, prefixLength } = parseIpBlock(inner)!
-  return [...lengths].filter((length) => length <= prefixLength).map((length) => formatIpBlock(ipBlockOf(base, length)))
-}
+export { enclosingBlocks } from '../../base/config/ip.ts'
 
 export interface MemberAddress {
   member: string

@@ -8,6 +8,7 @@ import type { DocumentRecord, Member, Membership } from '../../../gossip/types.t
 import { doubledMs } from '../../../system/backoff.ts'
 import { TokenBucket } from '../../../system/token-bucket.ts'
 import type { Condition } from '../../base/conditions/condition.ts'
+import { readEntriesAhead } from '../../base/config/service-entries.ts'
 import { errnoOf } from '../../base/errors.ts'
 import { someOf } from '../../base/format.ts'
 import { present } from '../../state/claims.ts'
@@ -332,6 +333,8 @@ export class DocumentSync {
     }
     const document = parseSignedDocument({ header: header.signed, body: Buffer.concat(pages).toString() })
     if (document === undefined) return 'the content does not match its signature'
+    await readEntriesAhead(document.services)
+    if (!this.#peers.has(id)) return undefined
     documents.receive(document, () => this.#holdersOf(header), advertised?.version !== 0)
     return undefined
   }

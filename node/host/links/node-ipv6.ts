@@ -19,7 +19,8 @@ export function stableIpv6Of(
     .toSorted()
     .flatMap((line) => {
       const [hex, , , scope, flags = '', name = ''] = line.trim().split(/\s+/u)
-      if (!interfaces.includes(name) || scope !== SCOPE_GLOBAL || (Number.parseInt(flags, 16) & UNUSABLE) !== 0) return []
+      if (!interfaces.includes(name) || scope !== SCOPE_GLOBAL || (Number.parseInt(flags, 16) & UNUSABLE) !== 0)
+        return []
       const address = formatIpv6(Buffer.from(hex!, 'hex'))
       return vips.includes(address) ? [] : { name, address }
     })
