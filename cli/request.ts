@@ -11,6 +11,8 @@ export type Request =
   | { kind: 'version' }
   | { kind: 'unknown'; message: string; remedy: string }
 
+/** Parsing takes time with the square of this number: a fraction of a second here, but minutes at ten times as many. */
+const ARGUMENTS_MAX = 5_000
 const HELP_FLAGS = new Set(['--help', '-h'])
 const VERSION_ARGS = new Set(['--version', '-v', '-V', 'version'])
 /** Common synonyms for commands, used for "did you mean" suggestions. */
@@ -28,6 +30,10 @@ const MEANT: ReadonlyMap<string, string> = new Map([
 
 /** @param ids ids of all commands, with words separated by colons */
 export function resolveRequest(ids: readonly string[], argv: readonly string[]): Request {
+  if (argv.length > ARGUMENTS_MAX) {
+    const message = `the command line has ${argv.length} arguments, but the limit is ${ARGUMENTS_MAX}`
+    return { kind: 'unknown', message, remedy: 'give at most 1000 addresses at a time, for example with xargs -n 1000' }
+  }
   const first = argv[0]
   if (first === undefined) return { kind: 'help', argv: ['--help'], ids: [...ids] }
   if (VERSION_ARGS.has(first)) return { kind: 'version' }

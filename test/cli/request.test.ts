@@ -5,6 +5,11 @@ import { neededIds, resolveRequest, type Request } from '../../cli/request.ts'
 const IDS = ['init', 'node:start', 'peers', 'status', 'lab:up', 'lab:exec']
 
 describe('command line resolution', () => {
+  test('thousands of arguments are refused before they are parsed', () => {
+    const request = resolveRequest(IDS, ['peers', ...Array<string>(5_000).fill('x')])
+    expect(request).toMatchObject({ kind: 'unknown', message: expect.stringContaining('the limit is 5000') })
+  })
+
   test.each<[line: string, request: Request]>([
     ['peers', { kind: 'command', id: 'peers', argv: [] }],
     ['peers --json', { kind: 'command', id: 'peers', argv: ['--json'] }],
