@@ -81,7 +81,9 @@ export async function installArpSuppression(
   if (macs.length === 0) return
   const wanted = FAMILIES.filter(({ has }) => addresses.some(has))
   const journal = await context.journal()
-  const missing = wanted.map(({ table }) => table).filter((table) => !journal.entries.yields.includes(table))
+  // Record the tables before this node owns a VIP, so that a failover does not wait for the disk.
+  const possible = FAMILIES.filter(({ has }) => addresses.some(has) || journal.entries.steered.some(has))
+  const missing = possible.map(({ table }) => table).filter((table) => !journal.entries.yields.includes(table))
   if (missing.length > 0) await journal.record((draft) => void draft.yields.push(...missing))
   if (wanted.length === 0) return
   // Flushing a table removes its rules but keeps its set elements.
