@@ -37,9 +37,9 @@ it.each([
   expect(readState(root)).toEqual({ problem: `ignoring ${root}/kubernetes.json: ${reason}` })
 })
 
-it('an uninstall deletes the files of the state directory, but not those of its subdirectories', () => {
+it('an uninstall deletes the files of the state directory, but not those of its subdirectories', async () => {
   mkdirSync(`${root}/used/other`, { recursive: true })
   for (const name of ['cluster.key', 'kubernetes.json', 'other/file']) writeFileSync(`${root}/used/${name}`, '')
-  emptyStateDirectory(`${root}/used`)
+  await emptyStateDirectory(`${root}/used`)
   expect(readdirSync(`${root}/used`, { recursive: true })).toEqual(['other', 'other/file'])
 })
