@@ -87,6 +87,6 @@ export async function ensureNodeId({ stateDirectory, gossip }: Config): Promise<
     }
   }
   const identity = await loadOrCreateIdentity(linuxFiles, stateDirectory, generateIdentity, isAllowed)
-  identity.save?.()
+  await identity.save?.()
   return parseIdentity(identity.key).id
 }
