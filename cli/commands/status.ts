@@ -342,8 +342,13 @@ function packetCounts({ packets, counters }: StatusJson): string {
   return facts.filter(Boolean).join(', ')
 }
 
-function membership({ members, unsure: stale, lastExchangeAgeMs }: StatusJson, paint: Paint): string {
-  const counts = Object.entries(members).filter(([status, count]) => count > 0 || status === 'alive')
+function membership(
+  { members, awaitedMembers: awaited = 0, unsure: stale, lastExchangeAgeMs }: StatusJson,
+  paint: Paint,
+): string {
+  const counts = Object.entries({ ...members, dead: members.dead - awaited, 'expected back': awaited }).filter(
+    ([status, count]) => count > 0 || status === 'alive',
+  )
   const lastResponse =
     lastExchangeAgeMs === null ? 'no response from any peer yet' : `last response ${duration(lastExchangeAgeMs)} ago`
   const text = `${counts.map(([status, count]) => `${count} ${status}`).join(', ')}; ${lastResponse}`

@@ -20,9 +20,13 @@ export const EVENT_TYPES = [
   'member-alive',
   'member-suspect',
   'member-dead',
+  'member-restarting',
   'member-left',
   'member-forgotten',
   'member-recalled',
+  // Only the merged events of several nodes have these two.
+  'cut-off',
+  'reconnected',
   'stranger',
   'twin',
   // Paths to peers.

@@ -35,6 +35,7 @@ import { isUnjoined, NodeReporter } from '../interfaces/convergence/node-report.
 import { pathTestRoutes } from '../interfaces/doctor/path-test.ts'
 import { PathTestResponder } from '../interfaces/doctor/path-test-responder.ts'
 import { VERSION } from '../base/version.ts'
+import { CONDITIONS } from '../base/conditions/table.ts'
 import { ConditionTracker } from '../base/conditions/tracker.ts'
 import type { ConditionLog } from '../base/conditions/condition-log.ts'
 import { ConditionWatch } from './watches/condition-watch.ts'
@@ -158,7 +159,11 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.documentSync.conditions,
     ...fallbackConditions(choice, clusterState),
   ]
-  return tracker.update(all, clusterState.config.name, host.clock.boottimeMs())
+  const graded = all.map((one) => {
+    const isPlanned = CONDITIONS[one.code].isNormalInDrain && parts.control.record.isDrained(one.related?.service?.[0])
+    return isPlanned ? { ...one, isPlanned } : one
+  })
+  return tracker.update(graded, clusterState.config.name, host.clock.boottimeMs())
 }
 
 /** Names each missing host feature once. A TUN datapath that the configuration asks for is no fallback. */

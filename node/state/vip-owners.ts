@@ -191,11 +191,8 @@ function whyNow(
     if (vipOwner !== undefined) return 'node IP'
     const [preferredOwner] = preferredOwners
     const name = preferredOwner?.record.name ?? 'its node'
-    const what =
-      preferredOwner === undefined || present(preferredOwner)
-        ? `${name} is not serving it`
-        : `${name} ${ending(preferredOwner)}`
-    return `${what}, and a node IP cannot fail over`
+    if (preferredOwner === undefined || present(preferredOwner)) return `${name} is starting or stopping`
+    return `${name} ${ending(preferredOwner)}, and a node IP cannot fail over`
   }
   if (vipOwner === undefined && reasons.has(address))
     return 'this node claims the VIP but may be isolated, so it does not announce it'

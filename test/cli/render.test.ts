@@ -38,10 +38,10 @@ describe('peers', () => {
     )
     expect(table).toBe(
       [
-        'NODE            STATUS              ADDRESS    LOAD  FLOWS SENT  MODE  ELIGIBLE  ANNOUNCES             PREFERRED VIPS     UPDATED',
-        'h1 (this node)  alive               10.1.0.1   0.25          12  self  yes       10.1.0.101 (epoch 1)  10.1.0.101               -',
-        'h2              draining            10.1.0.12  1.50        1234  mac   yes       -                     -                1.5 s ago',
-        'h3              dead (daemon-only)  10.1.0.1      -           0  -     no        -                     -               120 ms ago',
+        'NODE            STATUS                          ADDRESS    LOAD  FLOWS SENT  MODE  ELIGIBLE  ANNOUNCES             PREFERRED VIPS     UPDATED',
+        'h1 (this node)  alive                           10.1.0.1   0.25          12  self  yes       10.1.0.101 (epoch 1)  10.1.0.101               -',
+        'h2              draining                        10.1.0.12  1.50        1234  mac   yes       -                     -                1.5 s ago',
+        'h3              no gossip (connection refused)  10.1.0.1      -           0  -     no        -                     -               120 ms ago',
       ].join('\n'),
     )
   })

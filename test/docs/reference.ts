@@ -69,16 +69,22 @@ export const TABLES: Readonly<Record<string, string>> = {
   ...tablesOf('conditions', Object.entries({ raised: RAISED_CONDITIONS, derived: DERIVED_CONDITIONS }), (types) =>
     table(
       ['code', 'about', 'severity', 'meaning', 'fix', 'explained by'],
-      Object.entries(types).map(([code, { about, severity, delayMs, meaning, remedy, explainedBy = {} }]) => [
-        `\`${code}\``,
-        about,
-        delayMs === 0 ? severity : `${severity} after ${delayMs / 1_000} s`,
-        meaning,
-        remedy,
-        Object.keys(explainedBy)
-          .map((cause) => `\`${cause}\``)
-          .join(', '),
-      ]),
+      Object.entries(types).map(
+        ([code, { about, severity, delayMs, plannedMs, meaning, remedy, explainedBy = {} }]) => [
+          `\`${code}\``,
+          about,
+          plannedMs
+            ? `info, ${severity} after ${plannedMs / 60_000} min`
+            : delayMs === 0
+              ? severity
+              : `${severity} after ${delayMs / 1_000} s`,
+          meaning,
+          remedy,
+          Object.keys(explainedBy)
+            .map((cause) => `\`${cause}\``)
+            .join(', '),
+        ],
+      ),
     ),
   ),
   ...tablesOf('metrics', Object.entries(METRIC_TABLES), (metrics) =>

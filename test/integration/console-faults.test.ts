@@ -93,7 +93,7 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: 'a node is unreachable',
-    said: /h2.*(?:missing its probes.*will recover|down or unreachable.*check that the host is running)/su,
+    said: /h2.*(?:missing its probes.*will recover|no gossip.*check )/su,
     async begin() {
       await lab.killHost('h2')
       return () => lab.restoreHost('h2')

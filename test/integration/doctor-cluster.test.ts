@@ -143,7 +143,7 @@ describe('VIPs on two segments, with both datapaths', () => {
     await lab.killDaemon('h4')
     await untilSeen(lab, 'h1', 'h4', 'dead')
     const three = { code: 0, ok: expect.arrayContaining([passed('IPIP', 6, 1_500)]) as unknown, problems: [] }
-    expect(await doctor(lab)).toEqual({ ...three, warnings: [expect.stringMatching(/^not tested: h4: .* a daemon$/u)] })
+    expect(await doctor(lab)).toEqual({ ...three, warnings: [expect.stringMatching(/^not tested: h4: no gossip/u)] })
   })
 })
 

@@ -169,10 +169,10 @@ describe('a reload', () => {
     await untilAnswerFrom(lab, added, 'h1')
     await eventually(
       'what h2 says of h1',
-      async () => (await lab.status('h2')).warnings,
-      (warnings) =>
-        warnings.includes('h1 has services tcp/80, tcp/81; this node has tcp/80') &&
-        warnings.includes('h1 has policy.name local; this node has router'),
+      async () => (await lab.status('h2')).conditions.map(({ text }) => text),
+      (texts) =>
+        texts.includes('h1 has services tcp/80, tcp/81; this node has tcp/80') &&
+        texts.includes('h1 has policy.name local; this node has router'),
     )
     const file = lab.paths('h1').config
     writeFileSync(file, stringify({ ...(parse(readFileSync(file, 'utf8')) as object), published: [p1] }))

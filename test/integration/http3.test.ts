@@ -38,7 +38,10 @@ async function drain(host: string): Promise<void> {
     await announcedBy('h1')
   })
   const { stdout, stderr } = await lab.exec(host, ['dpr', 'node', 'drain', '--timeout', '0s'])
-  expect((await lab.status(host)).warnings.join(), stdout + stderr).toContain('draining since')
+  expect(
+    (await lab.status(host)).conditions.map(({ code }) => code),
+    stdout + stderr,
+  ).toContain('drain-active')
 }
 
 /** Number of clients of this host's addresses that got another port, and stayed with their server. */

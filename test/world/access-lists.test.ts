@@ -33,7 +33,7 @@ it.for([
     await setServices(c, ['h2', 'h3'], { ...web, allow })
     await c.pass(2_000)
     expect(await answersOf(c, [1, 2, 3, 4, 5])).toEqual(new Set([undefined]))
-    expect(await c.warnings(['h1'])).toBe('web: allow differs on h2, h3; use the same services on every node')
+    expect(await c.conditions(['h1'])).toBe('web: allow differs on h2, h3; use the same services on every node')
     expect(await answersOf(c, [0])).toEqual(new Set(['h2', 'h3']))
     expect(await c.events('ejected')).toEqual([])
     expect((await c.status('h2')).drops['denied']).toBeGreaterThan(0)
@@ -66,7 +66,7 @@ it('the warnings name keys, nodes and services with a target port', { tags: 'lon
     await setServices(c, ['h2'], { ...WEB, targetPort: 80, deny: allow })
     await setServices(c, ['h3'], WEB, { name: 'admin', protocol: 'tcp', port: 81, targetPort: 82 })
     await c.pass(3_000)
-    expect((await c.status('h1')).warnings).toEqual([
+    expect((await c.conditions(['h1'])).split('\n')).toEqual([
       'web: deny, targetPort differ on h2; use the same services on every node',
       'h3 has services web, admin; this node has web',
     ])
@@ -75,7 +75,7 @@ it('the warnings name keys, nodes and services with a target port', { tags: 'lon
 
 it('an applied change raises no warning, unless a node does not follow', { tags: 'long' }, () =>
   inCluster({ config: TRUST }, async (c) => {
-    const differs = async () => /differ|has services|has operatorKeys/u.test(await c.warnings(['h1', 'h2']))
+    const differs = async () => /differ|has services|has operatorKeys/u.test(await c.conditions(['h1', 'h2']))
     for (const services of [[{ ...WEB, name: 'site', allow }], null, [WEB]]) {
       await applyOn(c, 'h1', services)
       expect(await c.watch(3_000, differs)).toEqual([false])
@@ -85,7 +85,7 @@ it('an applied change raises no warning, unless a node does not follow', { tags:
     expect(await c.watch(3_000, differs)).toEqual([false])
     await c.reload('h3', { operatorKeys: [publicKeyOf(keyOf('other'))] })
     await c.pass(30_000)
-    expect(await c.warnings(['h1'])).toMatch(/h3 has operatorKeys [^]*web: allow differs on h3; .* dpr config apply/u)
+    expect(await c.conditions(['h1'])).toMatch(/h3 has operatorKeys [^]*web: allow differs on h3; .* dpr config apply/u)
   }),
 )
 
@@ -96,7 +96,7 @@ it('the key is named for a node that returns with its old file', { tags: 'long' 
     await c.pass(10_000)
     boot()
     await c.pass(6_000)
-    expect(await c.warnings(['h2'])).toContain('web: allow differs on h1')
+    expect(await c.conditions(['h2'])).toContain('web: allow differs on h1')
   }),
 )
 

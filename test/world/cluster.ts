@@ -104,6 +104,12 @@ export class Cluster {
     return statuses.flatMap(({ warnings }) => warnings).join('\n')
   }
 
+  /** Like `warnings`, but includes the conditions that are still only notes. */
+  async conditions(names = this.running): Promise<string> {
+    const statuses = await Promise.all(names.map((name) => this.status(name)))
+    return statuses.flatMap(({ conditions }) => conditions.map(({ text }) => text)).join('\n')
+  }
+
   /** Returns the texts of the events of a type. */
   async events(type: EventType, names = this.running): Promise<string[]> {
     const events = await Promise.all(names.map((name) => this.get<EventJson[]>(name, 'events')))

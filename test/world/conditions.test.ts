@@ -8,7 +8,10 @@ test('a condition is raised without a status request, reaches the peers, and is 
   inCluster({}, async (cluster) => {
     await cluster.reload('h3', { nopreempt: true })
     await cluster.pass(12_000)
-    expect(await cluster.events('condition-raised', ['h2'])).toEqual([expect.stringMatching(/^nopreempt-differs: /u)])
+    expect(await cluster.events('condition-raised', ['h2'])).toEqual([
+      expect.stringMatching(/^nopreempt-differs \(note\): /u),
+    ])
+    await cluster.pass(300_000)
     const { conditions, warnings } = await cluster.status('h2')
     expect(conditions).toMatchObject([{ code: 'nopreempt-differs', severity: 'warning', text: warnings[0] }])
     expect((await cluster.get<ClusterJson>('h3', 'cluster/status')).conditions).toContainEqual(

@@ -61,7 +61,7 @@ describe('cluster key rotation', { tags: 'long' }, () => {
       const newKey = await interrupt(c, steps)
       for (const name of c.names) c.powerOff(name)()
       await expectConnected(c)
-      expect(await c.warnings()).toContain('rotation is unfinished')
+      expect(await c.conditions()).toContain('rotation is unfinished')
       expect(await rotate(c, 'h3')).toMatchObject({ retired: true, resumed: true, newKey })
       await expectOnly(c, newKey)
     }),

@@ -163,7 +163,7 @@ describe('on a network that answers ARP for dead hosts', () => {
 
   it('two nodes fall back to ARP, and warn', () =>
     inCluster({ ...HOOKED, nodes: 2 }, async (c) => {
-      expect(await c.warnings(['h2'])).toContain('only 2 of the required 3 nodes')
+      expect(await c.conditions(['h2'])).toContain('only 2 of the required 3 nodes')
       c.site.cloud.assignAtOnce(vipOf('h1'), undefined)
       c.powerOff('h1')
       await failover(c, 4_000)

@@ -44,6 +44,7 @@ export function simulatedHost(
   own: Pick<Host, 'process' | 'files'> & Pick<Host['servers'], 'control'>,
 ): Host {
   const { stack } = node
+  const forwarding = simulatedForwarding(node.filters, process)
   return {
     clock: { boottimeMs: stack.now, monotonicMs: stack.now, threadCpuMs: () => 0 },
     bootId: node.bootId,
@@ -57,7 +58,17 @@ export function simulatedHost(
     interfaces: simulatedInterfaces(stack, process),
     sockets: simulatedSockets(stack),
     process: own.process,
-    forwarding: simulatedForwarding(node.filters, process),
+    forwarding: {
+      ...forwarding,
+      choose(request) {
+        if (node.verifyMs > 0) {
+          const daemon = node.daemon!.process
+          daemon.stall()
+          stack.after(node.verifyMs, () => daemon.resume())
+        }
+        return forwarding.choose(request)
+      },
+    },
     gossip: simulatedGossip(stack, process),
     probes: {
       ...networkProbes(stack, process),

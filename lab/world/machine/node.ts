@@ -41,6 +41,8 @@ export class SimulatedNode {
   response: WebResponse = { status: 200 }
   /** Whether an operator has taken the node out of service. */
   isDrained = false
+  /** How long the kernel takes to verify the eBPF programs, which blocks the daemon. */
+  verifyMs = 0
   /** Whether writes outside /run fail. */
   isDiskFull = false
   /** The duration of each write on a slow disk. */

@@ -25,6 +25,8 @@ export interface Condition {
   related?: { [Kind in NamedKind]?: readonly string[] | undefined }
   /** Start of the condition in ms of CLOCK_BOOTTIME, if the producer knows it. The default is its first sighting. */
   sinceMs?: number
+  /** Set if planned work explains the condition at present, which makes it `info`. */
+  isPlanned?: boolean
   /** The `event` of the log line for its start, if the manual has a name for that line. */
   event?: string
 }
@@ -53,10 +55,10 @@ export interface ConditionJson {
 
 export function conditionJson(condition: Condition, forMs: number | null, reportedBy?: string): ConditionJson {
   const { code, key, event, text, reason, related } = condition
-  const { severity, about, remedy, textAdvises } = CONDITIONS[code]
+  const { severity, about, remedy, textAdvises, plannedMs = 0 } = CONDITIONS[code]
   return {
     code,
-    severity,
+    severity: condition.isPlanned === true || Math.max(0, forMs ?? 0) < plannedMs ? 'info' : severity,
     about,
     subject: condition.subject ?? (about === 'node' ? reportedBy : undefined) ?? '',
     ...(key !== undefined && { key }),

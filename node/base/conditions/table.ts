@@ -31,6 +31,10 @@ export interface ConditionType {
   remedy: string
   /** How long the condition must last before it is reported. */
   delayMs: number
+  /** Planned work causes the condition, so it is `info` until it has lasted this long. */
+  plannedMs?: number
+  /** The condition is about a server, so it is `info` while the node or the service is drained. */
+  isNormalInDrain?: true
   /**
    * The codes of the causes that are shown instead of this condition, each with what both must have in common.
    * `['node', 'service']` needs a cause for each of this condition's services on each of its nodes. `[]` accepts any.
@@ -64,6 +68,10 @@ function withSeverity(severity: ConditionSeverity) {
 const info = withSeverity('info')
 const warning = withSeverity('warning')
 const critical = withSeverity('critical')
+
+/** Time to apply a change to one node after the other, and time for a drain or a rolling upgrade. */
+const ROLLOUT_MS = 5 * 60_000
+const MAINTENANCE_MS = 60 * 60_000
 
 const SERVICE_CAUSES = {
   'service-down': ['service'],
@@ -203,6 +211,7 @@ export const RAISED_CONDITIONS = {
     'cluster',
     'Too few nodes have `hooks.failover: majority`',
     'set it on at least three nodes',
+    { plannedMs: ROLLOUT_MS },
   ),
   'majority-lost': warning(
     'node',
@@ -312,19 +321,19 @@ export const RAISED_CONDITIONS = {
     'node',
     'A backend server on the node cannot accept connections',
     'run `dpr doctor` on that node',
-    { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
+    { isNormalInDrain: true, textAdvises: true, hasEvent: true, hasDoctorCheck: true },
   ),
   'container-unhealthy': warning(
     'node',
     "A service's container does not pass its HEALTHCHECK, or still runs after its stop timeout",
     'run `docker inspect` on that node',
-    { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
+    { isNormalInDrain: true, textAdvises: true, hasEvent: true, hasDoctorCheck: true },
   ),
   'container-unmatched': warning(
     'node',
     "No running container on the node has the labels in a service's `containers`",
     'start the container, or correct the labels',
-    { textAdvises: true, hasDoctorCheck: true },
+    { isNormalInDrain: true, textAdvises: true, hasDoctorCheck: true },
   ),
   'docker-unavailable': warning(
     'node',
@@ -335,7 +344,7 @@ export const RAISED_CONDITIONS = {
     'node',
     'A web server no longer gives its normal response',
     'repair the application, or run `dpr health accept` if the change is intended',
-    { textAdvises: true },
+    { isNormalInDrain: true, textAdvises: true },
   ),
   'check-unverified': warning(
     'node',
@@ -347,7 +356,7 @@ export const RAISED_CONDITIONS = {
     'node',
     'More backend servers refuse connections than the status lists',
     'run `dpr doctor` on that node',
-    { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
+    { isNormalInDrain: true, textAdvises: true, hasEvent: true, hasDoctorCheck: true },
   ),
   'node-ejected': critical(
     'node',
@@ -365,7 +374,7 @@ export const RAISED_CONDITIONS = {
     'cluster',
     'A selector matches no known node, or `nodes` and `backups` overlap',
     'compare the selectors with the names and labels of all nodes, including stopped ones',
-    { category: 'cluster' },
+    { plannedMs: ROLLOUT_MS, category: 'cluster' },
   ),
   'services-punted': warning(
     'node',
@@ -411,7 +420,13 @@ export const RAISED_CONDITIONS = {
     'node',
     'The node reports its own drain',
     'run `dpr node undrain` when the maintenance is over',
-    { textAdvises: true, hasEvent: true, category: 'drain', explainedBy: { 'node-draining': ['node'] } },
+    {
+      plannedMs: MAINTENANCE_MS,
+      textAdvises: true,
+      hasEvent: true,
+      category: 'drain',
+      explainedBy: { 'node-draining': ['node'] },
+    },
   ),
   'deploy-failed': warning(
     'node',
@@ -513,6 +528,7 @@ export const RAISED_CONDITIONS = {
     'cluster',
     'A rotation of the cluster key is unfinished, so the old key is still accepted',
     'run `dpr config rotate-cluster-key` again when all nodes are up',
+    { plannedMs: ROLLOUT_MS },
   ),
   'cluster-key-retired': warning(
     'node',
@@ -608,19 +624,19 @@ export const RAISED_CONDITIONS = {
     'cluster',
     'A peer runs another version than this node',
     'bring all nodes to the same version, one node at a time',
-    { category: 'differences', explainedBy: { 'mixed-versions': [] } },
+    { plannedMs: MAINTENANCE_MS, category: 'differences', explainedBy: { 'mixed-versions': [] } },
   ),
   'setting-differs': warning(
     'cluster',
     'A cluster-wide setting differs on a peer',
     'use the same value on every node',
-    { category: 'differences' },
+    { plannedMs: ROLLOUT_MS, category: 'differences' },
   ),
   'services-differ': warning(
     'cluster',
     'A peer has other services, or ignores their settings',
     'use the same services and version on every node',
-    { textAdvises: true, category: 'cluster' },
+    { plannedMs: ROLLOUT_MS, textAdvises: true, category: 'cluster' },
   ),
   'addressing-differs': warning(
     'cluster',
@@ -629,6 +645,7 @@ export const RAISED_CONDITIONS = {
     { category: 'cluster' },
   ),
   'nopreempt-differs': warning('cluster', 'Only some nodes have `nopreempt`', 'set it on every node', {
+    plannedMs: ROLLOUT_MS,
     textAdvises: true,
     category: 'cluster',
   }),
@@ -726,14 +743,14 @@ export const DERIVED_CONDITIONS = {
   ),
   'node-dead': critical(
     'node',
-    'A host is down or unreachable; its servers may still run',
-    'check the host and its network',
+    'A node sends no gossip; its daemon and its servers may still run',
+    'check the host, the network, the firewalls and the cluster key',
     { explainedBy: { 'node-isolated': [] }, hasEvent: true, isLoggedByPeers: true },
   ),
   'daemon-down': critical(
     'node',
-    'A host responds, but its daemon does not',
-    'run `systemctl start dpr` on that node, or restart its DPR container',
+    "A node's gossip port refuses connections, or its daemon does not finish its start",
+    'check `systemctl status dpr` or the DPR container on that node, and its firewall',
     { explainedBy: { 'node-isolated': [] }, hasEvent: true, isLoggedByPeers: true },
   ),
   'node-unhealthy': critical(
@@ -777,12 +794,13 @@ export const DERIVED_CONDITIONS = {
     'node',
     'A node is drained',
     'to return it to service, run `dpr node undrain` on that node',
-    { hasEvent: true },
+    { plannedMs: MAINTENANCE_MS, hasEvent: true },
   ),
   'mixed-versions': warning(
     'node',
     'A node runs another version than most nodes',
     'bring all nodes to the same version, one node at a time',
+    { plannedMs: MAINTENANCE_MS },
   ),
   'check-failed': warning(
     'node',

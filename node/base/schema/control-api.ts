@@ -2,7 +2,7 @@
  * Response types of the control API (HTTP over a Unix socket). Field names are stable for scripts; new fields may be
  * added. flow-api.ts has the types for flows and traces, and cluster-api.ts those for cluster queries and the console.
  */
-import type { DeadReason, MemberStatus } from '../../../gossip/types.ts'
+import type { DeadReason, DialFinding, MemberStatus } from '../../../gossip/types.ts'
 import type { ConditionJson } from '../conditions/condition.ts'
 import type { EvidenceJson } from './evidence-api.ts'
 
@@ -13,6 +13,10 @@ export interface PeerJson {
   status: MemberStatus
   /** Why the node was declared dead. Absent unless it is dead. */
   deadReason?: DeadReason
+  /** What this node has observed of a dead peer: its latest dial, and whether its daemon or its host answers probes. */
+  contact?: { dial?: DialFinding | undefined; host?: 'daemon' | 'answers' | 'silent' | undefined }
+  /** Set while the peer counts as dead only because this daemon has not met it since its own start. */
+  unmet?: true
   /** Node IP. */
   address: string
   /** Labels that the `nodes` of a service can select; absent if none. */
@@ -33,9 +37,12 @@ export interface PeerJson {
    */
   drainingForMs?: number | null
   /**
-   * Set while the node's daemon is starting or restarting. Peers wait for the daemon instead of taking over its VIPs.
+   * Set while the node's daemon is starting or restarting, until it is absent beyond its restart lease. Peers wait for
+   * the daemon instead of taking over its VIPs.
    */
   restarting?: true
+  /** Time since this node saw that start or restart begin, in ms. Present until the node has served for a moment. */
+  startForMs?: number
   /**
    * Whether the peer reports as healthy every service that is configured on both the peer and this node. A check that
    * fails by design, as on a standby, does not count.
@@ -512,6 +519,8 @@ export interface StatusJson {
   paths: PathJson[]
   /** Number of nodes by membership status, including this node. */
   members: Record<MemberStatus, number>
+  /** How many of the dead members are restarting or unmet; absent if none. */
+  awaitedMembers?: number
   /** Accepted cluster keys. The first is used for outgoing connections. */
   keys: KeyJson[]
   /** Fingerprint of the cluster key from which the flow hash key was derived. A key rotation does not change it. */

@@ -88,6 +88,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
     shownBy: () => shownBy(control.clusterState.addresses),
     ownOf: (by) => new Map(arrivingNodeIps(by).map(({ address, inner }) => [inner, address])),
     note: (event) => eventLog.note(event),
+    isDrained: (service) => record.isDrained(service),
   })
   undo.add('health checks', () => health.stop())
   deliveryWatch?.onFaults((faults) => health.setFaults('delivery', faults))

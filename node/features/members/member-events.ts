@@ -78,7 +78,7 @@ export class MemberLog {
       const timer = setTimeout(() => this.#report(this.#endRestart(id)!, 'restarting', overdue), restartLeaseMs)
       this.#restarting.set(id, { member, timer })
       this.#log.info({ event: 'member-restarting', member: name, id }, `${name} is restarting`)
-      this.#eventLog.note({ type: 'restarting', member: name, why: 'its daemon has announced a restart' })
+      this.#eventLog.note({ type: 'member-restarting', member: name, why: 'its daemon has announced a restart' })
     } else {
       const before = this.#endRestart(id) === undefined ? from : 'restarting'
       this.#report(member, before, statusWhy(member, before))

@@ -103,6 +103,11 @@ export class RecordPublisher {
     return this.standing.serves && !paused.includes(service) && !withdrawn.includes(service)
   }
 
+  /** Whether the node is drained, or a deploy has paused the service. Its server may then be stopped. */
+  isDrained(service?: string): boolean {
+    return this.#own.drained || this.#own.drainedServices?.paused.includes(service ?? '') === true
+  }
+
   /** Socket filter for the accepted addresses; undefined while the node is not serving. */
   get scope(): SocketScope | undefined {
     return this.#scope

@@ -204,6 +204,7 @@ function whyNot(
   isIpv6: boolean,
 ): string {
   const { member, policy, mode, acceptsOurs } = known
+  if (member.status === 'dead') return known.isReturning ? 'the node is restarting' : 'the node sends no gossip'
   if (member.status !== 'alive') return `the node is ${member.status}`
   if (known.drains) return 'the node is draining'
   if (policy.draining) return 'the node is starting'

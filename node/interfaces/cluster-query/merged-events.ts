@@ -1,5 +1,6 @@
 /** Deduplicates events across nodes: a node failure that nine peers report is shown once. Does no I/O. */
 import type { ClusterEventJson, MergedEventJson } from '../../base/schema/cluster-api.ts'
+import { withCutOffs } from './cut-offs.ts'
 
 /**
  * Matching reports within this time window are merged into one event. Peers detect a failure within a second or two of
@@ -13,7 +14,7 @@ const SAME_MS = 5_000
 export function mergeEvents(events: readonly ClusterEventJson[]): MergedEventJson[] {
   const found: MergedEventJson[] = []
   const latest = new Map<string, MergedEventJson>()
-  for (const event of events) {
+  for (const event of withCutOffs(events)) {
     const { type, member, address, epoch, host } = event
     const key = JSON.stringify([type, member, comparedText(event), address, epoch])
     const same = latest.get(key)

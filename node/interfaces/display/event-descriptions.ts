@@ -13,10 +13,13 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   'member-joined': { says: 'the reporting node saw a peer for the first time since its own start' },
   'member-alive': { says: 'a node is responding again' },
   'member-suspect': {
-    says: 'a node missed its probes and will be declared dead unless it responds soon',
+    says: 'a peer missed a gossip probe',
     tone: 'warning',
   },
-  'member-dead': { says: 'a node was declared dead; other nodes take over its traffic', tone: 'bad' },
+  'member-dead': { says: 'the reporting node gets no gossip from a peer', tone: 'bad' },
+  'member-restarting': { says: 'a daemon has announced a restart, and its peers wait for it' },
+  'cut-off': { says: 'running nodes lost contact with each other', tone: 'bad' },
+  reconnected: { says: 'nodes that had lost contact reach each other again' },
   'member-left': { says: 'a node shut down gracefully' },
   'member-forgotten': { says: 'a dead or stopped node was removed from the member list' },
   'member-recalled': { says: 'a removed node was restored to the member list' },
@@ -45,12 +48,15 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   'handoff-ended': { says: 'a new VIP owner finished syncing flows' },
   'flow-disputed': { says: 'two nodes claim the same flows', tone: 'warning' },
   'flows-held': { says: 'packets for an unresponsive node are held instead of reset', tone: 'warning' },
-  'flows-reset': { says: 'connections to a dead node were reset so that clients can reconnect', tone: 'bad' },
+  'flows-reset': {
+    says: 'connections to a host that has rebooted or answers no probe were reset so that clients can reconnect',
+    tone: 'bad',
+  },
   started: { says: 'the daemon started serving' },
   draining: { says: 'the node stopped accepting new connections', tone: 'warning' },
   undrained: { says: 'the node accepts new connections again' },
-  restarting: { says: 'the daemon is restarting; existing connections continue', tone: 'warning' },
-  stopping: { says: 'the daemon is stopping', tone: 'warning' },
+  restarting: { says: 'the daemon is restarting; existing connections continue' },
+  stopping: { says: 'the daemon is stopping' },
   reloaded: { says: 'the configuration was reloaded' },
   unsure: { says: 'the daemon stalled, so its cluster state may be stale', tone: 'warning' },
   resources: { says: 'the host is running out of a resource', tone: 'warning' },
@@ -100,8 +106,14 @@ export function checkedText(why: string, addresses: string): string {
   return `${why} (local server, for connections to ${addresses})`
 }
 
+/** The text that begins a drain. Other `draining` events are warnings. */
+export const DRAIN_BEGUN = /^drain requested/u
+
 /** Returns an event's severity, or undefined for an informational event. */
 export function severityOfEvent({ type, why }: EventFields): Exclude<Severity, 'good'> | undefined {
+  if (type === 'draining' && DRAIN_BEGUN.test(why)) return undefined
+  if (type === 'health' && why.endsWith('(while drained)')) return undefined
+  if (type === 'condition-raised' && /^\S+ \(note\)/u.test(why)) return undefined
   // Skip the service's name, which may contain any word.
   if (type === 'health' && /failing|refused/u.test(healthChangeOf({ type, why })?.change ?? why)) return 'bad'
   if (type === 'primary') return / has no /u.test(why) ? 'bad' : / backup/u.test(why) ? 'warning' : undefined

@@ -10,7 +10,7 @@
  */
 import type { MergedEventJson } from '../../base/schema/cluster-api.ts'
 import { someOf, type Severity } from '../../base/format.ts'
-import { checkedText, healthChangeOf, repeatsEvent, severityOfEvent } from './event-descriptions.ts'
+import { checkedText, DRAIN_BEGUN, healthChangeOf, repeatsEvent, severityOfEvent } from './event-descriptions.ts'
 
 export interface EventSummary {
   /** Time of the first event, in Unix milliseconds. */
@@ -33,10 +33,13 @@ type Transition = 'down' | 'up' | 'restart' | 'stop' | 'drain' | 'undrain'
 const TRANSITIONS: Readonly<Record<string, Transition>> = {
   'member-suspect': 'down',
   'member-dead': 'down',
+  'cut-off': 'down',
   'member-alive': 'up',
+  reconnected: 'up',
   'member-joined': 'up',
   started: 'up',
   restarting: 'restart',
+  'member-restarting': 'restart',
   stopping: 'stop',
   'member-left': 'stop',
   draining: 'drain',
@@ -58,8 +61,6 @@ const OF_ADDRESSES: ReadonlySet<string> = new Set([
 ])
 /** Types of events that follow from the transition of the member that they name. */
 const CONSEQUENCES: ReadonlySet<string> = new Set(['path', 'flows-held', 'flows-reset'])
-/** The text that begins a drain. Other `draining` events are warnings. */
-const DRAIN_BEGUN = /^drain requested/u
 
 interface Draft {
   /** The node that made the transition; undefined for a VIP move or any other event. */
@@ -104,7 +105,9 @@ function reportersOf({ host, also }: MergedEventJson): string[] {
   return [host, ...also]
 }
 
-function transitionOf({ type, why }: MergedEventJson): Transition | undefined {
+function transitionOf({ type, member, why }: MergedEventJson): Transition | undefined {
+  // A partition without a single minority node is no transition of one node.
+  if ((type === 'cut-off' || type === 'reconnected') && member === null) return undefined
   return type === 'draining' && !DRAIN_BEGUN.test(why) ? undefined : TRANSITIONS[type]
 }
 
@@ -217,20 +220,28 @@ function textOf(draft: Draft): string {
   const moves = movesOf(events, host)
   if (host !== undefined && turn !== undefined) return [transitionText(host, turn, events), ...moves].join('; ')
   if (moves.length > 0) return moves.join('; ')
-  const { member, why } = events[0]!
+  const { type, member, why } = events[0]!
+  if (type === 'cut-off' || type === 'reconnected') return why
   const about = [member, addresses.size > 0 ? someOf([...addresses], 2) : null].filter((one) => one !== null)
   return `${about.length > 0 ? about.join(' ') : someOf([...new Set(events.flatMap(reportersOf))])}: ${why}`
 }
 
 function transitionText(host: string, turn: Transition, events: readonly MergedEventJson[]): string {
   const has = (type: string): boolean => events.some((event) => event.type === type && subjectOf(event) === host)
+  const merged = events.find(({ type }) => type === 'cut-off' || type === 'reconnected')
+  if (merged !== undefined && turn !== 'restart') return merged.why
   switch (turn) {
-    case 'down':
-      return has('member-dead') ? `${host} is dead` : `${host} was briefly unresponsive`
+    case 'down': {
+      // The reporting nodes may be the ones that are cut off.
+      const type = has('member-dead') ? 'member-dead' : 'member-suspect'
+      const reporters = new Set(events.flatMap((event) => (event.type === type ? reportersOf(event) : [])))
+      return `${someOf([...reporters].toSorted())} ${has('member-dead') ? 'lost contact with' : 'missed a reply from'} ${host}`
+    }
     case 'up':
-      return has('member-alive') ? `${host} is back up` : has('member-joined') ? `${host} joined` : `${host} started`
+      return has('member-alive') ? `${host} is back` : has('member-joined') ? `${host} joined` : `${host} started`
     case 'restart':
-      return has('started') || has('member-alive') ? `${host} was restarted` : `${host} is restarting`
+      if (has('started') || has('member-alive')) return `${host} was restarted`
+      return has('member-dead') ? `${host} has not returned from its restart` : `${host} is restarting`
     case 'stop':
       return `${host} was stopped`
     case 'drain':

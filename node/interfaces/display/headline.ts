@@ -7,7 +7,7 @@ import { someOf, type Severity } from '../../base/format.ts'
 import { activeTextOf } from '../../base/role-texts.ts'
 import { healthyCountText, rivalsText, serviceTone, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
-import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
+import { isLost, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
 import { conditionType } from '../../base/conditions/table.ts'
@@ -135,7 +135,7 @@ function isolation(hosts: readonly HostWithStates[]): Phrase[] {
   const self = hosts.find((host) => host.self)
   const others = hosts.filter((host) => !host.self)
   if (self === undefined || others.length < 2) return []
-  if (!others.every((host) => isGone(host) || host.status === 'suspect')) return []
+  if (!others.every((host) => isLost(host) || host.states[0].word === 'suspect')) return []
   return [{ text: `${self.name} cannot reach any of its ${others.length} peers`, tone: 'bad' }]
 }
 

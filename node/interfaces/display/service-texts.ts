@@ -245,7 +245,7 @@ function isDead({ status }: ServiceNodeJson): boolean {
 /** Returns everything that keeps the node from being plainly healthy. */
 function conditionsOf(node: ServiceNodeJson): string[] {
   const { status, health, unhealthyAt, missing, unverified, ejected, draining } = node
-  if (isDead(node)) return [status]
+  if (isDead(node)) return ['without gossip']
   const at = unhealthyAt === undefined ? '' : ` at ${someOf(unhealthyAt, CELL_ITEMS_MAX)}`
   return [
     health !== 'healthy' && !isPassive(node) && (missing === true ? 'not configured' : `${health}${at}`),

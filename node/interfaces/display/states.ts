@@ -25,7 +25,16 @@ interface StateMeaning {
 
 /** All states, most severe first. Each one is documented in docs/troubleshooting.md. */
 export const HOST_STATES = {
-  dead: { tone: 'bad', serves: false, explanation: 'the node does not respond to any peer' },
+  dead: {
+    tone: 'bad',
+    serves: false,
+    explanation: 'the queried node gets no gossip and no other answer from the node',
+  },
+  'no gossip': {
+    tone: 'bad',
+    serves: false,
+    explanation: "the queried node gets no gossip from the node, although something answers at the node's address",
+  },
   refusing: {
     tone: 'bad',
     serves: false,
@@ -72,6 +81,11 @@ export const HOST_STATES = {
     tone: 'warning',
     serves: false,
     explanation: 'the daemon is restarting, and its peers are waiting for it',
+  },
+  connecting: {
+    tone: 'warning',
+    serves: false,
+    explanation: 'the queried daemon has just started, and has not met the node yet',
   },
   stalled: {
     tone: 'warning',
@@ -126,13 +140,11 @@ export type HostWithStates = KnownHost & {
 export function withStates(hosts: readonly KnownHost[]): HostWithStates[] {
   const asked = hosts.find(({ self }) => self)
   const version = asked?.own?.version ?? ''
-  // While the queried daemon is starting, it has no paths to its peers yet, so the peers must not be shown as
-  // unreachable.
-  const hasPaths = asked?.restarting !== true
+  const hasPaths = asked === undefined || !isStarting(asked)
   const isRequestScale = asked?.requests !== undefined
   return hosts.map((known) => {
     const host = { ...known, isRequestScale }
-    const all = statesOf(host, version, hasPaths).toSorted((a, b) => rankOf(a) - rankOf(b))
+    const all = statesOf(host, version, hasPaths && !isStarting(host)).toSorted((a, b) => rankOf(a) - rankOf(b))
     const [first = stateOf('alive'), ...others] = all
     return { ...host, states: [first, ...others] }
   })
@@ -144,11 +156,21 @@ export function rankOf({ word }: Pick<HostState, 'word'>): number {
 }
 
 /**
- * Formats a node's states: `alive`, `dead (daemon-only)`, `overloaded (load 1.31), partly refusing (tcp/80 refused for
+ * Formats a node's states: `alive`, `dead (no answer)`, `overloaded (load 1.31), partly refusing (tcp/80 refused for
  * 12.0 s)`
  */
 export function statesText({ states }: Pick<HostWithStates, 'states'>): string {
   return states.map(({ word, details }) => (details === '' ? word : `${word} (${details})`)).join(', ')
+}
+
+/** Whether a node is starting or restarting, or has just done so and may not have probed its paths yet. */
+export function isStarting(host: PeerJson): boolean {
+  return host.restarting === true || (host.status === 'alive' && host.startForMs !== undefined)
+}
+
+/** Whether a node is dead in gossip, and is not expected in a moment. */
+export function isLost({ status, restarting, unmet }: PeerJson): boolean {
+  return status === 'dead' && !restarting && !unmet
 }
 
 export function isGone({ status }: Pick<PeerJson, 'status'>): boolean {
@@ -194,10 +216,11 @@ function stateOf(word: StateLabel, details = '', services: readonly string[] = [
 
 function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostState[] {
   const { status, own, silent } = host
-  // Load and service health are irrelevant for a node that is down or restarting.
-  if (status === 'dead') return [stateOf('dead', host.deadReason)]
+  // Load and service health are irrelevant for a node that is absent.
+  if (isLost(host)) return [lostState(host)]
   if (status === 'left') return [stateOf('left')]
   if (host.restarting === true) return [stateOf('restarting')]
+  if (host.unmet) return [stateOf('connecting')]
   const states = status === 'suspect' ? [stateOf('suspect')] : []
   const unhealthy = serviceHealthState(host)
   if (host.draining) {
@@ -214,7 +237,8 @@ function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostSta
   // A draining node gets no new connections, so overload is not reported.
   if (!host.draining) states.push(...overload(host))
   if (own) {
-    if (own.steering === 'open') states.push(stateOf('fail-open'))
+    // A stopping node removes its steering filters at the end of its drain.
+    if (own.steering === 'open' && !host.draining) states.push(stateOf('fail-open'))
     if (own.unsure) states.push(stateOf('stalled'))
     if (isOlder(own.version, version)) states.push(stateOf('older version', own.version))
   } else if (silent) states.push(stateOf('unresponsive', silent))
@@ -224,6 +248,25 @@ function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostSta
   // In node-IP mode, an unreachable node still serves the clients that connect to its node IP.
   const hasClients = (host.ownAddresses?.length ?? 0) > 0
   return isCutOff ? [...states, { ...stateOf('unreachable'), serves: hasClients }] : states
+}
+
+const DIAL_DETAILS = {
+  refused: 'connection refused',
+  'no-handshake': 'no handshake',
+  'handshake-failed': 'handshake failed',
+}
+
+/** Returns the result of the latest dial to a dead peer, by the queried node or else by the peers. */
+export function dialOf({ contact, deadReason }: PeerJson): NonNullable<PeerJson['contact']>['dial'] {
+  return contact?.dial ?? (deadReason === 'daemon-only' ? 'refused' : undefined)
+}
+
+function lostState(host: PeerJson): HostState {
+  const dial = dialOf(host) ?? 'no-answer'
+  if (dial !== 'no-answer') return stateOf('no gossip', DIAL_DETAILS[dial])
+  return (host.contact?.host ?? 'silent') === 'silent'
+    ? stateOf('dead', 'no answer')
+    : stateOf('no gossip', 'host answers')
 }
 
 function overload(host: ScaledHost): HostState[] {

@@ -6,11 +6,15 @@ import { conditionJson, withExplanations, type Condition, type ConditionJson } f
 import { conditionType, DERIVED_CONDITIONS } from '../../base/conditions/table.ts'
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import type { AddressJson } from '../../base/schema/control-api.ts'
-import { someOf } from '../../base/format.ts'
+import { duration, someOf } from '../../base/format.ts'
 import { announcing } from '../display/announcing.ts'
 import { hasOutage, notesText, stateText } from '../display/service-texts.ts'
 import { serviceStatuses } from '../display/services.ts'
+import { contactOf } from './contact.ts'
 import {
+  isLost,
+  isStarting,
+  rankOf,
   servicesRunBy,
   withStates,
   withoutReplacedNodes,
@@ -32,6 +36,8 @@ export interface ConditionSources extends ServiceSources {
 
 /** Maximum number of outages, and of one node's refusing servers, that are described one by one. */
 const DETAILED_MAX = 3
+/** Time in which a daemon that answers gossip must finish its start. */
+const START_MS_MAX = 60_000
 
 /** Adds the conditions to the result of a cluster query. */
 export function withConditions<Cluster extends ConditionSources>(
@@ -67,7 +73,9 @@ function derived(
   const down = isCutOff(cluster) ? [] : services.filter(hasOutage)
   return [
     ...down.map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
-    ...cluster.addresses.filter(isUnannounced).map((one) => unannounced(one, hosts)),
+    ...cluster.addresses
+      .filter((one) => isUnannounced(one) && !isAwaited(one, hosts))
+      .map((one) => unannounced(one, hosts)),
     ...confirmed,
     ...isolation(by, hosts),
     ...hosts.flatMap((host) => ofStates(host, by, remedies)),
@@ -122,6 +130,14 @@ function isDue({ code, forMs, reportedBy }: ConditionJson): boolean {
 /** A live node at which a floating IP arrives serves it without a claim, which would need the provider's API. */
 function isUnannounced(address: AddressJson): boolean {
   return announcing(address).by.length === 0 && address.floatingIp?.observed !== true
+}
+
+/** Whether an address has had no owner only since a start or restart that is still on schedule. */
+function isAwaited({ forMs }: AddressJson, hosts: readonly HostWithStates[]): boolean {
+  return hosts.some(
+    (host) =>
+      isStarting(host) && host.startForMs !== undefined && forMs <= host.startForMs && host.startForMs < START_MS_MAX,
+  )
 }
 
 function isUnreachable({ self, status, silent = null }: HostWithStates): boolean {
@@ -195,15 +211,16 @@ function outageRemedy(
 type Described = readonly [code: Condition['code'], text: string, remedy?: string]
 
 /** The condition for each node state. States that are not listed need no action. */
-const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) => Described>> = {
-  dead: ({ name, address, deadReason }) =>
-    deadReason === 'daemon-only'
-      ? ['daemon-down', 'the daemon is not running, but existing connections continue']
+const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) => Described | undefined>> = {
+  dead: lost,
+  'no gossip': lost,
+  restarting: ({ startForMs = 0 }) =>
+    startForMs < START_MS_MAX
+      ? undefined
       : [
-          'node-dead',
-          'the host is down or unreachable',
-          `check that the host is running and that peers can reach ${address}; ` +
-            `if it was removed permanently, run \`dpr peers forget ${name}\`, which retires any VIP that only it lists`,
+          'daemon-down',
+          `the daemon has not finished its start within ${duration(START_MS_MAX)}`,
+          'check the log of that node',
         ],
   refusing: ({ states }) => ['node-unhealthy', `all services refuse connections: ${detailsOf(states, 'refusing')}`],
   'partly refusing': ({ states }) => [
@@ -231,10 +248,21 @@ const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) =
   draining: () => ['node-draining', 'the node is drained and accepts no new connections'],
 }
 
+function lost(host: HostWithStates): Described {
+  const [text, check] = contactOf(host)
+  const overdue = host.startForMs === undefined ? '' : 'the daemon has not returned from its restart; '
+  return [host.deadReason === 'daemon-only' ? 'daemon-down' : 'node-dead', `${overdue}no gossip: ${text}`, check]
+}
+
 const CHECK_POD =
   'if this lasts, check the node and its DPR pod; `kubectl get pods -A -o wide -l app.kubernetes.io/name=dpr` lists the pods'
 /** Replacements for the remedies that assume systemd or health checks. */
-const KUBERNETES_REMEDIES = { dead: CHECK_POD, refusing: CHECK_POD, 'partly refusing': CHECK_POD }
+const KUBERNETES_REMEDIES = {
+  dead: CHECK_POD,
+  'no gossip': CHECK_POD,
+  refusing: CHECK_POD,
+  'partly refusing': CHECK_POD,
+}
 
 function detailsOf(states: HostWithStates['states'], label: StateLabel): string {
   return states.find((state) => state.word === label)!.details
@@ -251,21 +279,29 @@ function failureOf({ states, own }: HostWithStates, label: StateLabel): string {
 
 function ofStates(host: HostWithStates, by: string, remedies: Partial<Record<StateLabel, string>>): ConditionJson[] {
   return host.states.flatMap(({ word: label, services }) => {
-    const describe = OF_STATES[label]
-    if (describe === undefined) return []
-    const [code, what, usual] = describe(host, by)
+    const described = OF_STATES[label]?.(host, by)
+    if (described === undefined) return []
+    const [code, what, usual] = described
+    const isPlanned = services.length > 0 && areDrained(host, services)
     const { ownAddresses = [] } = host
     const text =
       code === 'node-dead' && ownAddresses[0] ? `${what}; its node IP ${someOf(ownAddresses)} cannot fail over` : what
     const remedy = remedies[label] ?? usual
     const more = { ...(remedy && { remedy }), ...(services.length > 0 && { related: { service: services } }) }
-    return conditionJson({ code, subject: host.name, text, ...more }, sinceOf(host, label, services))
+    return conditionJson({ code, subject: host.name, text, isPlanned, ...more }, sinceOf(host, label, services))
   })
 }
 
+/** Whether a node gets no new connections of these services anyway, as during a deploy. */
+function areDrained({ draining, services }: HostWithStates, names: readonly string[]): boolean {
+  const paused = new Set(services.flatMap(({ service, share }) => (share === 0 ? service : [])))
+  return draining || names.every((name) => paused.has(name))
+}
+
 function sinceOf(host: HostWithStates, label: StateLabel, services: readonly string[]): number | null {
-  if (label === 'dead' || label === 'suspect') return host.statusForMs
-  if (label === 'draining') return host.drainingForMs ?? null
+  if (label === 'dead' || label === 'no gossip' || label === 'suspect') return host.statusForMs
+  if (label === 'restarting') return host.startForMs ?? null
+  if (label === 'draining') return host.drainingForMs ?? host.statusForMs
   if (label === 'overloaded') return host.own?.overloadedForMs ?? null
   const affected = new Set(services)
   const since = host.services.filter(({ service }) => affected.has(service)).map(({ sinceMs }) => sinceMs ?? 0)
@@ -274,10 +310,14 @@ function sinceOf(host: HostWithStates, label: StateLabel, services: readonly str
 
 function isolation(by: string, hosts: readonly HostWithStates[]): ConditionJson[] {
   const peers = hosts.filter(({ self }) => !self)
-  if (peers.length < 2 || peers.some(({ status }) => status !== 'dead')) return []
+  if (peers.length < 2 || !peers.every(isLost)) return []
   const forMs = Math.min(...peers.map(({ statusForMs }) => statusForMs))
-  const text = `the node cannot reach any of its ${peers.length} peers and is probably isolated`
-  return [conditionJson({ code: 'node-isolated', subject: by, text }, forMs)]
+  // The observation that shows most, such as a failed handshake.
+  const { 0: peer } = peers.toSorted((a, b) => rankOf(b.states[0]) - rankOf(a.states[0]))
+  const [observed, check] = contactOf(peer!)
+  const text = `the node gets no gossip from any of its ${peers.length} peers (${peer!.name}: ${observed})`
+  const remedy = peer!.states[0].word === 'no gossip' && { remedy: `${check}; view the cluster from another node too` }
+  return [conditionJson({ code: 'node-isolated', subject: by, text, ...remedy }, forMs)]
 }
 
 /** Reports the nodes that do not run the most common version. */
@@ -289,9 +329,11 @@ function mixedVersions(hosts: readonly HostWithStates[]): ConditionJson[] {
     (typeof groups)[0],
     ...typeof groups,
   ]
+  // A rolling upgrade is under way as long as daemons keep restarting.
+  const forMs = Math.min(...liveHosts.map(({ statusForMs }) => statusForMs))
   return others.flatMap(([version, some]) => {
     const text = `running version ${version}, while most nodes run ${usual}`
-    return some.map(({ name }) => conditionJson({ code: 'mixed-versions', subject: name, text }, null))
+    return some.map(({ name }) => conditionJson({ code: 'mixed-versions', subject: name, text }, forMs))
   })
 }
 
@@ -306,20 +348,27 @@ function reported(host: HostWithStates): ConditionJson[] {
   })
 }
 
-/** Stopping the server during a drain is normal. */
+/** A refusing server is critical only once it makes its node unhealthy. */
 function graded(one: ConditionJson, { states }: HostWithStates): ConditionJson {
-  const isHarmless = one.code === 'server-refusing' && states.every(({ services }) => services.length === 0)
+  const isHarmless =
+    one.code === 'server-refusing' &&
+    one.severity === 'critical' &&
+    states.every(({ services }) => services.length === 0)
   return isHarmless ? { ...one, severity: 'warning' } : one
 }
 
 /**
  * Warns early about a service that failed its last health check but has not yet reached `fall` consecutive failures.
  */
-function failedChecks({ name, own }: HostWithStates): ConditionJson[] {
+function failedChecks(host: HostWithStates): ConditionJson[] {
+  const { name, own } = host
   const failed = (own?.services ?? []).filter(({ isDoubted: isUnverified }) => isUnverified === true)
   return [...Map.groupBy(failed, ({ answer }) => answer)].map(([answer, some]) => {
     const service = some.map((one) => one.service)
     const text = `${someOf(service)} failed ${some.length === 1 ? 'its' : 'their'} last health check: ${answer}`
-    return conditionJson({ code: 'check-failed', subject: name, related: { service }, text }, null)
+    return conditionJson(
+      { code: 'check-failed', subject: name, related: { service }, text, isPlanned: areDrained(host, service) },
+      null,
+    )
   })
 }

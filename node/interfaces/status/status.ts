@@ -84,11 +84,14 @@ function peerJson(known: KnownMember, clusterState: ClusterState, states?: Servi
   const { record, report, status, deadReason, self } = member
   const requests = nodeRequestsJson(known, clusterState)
   const services = servicesJson(known, clusterState, states)
+  const startSinceMs = clusterState.starts?.startSinceMs(record.id, nowMs)
   return {
     name: record.name,
     id: record.id,
     status,
     ...(deadReason === undefined ? {} : { deadReason }),
+    ...(status === 'dead' && { contact: contactJson(known, clusterState) }),
+    ...(isUnmet(known) && { unmet: true as const }),
     address: memberAddress(record),
     ...(Object.keys(record.labels ?? {}).length > 0 && { labels: record.labels! }),
     load: round(loadOf(known, clusterState)),
@@ -96,7 +99,8 @@ function peerJson(known: KnownMember, clusterState: ClusterState, states?: Servi
     ...(report.requests !== undefined && { measuresRequests: true as const }),
     draining: drains,
     ...(drains && { drainingForMs: age(drainingSinceMs, nowMs) }),
-    ...(record.restartLeaseMs > 0 && status !== 'left' && { restarting: true as const }),
+    ...(isRestarting(known) && { restarting: true as const }),
+    ...(startSinceMs !== undefined && { startForMs: Math.max(0, Math.round(nowMs - startSinceMs)) }),
     healthy: services.every((one) => one.health === 'healthy' || one.excluded === true || isPassive(one)),
     services,
     self,
@@ -115,6 +119,23 @@ function peerJson(known: KnownMember, clusterState: ClusterState, states?: Servi
     flows: self ? datapath.activeFlows : (datapath.flowsByMember[index] ?? 0),
     reportAgeMs: Math.round(report.ageMs),
   }
+}
+
+function isRestarting({ member: { record, status }, isReturning }: KnownMember): boolean {
+  return record.restartLeaseMs > 0 && (status === 'alive' || isReturning)
+}
+
+function isUnmet({ member }: KnownMember): boolean {
+  return member.status === 'dead' && member.isRestored === true
+}
+
+function contactJson(
+  { id, member, policy }: KnownMember,
+  { hostAnswers }: ClusterState,
+): NonNullable<PeerJson['contact']> {
+  const answers = hostAnswers?.(id)
+  const ofHost = answers === undefined ? undefined : answers ? 'answers' : 'silent'
+  return { dial: member.dial, host: policy.lacksOnlyGossip === true ? 'daemon' : ofHost }
 }
 
 function ejectionsJson({ ejections, nowMs }: ClusterState): EjectionJson[] {
@@ -162,6 +183,7 @@ export function statusJson(
   const paths = pathsJson(clusterState)
   const warnings = host.conditions.filter(isWarning)
   const dns = dnsJson(clusterState)
+  const awaitedMembers = known.filter((one) => one.status === 'dead' && (isRestarting(one) || isUnmet(one))).length
   const checked = new Set(host.checks.map(({ service }) => service))
   const unverified = new Set(host.checks.flatMap((check) => (check.unverified ? check.service : [])))
   return {
@@ -204,6 +226,7 @@ export function statusJson(
     lastExchangeAgeMs: Number.isFinite(lastExchangeAgeMs) ? Math.round(lastExchangeAgeMs) : null,
     paths,
     members: countStatuses(known.map(({ status }) => status)),
+    ...(awaitedMembers > 0 && { awaitedMembers }),
     keys: host.keys,
     hashKey: host.hashKey,
     allowed: host.allowed,

@@ -124,7 +124,7 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol, 
         `packets are silently dropped until it recovers, because a RST would end the flow`
       )
     case 'entry-reset':
-      return `${to ?? 'the backend node'} is down or has rebooted, so the connection no longer exists`
+      return `${to ?? 'the backend node'} answers no probe or has rebooted, so the connection is reset`
     case 'entry-gone':
       return 'the backend node has left the cluster'
     case 'lease-expired':
@@ -182,7 +182,7 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol, 
     case 'orphan-held':
       return 'flow miss; held until the flow sync for this address completes'
     case 'orphan-previous':
-      return "flow miss; the previous VIP owner's daemon is dead, but its kernel may still have the connection"
+      return 'flow miss; the previous VIP owner sends no gossip, but its kernel may still have the connection'
     case 'orphan-guessed':
       return (
         'flow miss forwarded by a peer after this daemon started, stalled or lost its peers; ' +
@@ -226,12 +226,12 @@ function ringText(
 }
 
 function memberText(member: TracedMemberJson, paint: Paint): string {
-  const { status, deadReason, eligible, why, existing, path, mtu, mss, flows } = member
-  const state = deadReason === undefined ? status : `${status} (${deadReason})`
+  const { status, eligible, why, existing, path, mtu, mss, flows } = member
+  const state = status === 'dead' ? 'no gossip' : status
   const takes = eligible ? 'accepts new flows' : paint('warning', `accepts no new flows (${why})`)
   const parts = [state, takes, `${flowsText(flows)} from this node`]
   if (existing === 'hold') parts.push(paint('warning', 'existing flows are held'))
-  if (existing === 'reset') parts.push(paint('bad', 'host is down: existing flows are reset'))
+  if (existing === 'reset') parts.push(paint('bad', 'its host answers no probe: existing flows are reset'))
   if (path !== null) parts.push(pathText(path, paint))
   if (mtu !== null) parts.push(`client packet MTU ${mtu} (MSS ${mss})`)
   return parts.join('; ')

@@ -120,7 +120,7 @@ test('prints once to a pipe', async () => {
   expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [] })
   expect(stdout).toMatch(/^h100 /mu)
   expect(stdout).toContain('VERSION')
-  expect(stdout).toContain('h4 is dead')
+  expect(stdout).toContain('lost contact with h4')
   expect(stdout).not.toContain('\u001B')
 })
 

@@ -12,26 +12,34 @@ export interface HealthLogOptions {
   shownBy: () => (address: string) => string
   /** Records an event in the event log without writing a log line. */
   note: (event: RecordedEvent) => void
+  /** Whether a service is drained on this node, so that its server may be stopped without a warning. */
+  isDrained?: (service: string) => boolean
 }
+
+/** event-descriptions.ts recognizes this ending. */
+const DRAINED = ' (while drained)'
 
 export class HealthLog {
   readonly #log: HealthLogOptions['log']
   readonly #note: HealthLogOptions['note']
   readonly #shownBy: HealthLogOptions['shownBy']
+  readonly #isDrained: (service: string) => boolean
   readonly #servers: LocalServers
 
-  constructor({ log, note, shownBy }: HealthLogOptions, servers: LocalServers) {
+  constructor({ log, note, shownBy, isDrained = () => false }: HealthLogOptions, servers: LocalServers) {
     this.#log = log
     this.#note = note
     this.#shownBy = shownBy
+    this.#isDrained = isDrained
     this.#servers = servers
   }
 
   reportFaults(changes: FaultChanges<Fault>): void {
     const { begun, ended } = changeTexts({ begun: this.shown(changes.begun), ended: this.shown(changes.ended) })
+    const isDrained = changes.begun.every(({ service }) => this.#isDrained(service))
     for (const why of begun) {
-      this.#note({ type: 'health', member: this.#servers.config.name, why })
-      this.#log.warn({ event: 'health', why }, 'a local service refuses connections')
+      this.#note({ type: 'health', member: this.#servers.config.name, why: isDrained ? why + DRAINED : why })
+      this.#log[isDrained ? 'info' : 'warn']({ event: 'health', why }, 'a local service refuses connections')
     }
     for (const why of ended) {
       this.#note({ type: 'health', member: this.#servers.config.name, why })
@@ -47,7 +55,11 @@ export class HealthLog {
 
   reportHung(service: string, isHung: boolean): void {
     const facts = { event: 'health', service }
-    if (isHung) this.#log.warn(facts, 'the local server is hung; panic mode avoids it while another node serves')
+    if (isHung)
+      this.#log[this.#isDrained(service) ? 'info' : 'warn'](
+        facts,
+        'the local server is hung; panic mode avoids it while another node serves',
+      )
     else this.#log.info(facts, 'the local server no longer counts as hung')
   }
 
@@ -56,15 +68,16 @@ export class HealthLog {
     // Such a check fails in every switchover. ../../ownership/roles/role-watch.ts warns if the result is not
     // explained by a role.
     const isRole = to === 'failing' && checksRole(this.#servers.table, service)
+    const isDrained = to !== 'healthy' && this.#isDrained(service)
     this.#note({
       type: 'health',
       member: this.#servers.config.name,
       address,
-      why: `${service} is ${isRole ? 'not selected' : to}${why === undefined ? '' : `: ${why}`}`,
+      why: `${service} is ${isRole ? 'not selected' : to}${why === undefined ? '' : `: ${why}`}${isDrained ? DRAINED : ''}`,
     })
     const facts = { event: 'health', service, address, from, to, ...(why !== undefined && { why }), afterMs }
     if (to === 'healthy') this.#log.info(facts, 'the local server is healthy again')
     else if (isRole) this.#log.info(facts, 'the check does not select the local server; it gets no new flows')
-    else this.#log.warn(facts, 'the local server is unhealthy')
+    else this.#log[isDrained ? 'info' : 'warn'](facts, 'the local server is unhealthy')
   }
 }

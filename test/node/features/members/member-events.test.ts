@@ -13,7 +13,7 @@ function becomes(member: Member, from: MemberStatus, status: MemberStatus): Memb
 }
 
 const EXIT = [becomes(RESTARTING, 'alive', 'suspect'), becomes(RESTARTING, 'suspect', 'dead')]
-const ANNOUNCED = 'restarting: its daemon has announced a restart'
+const ANNOUNCED = 'member-restarting: its daemon has announced a restart'
 
 afterEach(() => void vi.useRealTimers())
 

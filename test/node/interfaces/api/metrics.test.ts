@@ -17,6 +17,7 @@ import { freePort } from '../../../../lab/harness/free-port.ts'
 import { untilPasses } from '../../../patience.ts'
 import { memberOf } from '../../members.ts'
 import { MemberCounts } from '../../../../node/features/members/member-events.ts'
+import { conditionJson } from '../../../../node/base/conditions/condition.ts'
 import { reported } from '../../base/conditions.ts'
 
 const endings: (() => unknown)[] = []
@@ -74,7 +75,8 @@ function source(changes: Partial<MetricSource> = {}): MetricSource {
         { code: 'resource-low', text: 'no space in /run/dpr' },
         { code: 'interface-unusable', text: 'eth1 is down' },
         { code: 'tun-fallback', text: 'no eBPF' },
-        { code: 'version-differs', text: 'h2 has version 0.2.0; this node has 0.1.0' },
+      ).concat(
+        conditionJson({ code: 'version-differs', text: 'h2 has version 0.2.0; this node has 0.1.0' }, 3_600_000, 'h1'),
       ),
       sockets: { lists: 9, fromText: 0, translated: 0, interrupted: 1, ignored: 0, incomplete: 0 },
       uptimeMs: 65_000,

@@ -40,14 +40,14 @@ const DRAIN = `
   1.5 h3 announcer h2 10.1.0.101: it took it over`
 
 test.each<[name: string, lines: string, said: string[]]>([
-  ['a drain', DRAIN, ['warning h1 was drained; h2 now owns 10.1.0.101']],
+  ['a drain', DRAIN, ['- h1 was drained; h2 now owns 10.1.0.101']],
   [
     'an undrain shortly after a drain',
     `${DRAIN}
   6.0 h1 undrained - -: it takes new connections again, as it was told
   6.1 h1 claimed h2 10.1.0.101: its home, got it back from h2
   6.2 h2 released h1 10.1.0.101: its home is back`,
-    ['warning h1 was drained; h2 now owns 10.1.0.101', '- h1 accepts new connections again; it now owns 10.1.0.101'],
+    ['- h1 was drained; h2 now owns 10.1.0.101', '- h1 accepts new connections again; it now owns 10.1.0.101'],
   ],
   [
     'a node failure and recovery',
@@ -59,7 +59,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   6.0 h2 flows-reset h3 -: its host is gone
   9.0 h1 member-alive h3 -: it answers
   9.4 h1 path h3 -: packets reach it`,
-    ['bad h3 is dead; h2 now owns 10.1.0.103', '- h3 is back up'],
+    ['bad h1 lost contact with h3; h2 now owns 10.1.0.103', '- h3 is back'],
   ],
   [
     'a node that claims its VIP again before its peers see it return',
@@ -69,7 +69,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   8.0 h2 claimed - 10.1.0.102: its home
   8.1 h3 announcer h2 10.1.0.102: its home
   8.2 h1 member-alive h2 -: it answers`,
-    ['bad h2 is dead; h1 now owns 10.1.0.102', '- h2 now owns 10.1.0.102', '- h2 is back up'],
+    ['bad h1 lost contact with h2; h1 now owns 10.1.0.102', '- h2 now owns 10.1.0.102', '- h2 is back'],
   ],
   [
     '"it" follows the node that it stands for',
@@ -86,7 +86,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   1.5 h1 member-suspect h2 -: no answer
   2.0 h2 started - -: version 1
   9.0 h1 member-suspect h3 -: no answer`,
-    ['warning h2 was restarted', 'warning h3 was briefly unresponsive'],
+    ['warning h2 was restarted', 'warning h1 missed a reply from h3'],
   ],
   [
     'two nodes join and report events about other nodes',
@@ -105,7 +105,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   1.1 h10 draining - -: drain requested; accepting no new connections
   1.3 h2 claimed h10 10.1.0.110: got it from h10, which drains
   1.4 h3 claimed h1 10.1.0.101: got it from h1, which drains`,
-    ['warning h1 was drained; h3 now owns 10.1.0.101', 'warning h10 was drained; h2 now owns 10.1.0.110'],
+    ['- h1 was drained; h3 now owns 10.1.0.101', '- h10 was drained; h2 now owns 10.1.0.110'],
   ],
   [
     'a VIP move, a health change and an unrelated event',
@@ -190,7 +190,7 @@ test.each<[name: string, lines: string, said: string[]]>([
     `1 h1 started - -: version 1
      60 h1 member-joined h2 -: new
      60 h2 member-alive h1 -: rejoined`,
-    ['h1 started', 'h1 is back up'],
+    ['h1 started', 'h1 is back'],
   ],
   [
     'a new node meets an old member late',
@@ -244,7 +244,7 @@ test.each<[name: string, lines: string, said: string[]]>([
      3 h1 restarting - -: SIGTERM
      4 h1 started - -: version 1
      8 h2 member-dead h1 -: no response`,
-    ['h1 was restarted', 'h1 was restarted', 'h1 is dead'],
+    ['h1 was restarted', 'h1 was restarted', 'h2 lost contact with h1'],
   ],
   [
     'a crash loop',

@@ -62,8 +62,8 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       {},
     ],
     [
-      'bad h2, for 3.0 s: the daemon is not running, but existing connections continue; run systemctl start dpr on that node, or restart its DPR container',
-      'bad h3, for 1 min: the host is down or unreachable; check that the host is running and that peers can reach 10.1.0.1; if it was removed permanently, run dpr peers forget h3, which retires any VIP that only it lists',
+      'bad h2, for 3.0 s: no gossip: its gossip port refuses connections; check systemctl status dpr or the DPR container on that node, and whether a firewall rejects the gossip port',
+      'bad h3, for 1 min: no gossip: gossip probes time out; check the host, and the network and firewalls on the way to 10.1.0.1; if it was removed permanently, run dpr peers forget h3, which retires any VIP that only it lists',
     ],
   ],
   [
@@ -118,11 +118,16 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ['0.1.0', '0.1.0+202612201405.2d37f33a', '0.1.0+2d37f33'].map((version) => ({ version })),
     [],
   ],
+  ['a rolling upgrade is no problem', ['2.0.0', '2.0.0', '1.0.0'].map((version) => ({ version })), []],
   [
     'a version mismatch is listed once, not once per node',
-    ['2.0.0', '2.0.0', '1.0.0'].map((version) => ({ version, own: raising('version-differs', 'differs', null) })),
+    ['2.0.0', '2.0.0', '1.0.0'].map((version) => ({
+      version,
+      statusForMs: 3_600_000,
+      own: raising('version-differs', 'differs', 3_600_000),
+    })),
     [
-      'warning h3: running version 1.0.0, while most nodes run 2.0.0; bring all nodes to the same version, one node at a time',
+      'warning h3, for 1.0 h: running version 1.0.0, while most nodes run 2.0.0; bring all nodes to the same version, one node at a time',
     ],
   ],
   [
@@ -144,7 +149,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     'a node that reaches no peer is reported as isolated',
     [{}, { status: 'dead', statusForMs: 4_000 }, { status: 'dead', statusForMs: 5_000 }],
     [
-      'bad h1, for 4.0 s: the node cannot reach any of its 2 peers and is probably isolated; check its network, and view the cluster from another node',
+      'bad h1, for 4.0 s: the node gets no gossip from any of its 2 peers (h2: gossip probes time out); check its network, and view the cluster from another node',
     ],
   ],
   [

@@ -24,12 +24,12 @@ const FAILING = { service: 'tcp/443', health: 'failing', sinceMs: 60_000 } as co
 describe('a node', () => {
   test.each<[name: string, changes: Partial<KnownHost>, tone: string, text: string]>([
     ['that is well', {}, 'good', 'alive'],
-    ['whose daemon is dead', { status: 'dead', deadReason: 'daemon-only' }, 'bad', 'dead (daemon-only)'],
+    ['whose daemon is dead', { status: 'dead', deadReason: 'daemon-only' }, 'bad', 'no gossip (connection refused)'],
     [
       'that is dead has no other state',
       { status: 'dead', load: 3, draining: true, services: [REFUSED] },
       'bad',
-      'dead',
+      'dead (no answer)',
     ],
     ['that left', { status: 'left', draining: true }, 'warning', 'left'],
     ['that misses its probes', { status: 'suspect', eligible: false }, 'warning', 'suspect'],
