@@ -17,8 +17,9 @@ export function ownView(clusterState: ClusterState, status: StatusJson, conditio
   // The state of a node depends on its unhealthy services, and on whether it has a healthy one.
   const peers = peersJson(clusterState, (node) => {
     const healthy = states.find((state, place) => !mayBeDown[place] && isHealthyOn(state.group, node))
-    const isUnhealthy = (state: ServiceState) => !isHealthyOn(state.group, node) && stateOn(state, node)?.runs !== false
-    return states.filter((state, place) => mayBeDown[place]! || state === healthy || isUnhealthy(state))
+    return states.filter((state, place) =>
+      mayBeDown[place]! || !isHealthyOn(state.group, node) ? stateOn(state, node)?.runs !== false : state === healthy,
+    )
   })
   const own = { ...hostJson(status, peers, { packets: 0, lastEvent: 0 }), conditions, evidence: undefined }
   return {
