@@ -167,10 +167,11 @@ export class HashKeyAgreement {
   /** A node that has never seen a rotation writes nothing. */
   async #write(): Promise<void> {
     const { cluster, files, stateDirectory } = this.#options
+    const saved = await files.load(() => readHashKeyFile(files, stateDirectory))
     const { bytes, origin } = cluster.hashKey
     const { fingerprints: clusterKeys, probeKeys } = cluster.keys
     const key = Buffer.from(bytes).equals(probeKeys[0]!) ? '' : Buffer.from(bytes).toString('hex')
-    const [saved, next] = [readHashKeyFile(files, stateDirectory), { key, origin, clusterKeys }]
+    const next = { key, origin, clusterKeys }
     if (key === '' && clusterKeys.length === 1 && saved.origin === '') return
     if (JSON.stringify(saved) !== JSON.stringify(next))
       await writeKeyState(files, stateDirectory, 'hash-key.json', next)
