@@ -3,8 +3,9 @@
  * thread while services are added, changed and queried, and while all their servers fail and recover.
  */
 import { generateKeyPairSync } from 'node:crypto'
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { Agent } from 'node:http'
+import { parse, stringify } from 'yaml'
 import { pauseRun, scoped, type RunContext } from '../context.ts'
 import { fixed, percent } from '../format.ts'
 import { cpuDuring, schedulerTimes } from '../kernel-counts.ts'
@@ -60,12 +61,13 @@ async function measure(context: RunContext, count: number) {
   const keys = { operatorKeys: [publicKeyOf(privateKey)] }
   const server = `exec ${process.execPath} -e 'for (const port of [${ports.join()}]) net.createServer((s) => s.destroy()).listen(port)'`
   const lab = await benchLab(context, { segments: 1, hostsPerSegment: 2, server, overrides: { h1: keys, h2: keys } })
-  const { directory } = lab.paths('h1')
+  const { directory, config } = lab.paths('h1')
   writeFileSync(`${directory}/key`, privateKey.export({ type: 'pkcs8', format: 'pem' }), { mode: 0o600 })
   const dpr = (...words: string[]) => runOn(lab, 'h1', ['dpr', ...words], { timeoutMs: STEP_MS })
+  const servicesWith = (check: object) =>
+    ports.map((port) => ({ protocol: 'tcp', port, check: { type: 'tcp', ...check } }))
   const apply = (check: object) => {
-    const services = ports.map((port) => ({ protocol: 'tcp', port, check: { type: 'tcp', ...check } }))
-    writeFileSync(`${directory}/services.json`, JSON.stringify({ services }))
+    writeFileSync(`${directory}/services.json`, JSON.stringify({ services: servicesWith(check) }))
     return dpr('config', 'apply', `${directory}/services.json`, '--key', `${directory}/key`)
   }
   const untilAll = (health: string) => {
@@ -94,6 +96,7 @@ async function measure(context: RunContext, count: number) {
   await step('status', () => dpr('status'))
   await step('services', () => dpr('services'))
   await step('metrics', () => readPage(lab, 'h1', '/metrics'))
+  writeFileSync(config, stringify({ ...(parse(readFileSync(config, 'utf8')) as object), services: servicesWith({}) }))
   await step('reload', () => dpr('node', 'reload'))
   await step('all fail', () => lab.killServer('h1').then(() => untilAll('refused')))
   await step('all recover', () => lab.startServer('h1').then(() => untilAll('healthy')))
