@@ -41,3 +41,6 @@ export const SERVICES_NOT_IN_FORCE =
 
 /** Maximum size of the flow table and of the translation table. */
 export const TABLE_ENTRIES_MAX = 16_777_216
+
+/** With more services, two steps that each pass over all of them should not share a turn of the event loop. */
+export const MANY_SERVICES = 256

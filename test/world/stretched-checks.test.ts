@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { renderStatus } from '../../cli/commands/status.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
-import { deploy, DONE, respond } from './web-responses.ts'
+import { respond } from './web-responses.ts'
 
 /** A range needs no listener. */
 const OTHERS = Array.from({ length: 20 }, (_, i) => ({
@@ -29,14 +29,4 @@ it('the status has the interval, and a stopped server is noticed as soon as with
       start()
       await c.within(3_000, async () => (await healthOf(c)) === 'healthy')
     }
-  }))
-
-it('a deploy notices a release that fails just after its first check', () =>
-  inCluster(SITE, async (c) => {
-    const failSoon = async (): Promise<void> => {
-      await c.pass(800)
-      respond(c, 500, 'h1')
-    }
-    expect(await deploy(c, 'h1', 200, failSoon)).toMatch(/^E_DEPLOY_UNHEALTHY /u)
-    expect(await deploy(c, 'h1', 200)).toBe(DONE)
   }))

@@ -108,7 +108,10 @@ export function timedOut({ timeoutMs }: Pick<CheckSpec, 'timeoutMs'>): CheckResu
 
 /** Maps a connect error to a check result; undefined for any other error. */
 export function connectVerdict(error: unknown): CheckResult | undefined {
-  const code = errnoOf(error)
+  return connectVerdictOn(errnoOf(error))
+}
+
+export function connectVerdictOn(code: string | undefined): CheckResult | undefined {
   if (code === 'ECONNREFUSED') return { outcome: 'refused', why: 'connection refused' }
   if (code !== undefined && OWN_FAULTS.has(code)) return { outcome: 'unknown', why: `cannot run the check (${code})` }
   if (code === 'EADDRNOTAVAIL') return ADDRESS_MISSING

@@ -12,7 +12,7 @@ import { constants } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isIpv6Text, parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
-import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { connectVerdictOn, timedOut, type CheckSpec, type CheckResult } from './check-basics.ts'
 import { markLocal } from './local-socket.ts'
 
 const SOCK_STREAM = 1
@@ -101,5 +101,5 @@ export function errnoName(): string {
 }
 
 function verdictOnErrno(code: string): CheckResult {
-  return verdictOn(Object.assign(new Error(code), { code }))
+  return connectVerdictOn(code) ?? { outcome: 'failed', why: code }
 }

@@ -11,26 +11,26 @@ export const BUDGET_MS = 70
 export const RESERVE = { msPerSecond: 10, msMax: 4_000 }
 /** CPU time of the runs that one tick starts. Further runs wait for the next tick. */
 export const TICK_BUDGET_MS = 30
+/** CPU time of the runs that start in one turn of the event loop. Failures, and their log lines, multiply it. */
+export const TURN_BUDGET_MS = 4
 /** Checks that select a role may exceed `BUDGET_MS` up to this, because a late result means a second primary. */
 const ROLES_BUDGET_MS = 250
 
 /** The daemon's CPU time for one run among many, ms. A failure adds a probe from outside, or polls until the timeout. */
-export const COST_MS = { halfOpen: 0.1, exchange: 0.6, http: 1, tls: 3, program: 2, failure: 0.3 }
+export const COST_MS = { halfOpen: 0.12, exchange: 0.5, http: 1.2, tls: 6, program: 2, failure: 0.4 }
 
 export interface BudgetedCheck {
   readonly spec: CheckSpec
   readonly target: { readonly port: number }
   /** Whether the result decides which node is the primary, the active node or a backup. */
   readonly hasRoles: boolean
-  readonly latest: CheckResult | undefined
+  /** The outcome that the next run will probably have. */
+  expected: CheckResult['outcome']
 }
 
-export function costMsOf({ spec, target, latest }: BudgetedCheck): number {
-  return COST_MS[kindOf(spec, spec.port ?? target.port)] + (hasFailed(latest) ? COST_MS.failure : 0)
-}
-
-export function hasFailed(result: CheckResult | undefined): boolean {
-  return result !== undefined && result.outcome !== 'passed'
+export function costMsOf({ spec, target, expected }: BudgetedCheck): number {
+  const kind = expected === 'refused' ? 'halfOpen' : kindOf(spec, spec.port ?? target.port)
+  return COST_MS[kind] + (expected === 'passed' ? 0 : COST_MS.failure)
 }
 
 function kindOf(spec: CheckSpec, port: number): keyof typeof COST_MS {

@@ -12,10 +12,18 @@
  * test (listener-states.ts) runs beside it in any case.
  */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { TokenBucket } from '../../../../system/token-bucket.ts'
 import { parseIp } from '../../../base/config/ip.ts'
 import type { CheckSpec, CheckResult } from '../../../host/checks/check-basics.ts'
-import { costMsOf, hasFailed, RESERVE, stretchFactors, TICK_BUDGET_MS, type BudgetedCheck } from './check-budget.ts'
+import {
+  costMsOf,
+  RESERVE,
+  stretchFactors,
+  TICK_BUDGET_MS,
+  TURN_BUDGET_MS,
+  type BudgetedCheck,
+} from './check-budget.ts'
 import { reachesServicePort } from './checked-port.ts'
 import type { PassedChecks } from './passed-checks.ts'
 import type { AddressesOf } from './service-addresses.ts'
@@ -169,10 +177,13 @@ export class HealthChecks {
     this.#dueMs = -Infinity
   }
 
-  /** Runs a service's stretched checks soon, because its server may have changed. */
-  expedite(name: string): void {
-    for (const check of this.#checksOf(name))
-      if (check.stretch > 1 && check.misses === 0 && check.earlyMs === Infinity) check.earlyMs = this.#nowMs
+  /** Runs a port's stretched checks soon, because a socket has opened or closed there. */
+  expedite(server: OwnService, isClosed: boolean): void {
+    for (const check of this.#checksOf(serviceName(server))) {
+      if (check.target.port !== server.port || check.misses > 0) continue
+      if (reachesServicePort(check.spec, check.target)) this.#expect(check, isClosed ? 'refused' : 'passed')
+      if (check.stretch > 1 && check.earlyMs === Infinity) check.earlyMs = this.#nowMs
+    }
     this.#dueMs = -Infinity
   }
 
@@ -197,16 +208,19 @@ export class HealthChecks {
       if (nextMsOf(check) <= nowMs) due.push(check)
       else this.#dueMs = Math.min(this.#dueMs, nextMsOf(check))
     }
-    // Neither a backlog of stretched checks nor their first runs may delay the others.
-    const rankOf = ({ stretch, dueMs }: Check): number =>
-      (stretch === 1 ? 0 : 2) + (dueMs <= nowMs ? 0 : dueMs < Infinity ? 1 : 2)
-    let leftMs = TICK_BUDGET_MS
-    for (const check of due.toSorted((a, b) => rankOf(a) - rankOf(b) || nextMsOf(a) - nextMsOf(b))) {
+    let [leftMs, turnLeftMs] = [TICK_BUDGET_MS, TURN_BUDGET_MS]
+    let turn: Promise<unknown> | undefined
+    for (const check of due.toSorted((a, b) => rankOf(a, nowMs) - rankOf(b, nowMs) || nextMsOf(a) - nextMsOf(b))) {
       const isExtra = check.stretch > 1 && nowMs < check.dueMs && check.dueMs < Infinity
       if (leftMs <= 0 || (isExtra && !this.#reserve.take(nowMs, costMsOf(check)))) this.#dueMs = nowMs
       else {
+        if (turnLeftMs <= 0 && this.#checks.size > BATCHED_MAX) {
+          turn = turn?.then(() => nextTurn()) ?? nextTurn()
+          turnLeftMs = TURN_BUDGET_MS
+        }
         leftMs -= costMsOf(check)
-        this.#start(check, nowMs)
+        turnLeftMs -= costMsOf(check)
+        this.#start(check, nowMs, turn)
       }
     }
   }
@@ -308,6 +322,11 @@ export class HealthChecks {
     return this.#byService.get(name) ?? []
   }
 
+  #expect(check: Check, outcome: CheckResult['outcome']): void {
+    this.#isFitted &&= outcome === check.expected
+    check.expected = outcome
+  }
+
   /** Applies the budget. Each check keeps its place in its interval, so the checks stay spread. */
   #fit(): void {
     this.#isFitted = true
@@ -331,8 +350,7 @@ export class HealthChecks {
     this.#checks = new Map()
     for (const service of checked) {
       const spec = service.check!
-      const isSame = (old: Check): boolean =>
-        old.target.port === service.port && (old.spec === spec || JSON.stringify(old.spec) === JSON.stringify(spec))
+      const isSame = (old: Check): boolean => old.target.port === service.port && textOf(old.spec) === textOf(spec)
       const all = this.#addressesOf(service)
       const addresses = chosen.getOrInsertComputed(all, () => addressesToCheck(this.#announced, all, announcedMax))
       for (const address of spec.type === 'program' || service.isAtNodeIp ? firstOfEachFamily(addresses) : addresses) {
@@ -376,6 +394,7 @@ export class HealthChecks {
       isIgnored: !hasPassed,
       misses: 0,
       hasRoles: service.hasRoles === true,
+      expected: 'passed',
       stretch: 1,
       dueMs: Infinity,
       earlyMs: state.sinceMs,
@@ -383,7 +402,8 @@ export class HealthChecks {
     }
   }
 
-  #start(check: Check, nowMs: number): void {
+  /** @param turn resolves in the turn of the event loop in which the run may begin */
+  #start(check: Check, nowMs: number, turn: Promise<unknown> | undefined): void {
     const running = new AbortController()
     check.running = running
     const { spec, stretch, service, dueMs } = check
@@ -393,7 +413,8 @@ export class HealthChecks {
     else if (stretch === 1 || dueMs <= nowMs || dueMs === Infinity)
       check.dueMs = nowMs + waitMs(stretch * spec.intervalMs, batch, nowMs)
     check.earlyMs = Infinity
-    void this.#finish(check, running.signal, nowMs)
+    const finish = () => (running.signal.aborted ? undefined : this.#finish(check, running.signal, nowMs))
+    void (turn === undefined ? finish() : turn.then(finish))
   }
 
   async #finish(check: Check, signal: AbortSignal, startedMs: number): Promise<void> {
@@ -405,12 +426,12 @@ export class HealthChecks {
     const result = await this.#run(run, check.address, check.target, signal)
     check.running = undefined
     if (signal.aborted) return
-    if (hasFailed(result) !== hasFailed(latest)) this.#isFitted = false
+    this.#expect(check, result.outcome)
     this.#applyResult(check, result)
     // The runs that count toward `rise` or `fall` have the configured interval. So have those of an unhealthy server,
-    // which leave half of the reserve to the former.
+    // which leave most of the reserve to the former.
     const isLeaning = check.state.leaning !== undefined
-    const isRetried = check.state.health !== 'healthy' && this.#reserve.has(this.#nowMs, RESERVE.msMax / 2)
+    const isRetried = check.state.health !== 'healthy' && this.#reserve.has(this.#nowMs, 0.75 * RESERVE.msMax)
     if (isLeaning) check.dueMs = Math.max(check.dueMs, startedMs + spec.intervalMs * (1 - 1.5 * SPREAD))
     if (check.stretch > 1 && (isLeaning || isRetried)) check.earlyMs = startedMs + spec.intervalMs * (1 - SPREAD / 2)
     this.#dueMs = Math.min(this.#dueMs, nextMsOf(check))
@@ -466,7 +487,17 @@ export class HealthChecks {
 
 const keyOf = (service: OwnService, address: string): string =>
   `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
+const texts = new WeakMap<CheckSpec, string>()
+const textOf = (spec: CheckSpec): string => texts.getOrInsertComputed(spec, () => JSON.stringify(spec))
 const nextMsOf = ({ dueMs, earlyMs }: Check): number => Math.min(dueMs, earlyMs)
+
+/** Orders the due checks: those that are not stretched, then regular runs, suspected changes, first runs and retries. */
+function rankOf({ stretch, dueMs, state, expected }: Check, nowMs: number): number {
+  if (stretch === 1) return dueMs === Infinity ? 1 : 0
+  if (dueMs <= nowMs) return 2
+  if (dueMs === Infinity) return 4
+  return state.health === 'healthy' || state.leaning !== undefined || expected === 'passed' ? 3 : 5
+}
 
 /**
  * The pause of an implied check that has never passed, after each run that the server did not answer. The port may have

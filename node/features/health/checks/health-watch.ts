@@ -8,6 +8,7 @@ import type { CheckResult } from '../../../host/checks/check-basics.ts'
 import type { Host } from '../../../host/host.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { RecordPublisher } from '../../members/record-publisher.ts'
+import { MANY_SERVICES } from '../../../base/constants.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { CheckJson, IgnoredCheckJson } from '../../../base/schema/control-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
@@ -45,6 +46,8 @@ import { placesLocalClients } from '../../../base/config/local-clients.ts'
 /** Maximum time that startup waits for the first check results. A hung server is detected later. */
 const FIRST_MS = 1_000
 const FIRST_POLL_MS = 10
+/** Least time between two updates of the health of `MANY_SERVICES`. Each takes every node a pass over all of them. */
+const MANY_ADVERTISE_MS = 400
 
 export interface HealthWatchOptions extends LocalServersOptions, HealthLogOptions {
   host: Pick<Host, 'clock' | 'files' | 'sockets' | 'runProgram' | 'openContainerEngine'> & {
@@ -116,6 +119,7 @@ export class HealthWatch {
   #serving: Serving = { health: new Map(), ipv6Health: new Map(), unserved: [] }
   /** Inputs from which `#serving` was last derived. */
   #madeOf: readonly unknown[] = []
+  #advertisedMs = -Infinity
 
   /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read */
   constructor(options: HealthWatchOptions) {
@@ -142,7 +146,7 @@ export class HealthWatch {
         addressesOf: servers.addressesOf.accepted,
       }),
       report: (faults) => this.setFaults('listeners', faults.map(servers.atAlias)),
-      changed: (service) => this.#checks.expedite(service),
+      changed: (server, isClosed) => this.#checks.expedite(server, isClosed),
       failed: (error) =>
         log.warn(
           { event: 'listeners', error },
@@ -209,8 +213,8 @@ export class HealthWatch {
         this.#log.reportChange(change)
         // Results that arrive together make one update. Before the first tick, `first` advertises them.
         // A gate and its term change only in a tick, and peers must not act on the health before that.
-        if (this.#advertisedAccepts !== undefined && !servers.table.hasGates)
-          setImmediate(() => this.#stopped.signal.aborted || this.#advertise())
+        if (this.#advertisedAccepts !== undefined && !servers.table.hasGates && !this.#hasManyServices)
+          setImmediate(this.#advertiseUnlessStopped)
       },
       initial: (name, isIpv6, isContinued) => {
         const changing = servers.table.all[servers.table.placeOf(name)]
@@ -297,8 +301,17 @@ export class HealthWatch {
     this.#listen()
     this.#hung.tick()
     this.#hungUdp?.tick()
-    this.#advertise()
+    // The update and the round that follows it get separate turns. A transition's step must not overtake the health.
+    const mayWait = this.#hasManyServices && !this.#servers.table.hasGates && !this.#servers.isChanging
+    if (!mayWait) this.#advertise()
+    else if (this.#nowMs() - this.#advertisedMs >= MANY_ADVERTISE_MS) setImmediate(this.#advertiseUnlessStopped)
   }
+
+  get #hasManyServices(): boolean {
+    return this.#servers.services.length > MANY_SERVICES
+  }
+
+  readonly #advertiseUnlessStopped = () => this.#stopped.signal.aborted || this.#advertise()
 
   readonly checkScope: LocalServers['checkScope'] = (user) => this.#servers.checkScope(user)
   readonly isAtAnchor: LocalServers['isAtAnchor'] = (service, address) => this.#servers.isAtAnchor(service, address)
@@ -544,6 +557,7 @@ export class HealthWatch {
     ]
     if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
+    this.#advertisedMs = this.#nowMs()
     this.#serving = servingOf(this.#servers.services, this.#servers.accepted, this.#checks.states(), this.#allFaults())
     this.#record.setHealth({ ...this.#serving, hung: [...this.#hung.names, ...(this.#hungUdp?.names ?? [])] })
   }

@@ -6,7 +6,7 @@ import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { ListenerSource } from '../../../host/sockets.ts'
-import { serviceName } from '../../../state/services/service.ts'
+import type { OwnService } from '../../../state/services/service.ts'
 import type { Fault } from './faults.ts'
 import { TICK_ALLOWANCE_MS } from './health-checks.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
@@ -29,7 +29,7 @@ export interface ListenerWatchOptions {
   subject?: () => NodeIpSubject
   report: (faults: readonly Fault[]) => void
   /** Called when a socket on a service's port has opened or closed. */
-  changed?: (service: string) => void
+  changed?: (server: OwnService, isClosed: boolean) => void
   /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void
 }
@@ -134,9 +134,10 @@ export class ListenerWatch {
       this.#states.isCoveredByIpv4(what, found, protocol),
     )
     const before = this.#listeners ?? listeners
-    for (const one of what.services)
-      if (before.idOf(one.protocol, one.port) !== listeners.idOf(one.protocol, one.port))
-        this.#options.changed?.(serviceName(one))
+    for (const one of what.services) {
+      const id = listeners.idOf(one.protocol, one.port)
+      if (id !== before.idOf(one.protocol, one.port)) this.#options.changed?.(one, id === 0)
+    }
     this.#listeners = listeners
     const scan = await this.published.scan(what, listeners, this.#options.nowMs())
     const targets = this.#states.scan(scan, this.#options.nowMs())

@@ -65,6 +65,11 @@ export class LocalServers {
     this.ports = listeningPorts(this.services)
   }
 
+  /** Whether a service is in a transition. */
+  get isChanging(): boolean {
+    return this.services.some(({ transition }) => transition !== undefined)
+  }
+
   get hasAnchors(): boolean {
     return this.#options.usesAnchor !== undefined
   }

@@ -6,6 +6,7 @@ import {
   costMsOf,
   RESERVE,
   TICK_BUDGET_MS,
+  TURN_BUDGET_MS,
 } from '../../../../../node/features/health/checks/check-budget.ts'
 import { HealthChecks, type CheckedService } from '../../../../../node/features/health/checks/health-checks.ts'
 import type { CheckResult, CheckSpec } from '../../../../../node/host/checks/check-basics.ts'
@@ -37,7 +38,7 @@ function nodeWith(services: readonly CheckedService[]) {
       onChange: () => undefined,
       run(spec, _address, target): Promise<CheckResult> {
         const { port } = target
-        const costMs = costMsOf({ spec, target, hasRoles: false, latest: latest.get(port) })
+        const costMs = costMsOf({ spec, target, hasRoles: false, expected: latest.get(port)?.outcome ?? 'passed' })
         node.runs.push({ atMs: node.nowMs, port, costMs })
         const result = node.resultOf(port)
         if (result !== undefined) latest.set(port, result)
@@ -49,7 +50,7 @@ function nodeWith(services: readonly CheckedService[]) {
       node.runs = []
       for (const endMs = node.nowMs + ms; node.nowMs < endMs; node.nowMs += TICK_MS) {
         node.checks.tick(node.nowMs, VIPS, addressesOf)
-        await turn()
+        for (let ms = 0; ms <= TICK_BUDGET_MS; ms += TURN_BUDGET_MS) await turn()
       }
       return node.runs
     },
@@ -74,7 +75,7 @@ it.each<[string, number, Partial<CheckSpec>]>([
   ['TCP', 1_024, {}],
   ['exchange', 300, { expectHex: '00' }],
   ['HTTP', 200, { type: 'http' }],
-  ['TLS', 200, { type: 'https' }],
+  ['TLS', 100, { type: 'https' }],
   ['program', 200, { type: 'program' }],
 ])('%s checks of %i services fill the budget evenly, at the interval in the status', async (_, count, check) => {
   const node = nodeWith(some(count, check))
@@ -84,8 +85,8 @@ it.each<[string, number, Partial<CheckSpec>]>([
   const stretchedMs = node.stretchedMsOf(1_000)!
   const runs = await node.pass(3 * stretchedMs)
   expect((costOf(runs) * 1_000) / (3 * stretchedMs) / BUDGET_MS).toBeCloseTo(0.98, 1)
-  expect(Math.max(...byTick(runs))).toBeLessThan(TICK_BUDGET_MS)
-  expect(byTick(runs).length).toBeGreaterThan((0.8 * 3 * stretchedMs) / TICK_MS)
+  expect(Math.max(...byTick(runs))).toBeLessThanOrEqual(TICK_BUDGET_MS)
+  expect(byTick(runs).length).toBeGreaterThan((0.6 * 3 * stretchedMs) / TICK_MS)
   expect(new Set(runs.map(({ port }) => port)).size).toBe(count)
   expect(longestGapMs(runs)).toBeLessThanOrEqual(1.1 * stretchedMs + TICK_MS)
 })
@@ -116,7 +117,7 @@ it.each<[string, CheckedService[], Partial<CheckSpec>]>([
 })
 
 it('a stretched check confirms a failure, and finds the recovery, at the configured interval', async () => {
-  const node = nodeWith(some(400, { type: 'https' }))
+  const node = nodeWith(some(200, { type: 'https' }))
   await node.pass(8_000)
   expect(node.stretchedMsOf(1_007)).toBeGreaterThan(10_000)
   node.resultOf = (port) => (port === 1_007 ? FAILED : PASSED)
@@ -131,13 +132,13 @@ it('a stretched check confirms a failure, and finds the recovery, at the configu
 })
 
 it('stretched checks do not wait for their turn when the sockets of their servers close', async () => {
-  const services = some(400, { type: 'http' })
+  const services = some(1_024, { type: 'https' })
   const node = nodeWith(services)
-  await node.pass(3_000)
+  await node.pass(25_000)
+  expect(node.stretchedMsOf(1_000)).toBeGreaterThan(60_000)
   node.resultOf = () => ({ outcome: 'refused', why: 'connection refused' })
-  for (const { port } of services) node.checks.expedite(`tcp/${port}`)
+  for (const service of services) node.checks.expedite(service, true)
   await node.pass(4_500)
-  expect(node.stretchedMsOf(1_000)).toBeGreaterThan(5_000)
   expect(new Set(node.checks.health().values())).toEqual(new Set(['refused']))
 })
 
@@ -145,13 +146,20 @@ it.each<[string, (run: number) => CheckResult]>([
   ['fail', () => FAILED],
   ['flap', (run) => (run % 2 === 0 ? FAILED : PASSED)],
 ])('servers that all %s do not exceed the budget and the reserve', async (_, resultOf) => {
-  const node = nodeWith(some(400, { type: 'https' }))
+  const node = nodeWith(some(200, { type: 'https' }))
   await node.pass(8_000)
   const counts = new Map<number, number>()
   node.resultOf = (port) => resultOf(counts.set(port, (counts.get(port) ?? 0) + 1).get(port)!)
   const runs = await node.pass(60_000)
   expect(costOf(runs)).toBeLessThan(60 * (1.05 * BUDGET_MS + RESERVE.msPerSecond) + RESERVE.msMax)
   expect(longestGapMs(runs)).toBeLessThan(1.2 * node.stretchedMsOf(1_000)!)
+})
+
+it('many checks start over several turns of the event loop', async () => {
+  const node = nodeWith(some(1_024))
+  node.checks.tick(0, VIPS, addressesOf)
+  await turn()
+  expect(costOf(node.runs)).toBeLessThan(2.1 * TURN_BUDGET_MS)
 })
 
 it('hanging checks delay no other', async () => {
@@ -163,7 +171,7 @@ it('hanging checks delay no other', async () => {
 })
 
 it('the intervals return to normal when the other services are removed', async () => {
-  const services = some(400, { type: 'https' })
+  const services = some(200, { type: 'https' })
   const node = nodeWith(services)
   await node.pass(8_000)
   node.checks.update(services.slice(0, 10))

@@ -80,6 +80,21 @@ test('a new result counts without waiting for the check interval', async () => {
   expect(await unprovenAfter(1_000)).toEqual([])
 })
 
+test('a stretched check must pass again, although its next regular run is far off', async () => {
+  const others = Array.from(
+    { length: 40 },
+    (_, i) => `{ protocol: tcp, port: ${1_000 + i}, check: { type: http, intervalMs: 100 } }`,
+  )
+  const { server, health, unprovenAfter } = await afterCommand([CHECKED, ...others].join())
+  const isProvenAfter = async (ms: number) => unprovenAfter(ms).then(() => health.unproven([], ['web']).length === 0)
+  expect(await isProvenAfter(2_000)).toBe(false)
+  expect(await isProvenAfter(8_000)).toBe(true)
+  health.restart()
+  await isProvenAfter(2_000)
+  server.result = { outcome: 'failed', why: 'status 502' }
+  expect(await isProvenAfter(8_000)).toBe(false)
+})
+
 test('without a check, a listening socket counts', async () => {
   expect(await (await afterCommand(UNCHECKED)).unprovenAfter(1_500)).toEqual([])
 })
