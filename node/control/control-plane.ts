@@ -25,7 +25,8 @@ import type { ServiceStore } from '../state/services/store.ts'
 import type { RestartLeases } from '../state/restart-leases.ts'
 import { parseIpBlock, type IpBlock } from '../base/config/ip.ts'
 import type { Config } from '../base/config/keys.ts'
-import { LOAD_SAMPLE_MS, SUSPICION_MIN_MS } from '../base/constants.ts'
+import { afterIo } from '../../system/event-loop.ts'
+import { LOAD_SAMPLE_MS, MANY_SERVICES, SUSPICION_MIN_MS } from '../base/constants.ts'
 import { Diagnosis } from '../features/health/ejection/diagnosis.ts'
 import { Ejector } from '../features/health/ejection/ejector.ts'
 import { withoutExcludedClients } from '../features/access/excluded-clients.ts'
@@ -188,6 +189,8 @@ export class ControlPlane {
   readonly peerServices: PeerServices
   readonly #slots: SlotAssigner
   #isContinuing = false
+  /** Whether the round after a change of `MANY_SERVICES` waits for the next turn of the event loop. */
+  #isAdopting = false
   /** Planned time until the next `tick`. Only a delay beyond it counts toward a stall. */
   tickIntervalMs = LOAD_SAMPLE_MS
   /** Called when the next `tick` has work to do. */
@@ -285,7 +288,7 @@ export class ControlPlane {
    */
   latest(): ClusterState {
     if (this.#clusterState === undefined) return (this.#early = this.#computeState())
-    if (this.#clusterState.version !== this.#membership.version()) this.runRound()
+    if (this.#clusterState.version !== this.#membership.version() && !this.#isAdopting) this.runRound()
     return this.#clusterState
   }
 
@@ -295,6 +298,7 @@ export class ControlPlane {
    * @returns whether there was anything to do
    */
   tick(): boolean {
+    if (this.#isAdopting) return false
     const nowMs = this.#nowMs()
     const isSettled = this.#clusterState !== undefined && this.#isSettled(this.#clusterState, nowMs)
     const least = this.tickIntervalMs > LOAD_SAMPLE_MS ? 'report' : undefined
@@ -351,6 +355,7 @@ export class ControlPlane {
   runRound(): void {
     if (this.#isInRound) throw new Error('control loop rounds must not nest')
     this.#isInRound = true
+    this.#isAdopting = false
     try {
       do {
         this.#isRoundRequested = false
@@ -551,13 +556,19 @@ export class ControlPlane {
     const before = this.record.config
     this.record.adopt(config, this.#services.current.table)
     if (config !== before) this.#load.update(config, this.#nowMs())
-    this.requestRound()
+    // A gate must never see the health of the new services beside the old cluster state.
+    const tables = [this.#services.current.table, this.#clusterState?.services.table ?? []].flat()
+    const mayWait = config.kubernetes === undefined && !tables.some(({ hasGates }) => hasGates)
+    const isMany = tables.some(({ all }) => all.length > MANY_SERVICES)
+    if (!mayWait || !isMany || this.#clusterState === undefined) return this.requestRound()
+    this.#isAdopting = true
+    afterIo(() => this.#isAdopting && this.runRound())
   }
 
   /** Whether the datapath has applied the latest snapshot. */
   isInForce(): boolean {
     const { snapshot } = this.published
-    return snapshot !== undefined && this.#datapath.state().snapshotVersion >= snapshot.version
+    return snapshot !== undefined && !this.#isAdopting && this.#datapath.state().snapshotVersion >= snapshot.version
   }
 }
 

@@ -4,6 +4,7 @@
  * inconsistent.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
+import { afterIo } from '../../system/event-loop.ts'
 import { HostError } from '../../system/errors.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { Host } from '../host/host.ts'
@@ -38,7 +39,7 @@ import { GroupWatch } from '../features/ownership/vips/neighbour-groups.ts'
 import { LoadWatch, type OwnLoad } from '../features/health/load/own-load.ts'
 import type { FitnessWatch } from '../features/ownership/fitness/fitness-watch.ts'
 import type { FailoverRunner } from '../features/ownership/vips/failover-runner.ts'
-import { LOAD_SAMPLE_MS } from '../base/constants.ts'
+import { LOAD_SAMPLE_MS, MANY_SERVICES } from '../base/constants.ts'
 import type { FloatingIpParts } from './wiring/floating-ips.ts'
 import type { Reloader } from './reload/reload.ts'
 import { MemberDirectory } from '../state/member-directory.ts'
@@ -103,7 +104,7 @@ export class Rounds {
   }
 
   start(parts: RoundsParts): void {
-    const follow = stateFollower(parts)
+    const follow = this.#inOwnTurn(parts.control, stateFollower(parts))
     const { control, cluster, metrics } = parts
     const tick = this.#guarded(fastLoop(parts, follow))
     const ticker = new Ticker(parts.host.clock.boottimeMs, (lateMs) => {
@@ -139,6 +140,26 @@ export class Rounds {
     else {
       const timer = setInterval(this.#guarded(task), ms)
       this.#stops.push(() => clearInterval(timer))
+    }
+  }
+
+  /** Following a change of many services takes as long as the round before it, so it waits for the event loop. */
+  #inOwnTurn(control: ControlPlane, follow: () => void): () => void {
+    let followed: object | undefined
+    let isWaiting = false
+    this.#stops.push(() => (isWaiting = false))
+    const later = this.#guarded(() => {
+      if (!isWaiting) return
+      isWaiting = false
+      followed = control.clusterState.services
+      follow()
+    })
+    return () => {
+      const { services } = control.clusterState
+      if (isWaiting) return
+      if (services === followed || services.states.length <= MANY_SERVICES) return follow()
+      isWaiting = true
+      afterIo(later)
     }
   }
 

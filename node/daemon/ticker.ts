@@ -3,11 +3,14 @@
  * timer. While the daemon is quiet, they run in the wake-ups of gossip, and that timer is only a fallback.
  */
 import { LOAD_SAMPLE_MS, PROBE_INTERVAL_MS } from '../base/constants.ts'
+import { afterIo } from '../../system/event-loop.ts'
 
 /** Slightly longer than the probe interval, so that gossip's timer fires first. */
 export const QUIET_TICK_MS = PROBE_INTERVAL_MS + 20
 /** Tolerance for timers that fire early. */
 const EARLY_MS = 2
+/** After this long, the remaining tasks of a tick wait until the event loop has handled its other work. */
+const TURN_MS = 20
 
 export class Ticker {
   readonly #nowMs: () => number
@@ -51,9 +54,15 @@ export class Ticker {
     const nowMs = (this.#tickedMs = this.#nowMs())
     this.#isQuiet = false
     this.#schedule(this.#tick(nowMs - dueMs))
+    this.#runTasks(nowMs)
+  }
+
+  #runTasks(turnMs: number, mustRun = false): void {
     for (const task of this.#tasks) {
-      if (this.#isStopped || nowMs - task.ranMs < task.everyMs - EARLY_MS) continue
-      task.ranMs = nowMs
+      if (this.#isStopped || this.#tickedMs - task.ranMs < task.everyMs - EARLY_MS) continue
+      if (!mustRun && this.#nowMs() - turnMs > TURN_MS) return afterIo(() => this.#runTasks(this.#nowMs(), true))
+      mustRun = false
+      task.ranMs = this.#tickedMs
       task.run()
     }
   }

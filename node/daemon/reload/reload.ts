@@ -6,6 +6,7 @@
  * The services of a shared document replace those of the file (docs/configuration.md).
  */
 import { isDeepStrictEqual } from 'node:util'
+import { yieldToIo } from '../../../system/event-loop.ts'
 import { createTurns } from '../../../system/turns.ts'
 import { CheckFiles } from '../../features/configuration/check-files.ts'
 import { rereadClusterKeys, type ClusterKeys } from '../../features/members/cluster-keys.ts'
@@ -299,10 +300,13 @@ export class Reloader {
     for (let checked: ConfigFile | undefined; ;) {
       const inUse = parts.cluster.keys
       const { next, keys } = await this.#load()
-      // A step of a key rotation has outdated the keys that were read.
-      if (inUse !== parts.cluster.keys) continue
       const pending = isDeepStrictEqual(next, checked) ? undefined : parts.checkFirewall?.(this.#reread(next).config)
-      if (pending === undefined) return this.#reload(parts, next, keys)
+      if (pending === undefined) {
+        await yieldToIo()
+        // A step of a key rotation has outdated the keys that were read.
+        if (inUse !== parts.cluster.keys) continue
+        return this.#reload(parts, next, keys)
+      }
       const problems = await pending
       if (problems.length > 0) throw new NodeError('E_CONFIG_INVALID', problems[0]!.message, { problems })
       // The file may have been edited in the meantime.

@@ -103,7 +103,9 @@ export function underDocument({ config, ...result }: Reloaded, file: ConfigFile,
   // The document can refer to the check of a service in the file.
   if (changed.length === 0 && !isDeepStrictEqual(active.services, document.services)) changed.push('checks')
   const shareable = (some: ConfigFile['services']) => shareableServices({ ...file, services: some })
-  const isIgnored = [[], services].every((some) => !isDeepStrictEqual(shareable(some), shareable(file.services)))
+  const isIgnored =
+    file.services.length > 0 &&
+    (services.length !== file.services.length || !isDeepStrictEqual(shareable(services), shareable(file.services)))
   return {
     config: active,
     services,

@@ -2,6 +2,7 @@
 import { join } from 'node:path'
 import type { DocumentRecord } from '../../../gossip/types.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
+import { readEntriesAhead } from '../../base/config/service-entries.ts'
 import type { Condition } from '../../base/conditions/condition.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { renderServices } from '../../base/config/services-yaml.ts'
@@ -305,6 +306,7 @@ export class Documents {
   async accept(signed: SignedDocument): Promise<void> {
     const document = this.#verified(signed)
     await this.#inTurn(async () => {
+      await readEntriesAhead(document.services)
       if (document.hash === this.current?.hash) return
       this.#checkSuccessor(document)
       const stored = this.#storedOf(document)

@@ -27,12 +27,18 @@ type Hashes = z.output<typeof hashesSchema>
 const fileSchema = z.object({ node: z.string(), services: hashesSchema })
 type Replaced = z.output<typeof fileSchema>
 
+const hashOf = (value: unknown): string => hash('sha256', JSON.stringify(value)).slice(0, 16)
+/** A reload compares each service several times. */
+const known = new WeakMap<ServiceEntry, Hashes[string]>()
+
 function hashesOf(services: ConfigFile['services'], file: ConfigFile): Hashes {
   const keysOf = (service: ServiceEntry): Hashes[string] => {
     const use = service.check && namesOfCheck(service.check, file)[0]
-    const keys = Object.entries({ ...(canonicalEntry({ service }) as object), use })
-    const set = keys.filter(([, value]) => value !== undefined)
-    return Object.fromEntries(set.map(([key, value]) => [key, hash('sha256', JSON.stringify(value)).slice(0, 16)]))
+    const own = known.getOrInsertComputed(service, () => {
+      const set = Object.entries(canonicalEntry({ service }) as object).filter(([, value]) => value !== undefined)
+      return Object.fromEntries(set.map(([key, value]) => [key, hashOf(value)]))
+    })
+    return use === undefined ? own : { ...own, use: hashOf(use) }
   }
   return Object.fromEntries((services as ServiceEntry[]).map((service) => [nameOfEntry(service), keysOf(service)]))
 }

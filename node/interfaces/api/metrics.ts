@@ -2,8 +2,8 @@
  * Renders the metrics defined in metrics-table.ts in the Prometheus text format. Values are read at scrape time;
  * between scrapes, only the control loop delay is recorded.
  */
-import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Counter, Gauge, Histogram, Registry } from 'prom-client'
+import { yieldToIo } from '../../../system/event-loop.ts'
 import { LOOP_LATE, METRICS, RESPONSE_TIME, type MetricRow, type MetricSource } from './metrics-table.ts'
 
 /**
@@ -37,10 +37,11 @@ export class Metrics {
   async text(): Promise<string> {
     this.#countLate()
     const current = (this.#current = this.#source())
-    const responseTimes = responseTimeText(current.control)
-    // With a thousand services, reading the values and rendering them would together stall gossip.
-    await nextTurn()
-    return (await this.#registry.metrics()) + responseTimes
+    // With a thousand services, these steps together would stall gossip.
+    await yieldToIo()
+    const text = await this.#registry.metrics()
+    await yieldToIo()
+    return text + responseTimeText(current.control)
   }
 
   #countLate(): void {

@@ -19,7 +19,7 @@ const UPLOADS_MAX = 8
 const SERVICES_LIMITS: JsonLimits = { bytes: SERVICES_BYTES_MAX, values: 131_072 }
 const BUSY = 'too many validations at a time'
 const NO_KEY = { message: 'trusts no operator key', remedy: 'set operatorKeys on that node (docs/operator-key.md)' }
-const SLICE_MS = 100
+const SLICE_MS = 25
 const PAUSE_MS_MAX = 1_000
 const HEADER_BYTES = 4_096
 /** The CPU time charged for a trial write. It limits a member to 2.5 writes or 500 kB per second. */

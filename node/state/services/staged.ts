@@ -4,6 +4,7 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { failsClosed, hasGate, shutsDownSessions } from '../../base/config/gates.ts'
+import { Memo } from '../../base/memo.ts'
 import { runsOn, type Selectable, type Service } from './service.ts'
 import type { ServiceTable } from './table.ts'
 import { withWithdrawn } from './withdrawn.ts'
@@ -17,8 +18,15 @@ export interface Stage {
   readonly hasSwitched: boolean
 }
 
+const latest = new WeakMap<Stage, Memo<Service[]>>()
+
 /** @param to includes the withdrawn services, and so has every port of `from` */
-export function stagedServices({ from, earlier, hasSwitched }: Stage, to: ServiceTable, self: Selectable): Service[] {
+export function stagedServices(stage: Stage, to: ServiceTable, self: Selectable): Service[] {
+  const memo = latest.getOrInsertComputed(stage, () => new Memo())
+  return memo.get([stage.hasSwitched, to.all, self], () => servicesAt(stage, to, self))
+}
+
+function servicesAt({ from, earlier, hasSwitched }: Stage, to: ServiceTable, self: Selectable): Service[] {
   const before = withWithdrawn(from, changedIn(to, from), 'added')
   const [table, other] = hasSwitched ? [to, before] : [before, to]
   const lookups = [other, ...earlier].map((one) => counterparts(table, one))
@@ -27,7 +35,7 @@ export function stagedServices({ from, earlier, hasSwitched }: Stage, to: Servic
     const opposite = lookups[0]!(service)
     const next = hasSwitched ? [] : opposite
     const kept = next.filter(({ isWithdrawn }) => !isWithdrawn)
-    const entry = kept.length === 1 ? { ...service, ...entryKeysOf(kept[0]!, service) } : service
+    const entry = kept.length === 1 ? entryBefore(kept[0]!, service) : service
     const isLocal = !hasSwitched && from.placeOf(service.name) < 0
     if (!isLocal && others.every((one) => isAlike(one, service))) return entry
     const all = [service, ...others]
@@ -77,12 +85,13 @@ function successorOf(service: Service, next: readonly Service[]): Service | unde
  * The keys on which nodes need not agree apply at once if nothing else changes. Otherwise only a restriction does,
  * because the new clients must not reach the old server.
  */
-function entryKeysOf(next: Service, service: Service): Partial<Service> {
+function entryBefore(next: Service, service: Service): Service {
   const { allow, deny, policy, affinity } = next
-  if (isDeepStrictEqual(next, service)) return {}
-  if (isAlike(next, service)) return { allow, deny, policy, affinity }
+  const isSame = isDeepStrictEqual([allow, deny], [service.allow, service.deny])
+  if (isSame && policy === service.policy && affinity === service.affinity) return service
+  if (isAlike(next, service)) return { ...service, allow, deny, policy, affinity }
   const allowsNoMore = service.allow === undefined || (allow !== undefined && isSubset(allow, service.allow))
-  return allowsNoMore && isSubset(service.deny, deny) ? { allow, deny } : {}
+  return allowsNoMore && isSubset(service.deny, deny) ? { ...service, allow, deny } : service
 }
 
 function isSubset(some: readonly string[] = [], all: readonly string[] = []): boolean {
@@ -90,6 +99,7 @@ function isSubset(some: readonly string[] = [], all: readonly string[] = []): bo
 }
 
 function isAlike(a: Service, b: Service): boolean {
+  if (a === b) return true
   const ignored = { allow: 0, deny: 0, policy: 0, affinity: 0 }
   return isDeepStrictEqual({ ...a, ...ignored }, { ...b, ...ignored })
 }

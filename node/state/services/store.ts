@@ -22,7 +22,10 @@ export interface StoredServices {
   readonly backends: readonly (Backends | undefined)[]
 }
 
-export function definitionOf({ backends, ...definition }: SourcedService): Service {
+export function definitionOf(sourced: SourcedService): Service {
+  // What is cached for the service stays valid.
+  if (!('backends' in sourced)) return sourced
+  const { backends, ...definition } = sourced
   return backends === undefined ? definition : { ...definition, hasBackends: true }
 }
 

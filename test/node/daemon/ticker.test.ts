@@ -22,3 +22,20 @@ it.each<[string, number, Partial<Record<'share' | 'wake' | 'stop', number[]>>, n
   vi.advanceTimersByTime(600)
   expect(ticks).toEqual(expected)
 })
+
+it('tasks that are due together get separate turns if they are slow, and all run', () => {
+  let spentMs = 0
+  const ticker = new Ticker(
+    () => Date.now() + spentMs,
+    () => 100,
+  )
+  const ran: string[] = []
+  for (const name of ['a', 'b', 'c'])
+    ticker.every(100, () => {
+      ran.push(name)
+      spentMs += 30
+      setImmediate(() => ran.push('other'))
+    })
+  vi.advanceTimersByTime(150)
+  expect(ran).toEqual(['a', 'other', 'b', 'other', 'c', 'other'])
+})
