@@ -70,7 +70,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/table-size': ['linux'],
   'delivery/translation-table': ['daemon', 'linux', 'wiring'],
   'host/dry-run': ['doctor'],
-  'host/host-context': ['daemon', 'files', 'watches'],
+  'host/host-context': ['daemon', 'files'],
   'host/host-setup': ['control', 'daemon', 'host', 'linux', 'start'],
   'host/interfaces': ['doctor', 'host', 'links', 'linux', 'start'],
   'host/loopback-hook': ['linux'],

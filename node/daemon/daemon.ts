@@ -117,12 +117,12 @@ class Daemon {
   #ending = false
 
   constructor(context: DaemonContext, supervised: boolean) {
-    const { host, warnings, log } = context
+    const { host, warnings } = context
     this.#context = context
     this.#supervised = supervised
     this.#supervisor = host.process.supervisor
     this.#startedMs = host.clock.boottimeMs()
-    this.#owners = new OwnersWatch(host.directories, warnings, log)
+    this.#owners = new OwnersWatch(host.directories, warnings)
   }
 
   checkUninstalled(): Promise<boolean> | undefined {

@@ -12,7 +12,7 @@ import type { StatusJson } from '../../base/schema/control-api.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import type { ExitRequests } from '../../host/process/exits.ts'
 import { conditionsOfNode, isCutOff } from '../../interfaces/status/cluster-conditions.ts'
-import { ownView } from '../../interfaces/status/own-view.ts'
+import { ownView } from '../../interfaces/cluster-query/own-view.ts'
 
 export const CONDITION_TICK_MS = 1_000
 /** Some conditions begin or end only because time passes. After a change, the interval doubles up to this limit. */

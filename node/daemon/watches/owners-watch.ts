@@ -1,5 +1,4 @@
 /** Raises a warning while other users can modify the daemon's files (see files/owners.ts). */
-import type { HostLog } from '../../../datapath/host/host-context.ts'
 import type { Config } from '../../base/config/keys.ts'
 import type { StateDirectories } from '../../host/files.ts'
 import type { OwnerFinding } from '../../host/files/owners.ts'
@@ -8,14 +7,12 @@ import type { Warnings } from '../../base/warnings.ts'
 export class OwnersWatch {
   readonly #directories: StateDirectories
   readonly #warnings: Warnings
-  readonly #log: Pick<HostLog, 'warn'>
   #activeWarnings: ReadonlySet<string> = new Set()
   #isChecking = false
 
-  constructor(directories: StateDirectories, warnings: Warnings, log: Pick<HostLog, 'warn'>) {
+  constructor(directories: StateDirectories, warnings: Warnings) {
     this.#directories = directories
     this.#warnings = warnings
-    this.#log = log
   }
 
   check(config: Config): void {
@@ -27,9 +24,7 @@ export class OwnersWatch {
   #report(findings: readonly OwnerFinding[]): void {
     this.#isChecking = false
     const texts = new Set(findings.map(({ found, remedy }) => `${found}; ${remedy}`))
-    for (const text of texts) {
-      if (this.#warnings.raise('file-permissions', text, { key: text })) this.#log.warn({ event: 'owners' }, text)
-    }
+    for (const text of texts) this.#warnings.raise('file-permissions', text, { key: text, event: 'owners' })
     for (const text of this.#activeWarnings)
       if (!texts.has(text)) this.#warnings.clear('file-permissions', { key: text })
     this.#activeWarnings = texts

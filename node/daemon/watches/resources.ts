@@ -25,7 +25,7 @@ export const CLEAR_AFTER_MS = 30_000
 export class ResourceWatch {
   readonly #directories: readonly string[]
   readonly #warnings: Warnings
-  readonly #eventLog: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'note' | 'record'>
   readonly #read: HostResources['read']
   /** Resources that are low, and when each was last seen to be low. */
   readonly #shortMs = new Map<string, number>()
@@ -34,7 +34,7 @@ export class ResourceWatch {
   constructor(
     directories: readonly string[],
     warnings: Warnings,
-    eventLog: Pick<EventLog, 'record'>,
+    eventLog: Pick<EventLog, 'note' | 'record'>,
     read: HostResources['read'],
   ) {
     this.#directories = [...new Set(directories)]
@@ -60,8 +60,8 @@ export class ResourceWatch {
   #note(about: string, text: string | undefined, nowMs: number): void {
     if (text !== undefined) {
       this.#shortMs.set(about, nowMs)
-      if (this.#warnings.raise('resource-low', text, { key: about }))
-        this.#eventLog.record({ type: 'resources', why: text }, 'warn')
+      if (this.#warnings.raise('resource-low', text, { key: about, event: 'resources' }))
+        this.#eventLog.note({ type: 'resources', why: text })
     } else if (nowMs - (this.#shortMs.get(about) ?? Infinity) >= CLEAR_AFTER_MS) {
       this.#shortMs.delete(about)
       this.#warnings.clear('resource-low', { key: about })

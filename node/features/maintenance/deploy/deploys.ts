@@ -159,14 +159,13 @@ export class Deploys {
   }
 
   #tick(): void {
-    const { warnings, log } = this.#options
+    const { warnings } = this.#options
     try {
       this.#participant.deploy.tick()
       warnings.clear('deploy-drain-failed')
     } catch (error) {
       if (!(error instanceof NodeError)) throw error
-      if (warnings.raise('deploy-drain-failed', error))
-        log.warn({ event: 'deploy', error }, 'failed to change the drain state')
+      warnings.raise('deploy-drain-failed', error, { event: 'deploy' })
     }
   }
 }

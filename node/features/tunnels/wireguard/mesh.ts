@@ -383,14 +383,13 @@ export class WireguardMesh {
   }
 
   #failed(error: unknown): void {
-    const { log, warnings } = this.#options
+    const { warnings } = this.#options
     this.#needsReopen = true
     this.#retryLater()
     // Another program has the port or the device name. A retry could take them while that program restarts.
     if (this.#snapshot === undefined && error instanceof HostError && error.code === 'E_WIREGUARD')
       this.#retryMs = Infinity
-    if (warnings.raise('wireguard-failed', error))
-      log.warn({ event: 'wireguard', error }, 'cannot update the WireGuard tunnels')
+    warnings.raise('wireguard-failed', error, { event: 'wireguard' })
   }
 
   async #follow(peers: ReadonlyMap<string, MemberPeer>, isComplete: boolean): Promise<void> {
@@ -421,7 +420,7 @@ export class WireguardMesh {
    * - Two members advertise the same public key, and this one lacks the private key. The other member is tried next.
    */
   async #checkHandshakes(members: readonly Member[], nowMs: number): Promise<void> {
-    const { commands, log, warnings } = this.#options
+    const { commands, warnings } = this.#options
     const peers = this.#peersOf(members)
     const [device] = this.devices as [string]
     this.#needsReopen ||= isWgIngressBroken(this.#wgIngress!, this.#snapshot!.ifindex)
@@ -446,7 +445,7 @@ export class WireguardMesh {
     }
     const names = unresponsive.map(({ name }) => name).join(', ')
     const why = `no WireGuard handshake with ${names}: check for a blocked UDP port or a clock that was set back`
-    if (warnings.raise('wireguard-no-handshake', why)) log.warn({ event: 'wireguard-silent', members: names }, why)
+    warnings.raise('wireguard-no-handshake', why, { event: 'wireguard-silent' })
     await setPeers(commands, device, { gone: unresponsive.map(({ publicKey }) => publicKey), wanted: [] })
     await setPeers(commands, device, { gone: [], wanted: unresponsive })
     const passedOver = unresponsive.filter(({ publicKey }) => this.#origins.passOver(publicKey, members))

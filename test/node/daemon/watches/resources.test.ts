@@ -15,7 +15,8 @@ function watch() {
   const warnings = new Warnings()
   const events: string[] = []
   const record = ({ type, why }: RecordedEvent, level = 'info') => void events.push(`${level} ${type} ${why}`)
-  const resources = new ResourceWatch(['/s'], warnings, { record }, async () => state.now)
+  const note = (event: RecordedEvent) => record(event, 'warn')
+  const resources = new ResourceWatch(['/s'], warnings, { note, record }, async () => state.now)
   let nowMs = 0
   const run = async (ms: number) => {
     for (const endMs = nowMs + ms; nowMs < endMs; nowMs += CHECK_EVERY_MS) await resources.tick(nowMs)
