@@ -293,6 +293,8 @@ export interface Snapshot {
   leaseUntilMs: number
   /** True if the datapath must only answer ARP and NDP requests for its VIPs, and send no announcements. */
   isPassive?: true
+  /** True if no VIP is announced only because the daemon has stalled. */
+  isStale?: true
   /** True until this node has checked its servers and met its peers, so that its tables may be wrong. */
   isStarting?: true
   /** True while a starting node may not know the healthy nodes yet. A SYN that no node can serve then gets no RST. */

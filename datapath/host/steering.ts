@@ -37,7 +37,7 @@ import {
   type Steered,
   PROGRAMS_NAME,
 } from '../linux/tc.ts'
-import { removeEgress } from '../kernel/loader/classifier.ts'
+import { removeArpResponder, removeEgress } from '../kernel/loader/classifier.ts'
 import { removeFloatingFilter } from '../kernel/floating-filter.ts'
 import { removeUdpTunnels } from '../kernel/udp-tunnels.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
@@ -116,7 +116,10 @@ export async function addFilters(
   ])
   const rest = changes.isPartial ? await steeringChanges(context.commands, plan, device) : undefined
   if (rest !== undefined) await runBatch(context.commands, 'tc', rest.add)
-  for (const { name } of stale) await removeXdpProgram(context.commands, name, journal.entries.drivers)
+  for (const { name, ifindex } of stale) {
+    removeArpResponder(ifindex)
+    await removeXdpProgram(context.commands, name, journal.entries.drivers)
+  }
   for (const own of plan.interfaces) {
     const here = changes.classifiers.get(own.name)
     const isThere = here !== undefined && classifier?.isOn(own.ifindex) === true
@@ -376,6 +379,7 @@ export async function removeFallback(
       ...(mentionsFallback(listing) ? [deleteFallbackLine(name)] : []),
     ]
     await runBatch(commands, 'tc', lines)
+    removeArpResponder(identity.ifindex)
     removeEgress(identity)
     removeUdpTunnels(identity)
     removeFloatingFilter(identity)

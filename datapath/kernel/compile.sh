@@ -30,6 +30,7 @@ for source in *.bpf.c; do
     if [ "$source" = dpr.bpf.c ]; then
       generate layout.h ../state/layout.generated.ts "$@"
       generate handshakes-layout.h ../../rules/handshakes-layout.generated.ts "$@"
+      generate responder-layout.h ../state/responder-layout.generated.ts "$@"
       generate filters-layout.h ../filters-layout.generated.ts "$@"
       generate probes-layout.h ../../packet/probes-layout.generated.ts "$@"
       generate delivery-layout.h ../../delivery/layout.generated.ts "$@"

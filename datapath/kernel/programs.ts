@@ -10,10 +10,19 @@ import { getSystemErrorMessage } from 'node:util'
 import { type AttachedMap, layoutOf, mapsOf, programId, programName } from './loader/program-info.ts'
 import { HostError } from '../../system/errors.ts'
 import { UNPROVEN_SHARE } from '../rules/flow-table.ts'
-import { Classifier, type ClassifierLog, programPosition } from './loader/classifier.ts'
+import { Mapping } from './loader/bpf-maps.ts'
+import {
+  arpPosition,
+  Classifier,
+  type ClassifierLog,
+  programPosition,
+  removeArpResponder,
+} from './loader/classifier.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../../system/linux/libc.ts'
 import type { KernelMaps } from './state/kernel-memory.ts'
+import { KernelResponder } from './state/kernel-responder.ts'
+import { RESPONDER } from './state/responder-layout.generated.ts'
 import { BUCKET, BUCKET_HALF_OPEN_FLOWS, CELL, KNOWN, PER_CPU, LAYOUT, PLACES, SHARED } from './state/layout.ts'
 import { type KernelObject, loadObject, attachXdp, xdpProgram } from './loader/libbpf.ts'
 import { descriptorsOf, type PredecessorMaps } from './state/predecessor.ts'
@@ -25,11 +34,11 @@ const OBJECT = 'dpr.bpf.o'
 
 /** Program names, one per hook. */
 export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
-const ALWAYS = ['dpr_tc', 'dpr_egress', 'dpr_loopback', 'dpr_push'] as const
+const ALWAYS = ['dpr_tc', 'dpr_egress', 'dpr_loopback', 'dpr_push', 'dpr_arp'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss', 'cells'] as const
 type MapName = (typeof MAPS)[number]
-/** All loaded maps. A daemon can inherit those of `MAPS`, and creates the others. */
-type LoadedMap = MapName | 'handshakes' | 'exits' | 'local_routes'
+/** All loaded maps. A daemon can inherit those of `MAPS` and `responder`, and creates the others. */
+type LoadedMap = MapName | 'handshakes' | 'exits' | 'local_routes' | 'responder'
 /** Map names as the kernel reports them. libbpf prefixes `.bss` with the object name. */
 const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
   flows: 'flows',
@@ -82,6 +91,8 @@ export class Programs extends Classifier {
   readonly #options: ProgramsOptions
   #object: KernelObject<ProgramName, LoadedMap> | undefined
   readonly #hooks = new Map<number, 'tc' | 'xdp'>()
+  /** Indices of the interfaces that have the ARP responder. */
+  readonly #answering = new Set<number>()
   /** True if the flows of the previous daemon were inherited. */
   isContinued = false
   /** True if the inherited flows were migrated to new maps because the old maps have a different size. */
@@ -116,6 +127,7 @@ export class Programs extends Classifier {
     const cells = cellsOf(totalmem())
     const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1, cells }
     const { kept, predecessor } = mapsBefore(interfaces, entries)
+    const reused = { ...kept, ...responderBefore(interfaces) }
     this.isContinued = kept !== undefined || predecessor !== undefined
     this.isRecreated = predecessor !== undefined
     try {
@@ -124,10 +136,10 @@ export class Programs extends Classifier {
         loadObject({
           path: this.#options.path ?? OBJECT,
           programs,
-          maps: [...MAPS, 'handshakes', 'exits', 'local_routes'],
+          maps: [...MAPS, 'handshakes', 'exits', 'local_routes', 'responder'],
           since: sinceAtomics(),
           ...(kept === undefined && { entries: sized }),
-          reused: { ...kept, ...this.#options.deliveryMaps },
+          reused: { ...reused, ...this.#options.deliveryMaps },
         })
       const object = hook === 'tc' ? load(ALWAYS) : loadWithXdp(load, this.#options.log)
       this.#object = object
@@ -140,13 +152,14 @@ export class Programs extends Classifier {
       for (const fd of predecessor === undefined ? [] : descriptorsOf(predecessor)) libc.close(fd)
       throw error
     } finally {
-      for (const fd of Object.values(kept ?? {})) libc.close(fd)
+      for (const fd of Object.values(reused)) libc.close(fd)
     }
   }
 
-  /** Attaches the tc program, and also the XDP program if it is configured and the driver supports it. */
+  /** Attaches the tc program and the ARP responder, and also the XDP program if it is configured and the driver supports it. */
   override async attach(link: InterfaceIdentity): Promise<void> {
     await super.attach(link)
+    if (this.isOn(link.ifindex)) this.#attachArp(link)
     const { hook = 'tc', log } = this.#options
     const program = this.#object?.programs.dpr_xdp
     if (program === undefined || !this.isOn(link.ifindex) || !wantsXdp(hook, link.name)) {
@@ -179,22 +192,28 @@ export class Programs extends Classifier {
   }
 
   override attachEgress(link: InterfaceIdentity): void {
-    for (const isIpv6 of [false, true]) this.#attachEgress(link, programPosition(link.ifindex, isIpv6, true))
+    const harm = 'eBPF egress program not attached; replies to entry nodes pass through user space'
+    for (const isIpv6 of [false, true]) this.#put(link, 'dpr_egress', programPosition(link.ifindex, isIpv6, true), harm)
   }
 
-  #attachEgress({ name }: InterfaceIdentity, place: FilterPosition): void {
-    const program = this.#object?.programs.dpr_egress
+  #attachArp(link: InterfaceIdentity): void {
+    const harm = 'eBPF ARP responder not attached; VIPs get no ARP replies on this interface while the daemon stalls'
+    this.#put(link, 'dpr_arp', arpPosition(link.ifindex), harm)
+    this.#answering.add(link.ifindex)
+  }
+
+  #put({ name }: InterfaceIdentity, which: ProgramName, place: FilterPosition, harm: string): void {
+    const program = this.#object?.programs[which]
     // Skip replacing the program with itself, which would send a needless netlink notification.
     if (program === undefined || filterProgram(place) === programId(program)) return
     const isForeign = ![undefined, PROGRAMS_NAME].includes(filterName(place))
     const { errno, reason } = isForeign
-      ? { errno: -1, reason: `tc egress priority ${place.priority} is used by another filter` }
+      ? {
+          errno: -1,
+          reason: `tc ${place.isEgress ? 'egress' : 'ingress'} priority ${place.priority} is used by another filter`,
+        }
       : putFilter(place, program, PROGRAMS_NAME)
-    if (errno === 0) return
-    this.#options.log.warn(
-      { event: 'hook', interface: name, reason },
-      'eBPF egress program not attached; replies to entry nodes pass through user space',
-    )
+    if (errno !== 0) this.#options.log.warn({ event: 'hook', interface: name, reason }, harm)
   }
 
   override forget(ifindex: number): void {
@@ -217,8 +236,17 @@ export class Programs extends Classifier {
     return this.#object?.maps.local_routes
   }
 
-  /** Closes the programs and maps. Attached programs keep running, so detach them first. Idempotent. */
+  /**
+   * Closes the programs and maps. Attached programs keep running, so detach them first. An idle ARP responder is
+   * detached, because the next daemon may be of a release that does not know it. Idempotent.
+   */
   close(): void {
+    if (this.#object !== undefined && this.#answering.size > 0) {
+      const memory = new Mapping(this.#object.maps.responder, RESPONDER.bytes)
+      const isAnswering = new KernelResponder(memory.view.buffer).isAnswering(libc.boottimeMs())
+      memory.close()
+      if (!isAnswering) for (const ifindex of this.#answering) removeArpResponder(ifindex)
+    }
     this.use('closed')
     this.#object?.close()
     this.#object = undefined
@@ -286,6 +314,14 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
     return { predecessor: { ...fds, sizes: counts, places, program } }
   }
   return {}
+}
+
+/** Opens the map of the previous daemon's responder, so that its VIPs are answered until this daemon claims them. */
+function responderBefore(interfaces: readonly number[]): { responder?: number } {
+  const maps = interfaces.flatMap((ifindex) => filterProgram(arpPosition(ifindex)) ?? []).flatMap(mapsOf)
+  const found = maps.find(({ name, valueBytes }) => name === 'responder' && valueBytes === RESPONDER.bytes)
+  for (const map of maps) if (map !== found) libc.close(map.fd)
+  return found === undefined ? {} : { responder: found.fd }
 }
 
 /** Returns the size of the flow table for which the previous daemon has made its maps; 0 without such maps. */

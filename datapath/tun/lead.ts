@@ -6,6 +6,7 @@ import type { ForwardingCore } from '../rules/core.ts'
 import { sharedCounters, type SharedCounters, COUNTER, DROP } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
 import { HostError } from '../../system/errors.ts'
+import type { KernelResponder } from '../kernel/state/kernel-responder.ts'
 import type { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
 import { PathProber, type OutgoingProbe } from '../paths/path-prober.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, sharedPaths, type TestTarget } from '../paths/path-states.ts'
@@ -36,6 +37,8 @@ const SOCKADDR_IN_BYTES = 16
 /** What the lead needs from the host. The lead closes only the ARP sockets. */
 export interface LeadIo {
   arp: ArpIo
+  /** Only with the eBPF datapath. */
+  responder?: KernelResponder | undefined
   icmp: Pick<IcmpSocket, 'fd' | 'receive'>
   probeReplies: Pick<ProbeReplySocket, 'fd' | 'receive'>
   /** Absent on a host without WireGuard. */
@@ -76,6 +79,7 @@ export class Lead {
   readonly #probes: ProbeSender
   readonly #ownAddresses: ReadonlySet<number>
   readonly #links: ResponderLinks
+  readonly #responder: LeadIo['responder']
   readonly #icmp: LeadIo['icmp']
   readonly #answers: LeadIo['probeReplies']
   readonly #wgIngressDrops: LeadIo['wgIngressDrops']
@@ -99,6 +103,8 @@ export class Lead {
       tunnelMtu: common.tunnelMtu,
     })
     this.#probes = new ProbeSender({ ...sending, routing: core.routing, values: this.#values })
+    this.#responder = io.responder
+    this.#responder?.setLinks(setup.links)
     this.#icmp = io.icmp
     this.#answers = io.probeReplies
     this.#wgIngressDrops = io.wgIngressDrops
@@ -122,11 +128,17 @@ export class Lead {
 
   /** Sets the interfaces. If a socket cannot be opened yet, `tick` retries. */
   setLinks(links: readonly DatapathLink[], nowMs: number): void {
+    this.#responder?.setLinks(links)
     try {
       this.#links.set(links, nowMs)
     } catch (error) {
       if (!(error instanceof HostError)) throw error
     }
+  }
+
+  /** Ends the eBPF responder's answers. Call it for a planned exit, but not after a failure. */
+  withdraw(): void {
+    this.#responder?.keepOnly(new Set())
   }
 
   close(): void {
@@ -171,6 +183,7 @@ export class Lead {
     if (!this.#core.routing.hasClusterChanged) return
     this.#prober.update(snapshot, nowMs)
     this.#links.follow(this.#core.routing.announced, nowMs)
+    this.#responder?.keepOnly(this.#core.routing.announced, snapshot.isStale)
     this.#wgIngressDrops?.follow(snapshot.wireguard?.ifindex ?? 0)
   }
 
@@ -179,6 +192,7 @@ export class Lead {
     const dropped = this.#wgIngressDrops?.grown() ?? 0
     this.#values[DROP['change-failed']]! += dropped
     this.#values[COUNTER.packetsBypassed]! += dropped
+    this.#values[COUNTER.arpAnswers]! += this.#responder?.takeAnswers() ?? 0
     const isChanged = this.#links.retry(nowMs)
     this.#prober.followFlows(nowMs)
     for (const probe of this.#prober.due(nowMs)) this.#probes.send(probe)
@@ -190,6 +204,7 @@ export class Lead {
     this.#links.rivals = this.#core.routing.rivals
     this.#links.announcedOn = this.#core.routing.announcedOn
     const isOtherwise = this.#links.announce(this.#core.routing.announced, !this.#wasFresh, nowMs)
+    this.#responder?.renew(this.#core.routing, this.#core.addresses, this.#values[COUNTER.leaseUntilMs]!, nowMs)
     this.#wasFresh = true
     return isChanged || isOtherwise
   }

@@ -418,6 +418,7 @@ export class PacketWorker {
           answer(message.request, 0)
           break
         case 'close':
+          lead?.withdraw()
           return false
       }
     }

@@ -188,8 +188,9 @@ export class WorkerDatapath implements Datapath, FlowAccess {
   }
 
   publish(snapshot: Snapshot): void {
-    this.renewLease(snapshot.leaseUntilMs)
     const delta = this.#encoder.encode(snapshot)
+    // As late as possible: after a stall, a worker with a new lease and the old snapshot would announce its old VIPs.
+    this.renewLease(snapshot.leaseUntilMs)
     for (const worker of this.#workers) worker.send({ type: 'publish', delta })
   }
 

@@ -21,6 +21,8 @@ import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { KernelChannel } from '../kernel/state/kernel-channel.ts'
 import { KernelMemory } from '../kernel/state/kernel-memory.ts'
 import { KernelFlows } from '../kernel/state/kernel-flows.ts'
+import { KernelResponder } from '../kernel/state/kernel-responder.ts'
+import { RESPONDER } from '../kernel/state/responder-layout.generated.ts'
 import { LastFilters } from '../kernel/state/last-filters.ts'
 import { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
 import { socketError } from '../linux/arp-socket.ts'
@@ -109,7 +111,9 @@ function openLead(): LeadIo {
   const probeReplies = new ProbeReplySocket()
   descriptors.push(probeReplies.fd)
   const wgIngressDrops = keep(new WgIngressDrops())
-  return { arp: LINUX_ARP, icmp, probeReplies, wgIngressDrops, nonce: randomBytes(4).readUInt32LE() }
+  const memory = setup.kernel && keep(new Mapping(setup.kernel.responder, RESPONDER.bytes))
+  const responder = memory && new KernelResponder(memory.view.buffer)
+  return { arp: LINUX_ARP, responder, icmp, probeReplies, wgIngressDrops, nonce: randomBytes(4).readUInt32LE() }
 }
 
 function openIo(): WorkerIo {

@@ -31,6 +31,16 @@ export function programPosition(ifindex: number, isIpv6: boolean, isEgress: bool
   }
 }
 
+/** Returns the position of the ARP responder. It follows the filters that service traffic passes. */
+export function arpPosition(ifindex: number): FilterPosition {
+  return { ifindex, priority: 48_113, isArp: true }
+}
+
+/** Detaches the ARP responder from an interface, even that of an earlier daemon. */
+export function removeArpResponder(ifindex: number): void {
+  if (filterName(arpPosition(ifindex)) === PROGRAMS_NAME) removeFilter(arpPosition(ifindex))
+}
+
 /**
  * Detaches the eBPF datapath's egress programs from an interface, even those of an earlier daemon. Third-party filters
  * are not touched.

@@ -37,6 +37,7 @@ const NLMSGERR_ATTR_MSG = 1
 const TC_H_CLSACT_INGRESS = 0xfffffff2
 const TC_H_CLSACT_EGRESS = 0xfffffff3
 const ETH_P_IP = 0x0800
+const ETH_P_ARP = 0x0806
 const ETH_P_IPV6 = 0x86dd
 const TCA_KIND = 1
 const TCA_OPTIONS = 2
@@ -61,6 +62,8 @@ export interface FilterPosition {
   priority: number
   /** True to match IPv6 frames instead of IPv4. */
   isIpv6?: true
+  /** True to match ARP frames instead. */
+  isArp?: true
   /** True to attach on egress instead of ingress. */
   isEgress?: true
 }
@@ -208,7 +211,7 @@ function encode(type: number, flags: number, place: FilterPosition, ...attribute
   tcmsg.writeInt32LE(place.ifindex, 4)
   tcmsg.writeUInt32LE(HANDLE, 8)
   tcmsg.writeUInt32LE(place.isEgress === true ? TC_H_CLSACT_EGRESS : TC_H_CLSACT_INGRESS, 12)
-  tcmsg.writeUInt16BE(place.isIpv6 === true ? ETH_P_IPV6 : ETH_P_IP, 16)
+  tcmsg.writeUInt16BE(place.isArp === true ? ETH_P_ARP : place.isIpv6 === true ? ETH_P_IPV6 : ETH_P_IP, 16)
   tcmsg.writeUInt16LE(place.priority, 18)
   return encodeRequest(type, NLM_F_ACK | flags, 0, tcmsg, textAttribute(TCA_KIND, KIND), ...attributes)
 }

@@ -9,6 +9,7 @@
  *   dpr_egress   parse ─▶ service ─▶ meter ─▶ undo the delivery's NAT ─▶ tunnel to the entry node
  *   dpr_loopback parse ─▶ service ─▶ place ─▶ forward | deliver, for local clients
  *   dpr_xdp      parse ─▶ service ─▶ flow ─▶ place (new flows only) ─▶ forward
+ *   dpr_arp      answers ARP for the VIPs, as `dpr_tc` does for NDP (responder.h)
  *
  * Half-open flows are kept in the `openings` map, where a flood evicts the oldest. When the client's ACK arrives, the
  * flow moves to the `known` map (or the overflow map `flows`) and is reported to the worker. The worker gets an event
@@ -348,6 +349,12 @@ int dpr_loopback(struct __sk_buff *skb)
 	if (skips_loopback_hook(skb) || !(d = delivery_state()) || !(packet = this_packet()))
 		return TC_ACT_UNSPEC;
 	return serve_local_client(skb, d, packet);
+}
+
+SEC("tc")
+int dpr_arp(struct __sk_buff *skb)
+{
+	return answer_arp(skb) ? TC_ACT_STOLEN : TC_ACT_UNSPEC;
 }
 
 /* Never attached: the daemon runs it (../push-trigger.ts). */

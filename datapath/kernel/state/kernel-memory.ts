@@ -16,6 +16,7 @@ export interface KernelMaps {
   shared: number
   handshakes: number
   exits: number
+  responder: number
   cells: number
   /** Size of the `cells` map. */
   cellCount: number

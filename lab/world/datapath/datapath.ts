@@ -1,4 +1,5 @@
 /** The real `WorkerDatapath` on a simulated TAP device and packet thread. */
+import { KernelResponder } from '../../../datapath/kernel/state/kernel-responder.ts'
 import { LivePlacement } from '../../../datapath/requests/live-placement.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { type DatapathIo, WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
@@ -71,6 +72,7 @@ function simulatedIo({ filters, process, loaded: { programs, bypass, meter } }: 
         kernel,
         process,
         bypass,
+        responder: programs && new KernelResponder(programs.responder.memory),
         live: new LivePlacement(meter.words, kernel.now),
         openChannel: programs?.openChannel.bind(programs),
         // The stack's reply may run the programs, which must not use the worker's core in the middle of its turn.

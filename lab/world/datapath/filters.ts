@@ -137,6 +137,8 @@ export class SimulatedFilters implements KernelFilters {
   #receiveArp(nic: Nic, frame: Uint8Array): void {
     const arp = parseArp(frame)
     if (arp === undefined) return
+    if (this.interfaces.has(nic.ifindex) && this.programs?.responder.answer(nic, frame, this.kernel.now()) === true)
+      return
     if (this.arpSuppression.has(arp.sender) && !this.kernel.nics.some(({ mac }) => hasMacAt(arp.senderMac, 0, mac)))
       this.arpSuppression.set(arp.sender, this.kernel.now())
     this.device?.thread?.receiveArp(nic, frame, arp)

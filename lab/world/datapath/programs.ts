@@ -29,6 +29,7 @@ import { framed, IP_AT, L4_AT } from '../network/frames.ts'
 import type { SimulatedDelivery } from './delivery.ts'
 import { Headers, MARK } from './headers.ts'
 import { SimulatedCalls, SOCKETS, TAP_FD } from './packet-calls.ts'
+import { SimulatedResponder } from './responder.ts'
 
 /** `WORKER_TIMEOUT` in maps.h. */
 const WORKER_TIMEOUT_MS = 1_000
@@ -44,6 +45,7 @@ interface Rules extends Pick<ChannelParts, 'core' | 'values'> {
 export class SimulatedPrograms {
   /** The active snapshot. */
   snapshot: Snapshot | undefined
+  readonly responder = new SimulatedResponder()
   readonly #kernel: Kernel
   readonly #delivery: SimulatedDelivery
   #rules: Rules | undefined

@@ -27,6 +27,7 @@ interface ArpSocket {
 export interface ThreadOptions extends Pick<WorkerIo, 'live' | 'bypass' | 'openChannel'> {
   kernel: Kernel
   process: Process
+  responder: LeadIo['responder']
   /** Gets the frames that the worker writes to the TAP. */
   deliver: (frame: Uint8Array) => void
 }
@@ -47,7 +48,7 @@ export class SimulatedThread implements WorkerThread {
   #isWaking = false
   #dropped = 0
 
-  constructor(setup: WorkerSetup, { kernel, process, deliver, ...maps }: ThreadOptions) {
+  constructor(setup: WorkerSetup, { kernel, process, deliver, responder, ...maps }: ThreadOptions) {
     this.#kernel = kernel
     this.#process = process
     this.#calls = new SimulatedCalls(kernel, deliver)
@@ -63,7 +64,7 @@ export class SimulatedThread implements WorkerThread {
         calls: this.#calls,
         sockets: SOCKETS,
         dropped: () => this.#dropped,
-        lead: this.#openLead(),
+        lead: { ...this.#openLead(), responder },
       })
       reply({ type: 'ready' })
       this.#turn()

@@ -1,10 +1,12 @@
 /*
  * Recognizes TCP and UDP packets that no stage of the pipeline would act on, before they are parsed
- * (docs/design/ebpf.md). All other packets enter the pipeline.
+ * (docs/design/ebpf.md). ICMPv6 packets pass the NDP responder here, off the path of TCP and UDP. All other packets enter
+ * the pipeline.
  */
 #ifndef DPR_EARLY_EXIT_H
 #define DPR_EARLY_EXIT_H
 
+#include "responder.h"
 #include "routed-clients.h"
 
 /* Each daemon creates its own map. */
@@ -91,7 +93,11 @@ inline_always int exit_early(struct __sk_buff *skb, enum direction direction)
 	} else {
 		const struct ipv6hdr *ip = linear_at(skb, TC, ETH_HLEN, sizeof(*ip) + 2 * sizeof(port));
 
-		if (!ip || !is_other_port(state, protocol = ip->nexthdr, port = ((const __be16 *)(ip + 1))[direction == REQUEST]) ||
+		if (!ip)
+			return TO_PIPELINE;
+		if ((protocol = ip->nexthdr) != IPPROTO_TCP && protocol != IPPROTO_UDP)
+			return direction == REQUEST && protocol == IPPROTO_ICMPV6 && answer_ndp(skb) ? TC_ACT_STOLEN : TO_PIPELINE;
+		if (!is_other_port(state, protocol, port = ((const __be16 *)(ip + 1))[direction == REQUEST]) ||
 		    is_reserved_ipv6(&ip->saddr) || is_reserved_ipv6(&ip->daddr))
 			return TO_PIPELINE;
 		source = ipv6_number(&ip->saddr);

@@ -296,14 +296,14 @@ export class ClaimAttempts {
     const isFree = arp.isFree(address, segment, attempt.probes, !isPreferredOwner, nowMs)
     if (!claimants.unverified.every(({ member }) => candidacy.mayOverrule(address, member, attempt.vacantMs!)))
       return undefined
-    // The owner's daemon has crashed, but its kernel answers ARP for a little longer. Use that time to sync the flows.
+    // The owner's daemon has crashed or hangs, but its kernel answers probes for a little longer.
     const isGoingOn =
-      gone?.deadReason === 'daemon-only' &&
-      gone.record.attachments.some(({ mac }) => mac === attempt.probes!.answeredBy)
+      gone?.status === 'dead' && gone.record.attachments.some(({ mac }) => mac === attempt.probes!.answeredBy)
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) attempt.probes.expectTimeout()
     if (nowMs < dueMs - LAST_PROBE_MS) attempt.probes.repeatBy(dueMs - LAST_PROBE_MS)
     if (nowMs < dueMs) return undefined
-    if (isGoingOn && !attempt.pulling) {
+    // Use that time to sync the flows, unless the owner may be serving behind blocked gossip.
+    if (isGoingOn && gone.deadReason === 'daemon-only' && !attempt.pulling) {
       attempt.pulling = true
       actions.add({ do: 'pull', address, epoch: now.epoch, previous })
     }
