@@ -260,8 +260,8 @@ export function addressLine(verb: 'replace' | 'delete', address: string, device:
  * added to that interface as well, with a lifetime (IFA_CACHEINFO). The lifetime ends when the peers stop waiting for
  * the restart, so the kernel removes the VIPs even if the daemon never returns.
  *
- * After a crash, the guard process adds the VIPs for a few seconds, provided that eBPF programs keep forwarding the
- * flows. A peer that is about to take over a VIP sees that it still answers, which gives the next daemon time to start.
+ * After a crash of the eBPF datapath's daemon, the guard process adds the VIPs for a few seconds. That keeps the host in
+ * the multicast groups that the eBPF responder needs, and shows the next daemon which VIPs this node has owned.
  * If another host announces the VIP anyway, the kernel's replies are suppressed (arp-suppression.ts).
  */
 export interface KernelArpFallback {

@@ -19,6 +19,8 @@
  *                      before the ports                                                 → TUN device
  *     priority 48112   destination is a client-facing node IP; service ports or ICMP errors
  *
+ * Priority 48113 has the eBPF datapath's ARP responder.
+ *
  * On egress, in node-IP mode (docs/design/node-ip.md), each after the eBPF datapath's filter at 48100 or 48109:
  *
  *     priority 48104   source is an IPv4 alias address                                  → TUN device

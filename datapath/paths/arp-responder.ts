@@ -6,7 +6,8 @@
  * DPR sends more announcements at shorter intervals to speed up failover. Defending a VIP against a conflicting host
  * has a separate rate limit.
  *
- * The kernel does not answer ARP for VIPs (arp_ignore), so the replies stop if the daemon or its worker dies.
+ * The kernel does not answer ARP for VIPs (arp_ignore). With the eBPF datapath, responder.h answers most requests before
+ * they arrive here.
  */
 import {
   ARP_REPLY,

@@ -40,7 +40,8 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-const answerersOf = (number: number, family: string): string => answers.get(`${number} ${family}`)?.toSorted().join('+') ?? 'none'
+const answerersOf = (number: number, family: string): string =>
+  answers.get(`${number} ${family}`)?.toSorted().join('+') ?? 'none'
 
 async function untilAnswering(host: string): Promise<void> {
   const since = round
@@ -56,7 +57,6 @@ async function answersDuring(work: () => Promise<unknown>): Promise<string[]> {
   await eventually('the last answers are in', () => round > last + 10, Boolean)
   return FAMILIES.map((family) => {
     const all = Array.from({ length: last - first + 1 }, (_, i) => answerersOf(first + i, family))
-    console.log('STAT', family, all.map((one, i) => (one === all[i - 1] ? '' : `${one}@${i * 50} `)).join(''), all.length)
     // One request may cross the new owner's first announcement.
     const rest = all.filter((one, i) => !(one === 'h1+h2' && all[i - 1] === 'h1' && all[i + 1] === 'h2'))
     return rest.filter((one, i) => one !== rest[i - 1]).join(' ')
@@ -101,7 +101,11 @@ it('the owner answers through a crash of all daemons and a late restart', async 
     await sleep(5_000)
     await expectServedWithoutCache()
     await lab.startDaemon('h1')
-    await eventually('h1 claims', async () => (await lab.status('h1').catch(() => undefined))?.announces.length, Boolean)
+    await eventually(
+      'h1 claims',
+      async () => (await lab.status('h1').catch(() => undefined))?.announces.length,
+      Boolean,
+    )
   })
   expect(seen).toEqual(['h1', 'h1'])
 })

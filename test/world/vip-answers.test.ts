@@ -8,16 +8,18 @@ const answersFor = (c: Cluster, ms: number) => c.watch(ms, () => owners(c))
 const PEER = expect.stringMatching(/^h[2-9]$/u)
 const CASES = [3, 2, 5].flatMap((nodes) => (['stall', 'crash'] as const).map((fault) => ({ fault, nodes })))
 
-firstInCi(2).each(CASES)('after a $fault among $nodes nodes, the owner answers until a peer does, within 4 s', ({ fault, nodes }) =>
-  inCluster({ datapath: 'bpf', nodes }, async (c) => {
-    c[fault]('h1')
-    expect(await answersFor(c, 2_500)).toEqual(['h1'])
-    const seen = await answersFor(c, 1_500)
-    expect(seen).toEqual(['h1', PEER])
-    expect(await answersFor(c, 5_000)).toEqual([seen[1]])
-    const peers = c.names.slice(1)
-    expect([(await c.events('claimed', peers)).length, await c.events('claim-refused', peers)]).toEqual([1, []])
-  }),
+firstInCi(2).each(CASES)(
+  'after a $fault among $nodes nodes, the owner answers until a peer does, within 4 s',
+  ({ fault, nodes }) =>
+    inCluster({ datapath: 'bpf', nodes }, async (c) => {
+      c[fault]('h1')
+      expect(await answersFor(c, 2_500)).toEqual(['h1'])
+      const seen = await answersFor(c, 1_500)
+      expect(seen).toEqual(['h1', PEER])
+      expect(await answersFor(c, 5_000)).toEqual([seen[1]])
+      const peers = c.names.slice(1)
+      expect([(await c.events('claimed', peers)).length, await c.events('claim-refused', peers)]).toEqual([1, []])
+    }),
 )
 
 firstInCi().each([2_300, 800, 1_300])('the owner answers through repeated stalls of %i ms', (ms) =>
@@ -72,13 +74,14 @@ firstInCi(2).each([
   }),
 )
 
-it('a host that resumes after a suspend and a failover waits for the failback', () =>
+it('a host that resumes after a suspend and a failover waits for the failback', { tags: 'long' }, () =>
   inCluster({ datapath: 'bpf' }, async (c) => {
     const undos = [c.stall('h1'), c.isolate('h1')]
     await c.pass(10_000)
     for (const undo of undos) undo()
     expect((await answersFor(c, 10_000)).filter((names) => names !== '')).toEqual([PEER, 'h1'])
-  }))
+  }),
+)
 
 it('a removed VIP is no longer answered', () =>
   inCluster({ datapath: 'bpf' }, async (c) => {

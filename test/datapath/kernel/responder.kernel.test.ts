@@ -74,7 +74,10 @@ let memory: Mapping
 let responder: KernelResponder
 
 async function startDaemon(): Promise<void> {
-  programs = new Programs({ flowTableEntries: 1_024, log: { warn: (fields) => expect.unreachable(`${JSON.stringify(fields)}`) } })
+  programs = new Programs({
+    flowTableEntries: 1_024,
+    log: { warn: (fields) => expect.unreachable(JSON.stringify(fields)) },
+  })
   memory = new Mapping(programs.open(links.map(({ ifindex }) => ifindex)).kernel.responder, at.RESPONDER.bytes)
   responder = new KernelResponder(memory.view.buffer)
   responder.setLinks(links)
