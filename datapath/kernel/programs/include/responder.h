@@ -1,6 +1,6 @@
 /*
  * Answers ARP requests (RFC 826) and neighbor solicitations (RFC 4861, 7.2.4) for this node's VIPs, also while the daemon
- * is stalled or dead (docs/design/failover.md). The answers for a VIP end as soon as another host uses it.
+ * is stalled or dead (docs/design/restarts.md). The answers for a VIP end as soon as another host uses it.
  *
  *   time after the lease's end   peers' probes   clients' requests
  *   none                         answered        answered
@@ -112,32 +112,38 @@ verified_once int link_position(__u32 ifindex, __u64 mac)
 	return RESPONDER_LINKS;
 }
 
+/* Limits a position in the register that is then used. Linux 6.1 forgets a limit if the value was saved on the stack. */
+inline_always __u64 within(__u64 at, __u32 count)
+{
+	asm volatile("" : "+r"(at));
+	at &= count - 1;
+	asm volatile("" : "+r"(at));
+	return at;
+}
+
 inline_always struct responder_vip *find_vip(struct responder *state, __be32 number, const struct in6_addr *ipv6)
 {
-	__u64 at = (__u32)vip_position(number);
+	__u32 at = vip_position(number);
+	struct responder_vip *vip = &state->vips[within(at, RESPONDER_VIPS)];
 
-	asm volatile("" : "+r"(at));
-	if (at >= RESPONDER_VIPS)
-		return NULL;
 	for (int i = 0; i < 4; i++)
-		if (state->vips[at].ipv6[i] != (ipv6 ? ipv6->in6_u.u6_addr32[i] : 0))
+		if (vip->ipv6[i] != (ipv6 ? ipv6->in6_u.u6_addr32[i] : 0))
 			return NULL;
-	return &state->vips[at];
+	return at < RESPONDER_VIPS ? vip : NULL;
 }
 
 /* Returns the interface that has received a frame; NULL unless the frame is from another host, and for this one. */
 inline_always struct responder_link *receiving_link(const struct __sk_buff *skb, struct responder *state, const struct mac *sender)
 {
-	__u64 at = (__u32)link_position(skb->ifindex, 0);
-	__u32 own = link_position(0, mac_of((const __u8 *)sender));
+	__u32 own = link_position(0, mac_of((const __u8 *)sender)), at = link_position(skb->ifindex, 0);
+	struct responder_link *link = &state->links[within(at, RESPONDER_LINKS)];
 
-	asm volatile("" : "+r"(at));
 	if (at >= RESPONDER_LINKS || skb->pkt_type > PACKET_MULTICAST)
 		return NULL;
 	if (own >= RESPONDER_LINKS)
-		return &state->links[at];
-	if (mac_of(state->links[at].mac) != mac_of((const __u8 *)sender))
-		state->links[at].shares_segment = 1;
+		return link;
+	if (mac_of(link->mac) != mac_of((const __u8 *)sender))
+		link->shares_segment = 1;
 	return NULL;
 }
 
