@@ -113,7 +113,7 @@ verified_once int link_position(__u32 ifindex, __u64 mac)
 }
 
 /* Limits a position in the register that is then used. Linux 6.1 forgets a limit if the value was saved on the stack. */
-inline_always __u64 within(__u64 at, __u32 count)
+inline_always __u64 limited_position(__u64 at, __u32 count)
 {
 	asm volatile("" : "+r"(at));
 	at &= count - 1;
@@ -124,7 +124,7 @@ inline_always __u64 within(__u64 at, __u32 count)
 inline_always struct responder_vip *find_vip(struct responder *state, __be32 number, const struct in6_addr *ipv6)
 {
 	__u32 at = vip_position(number);
-	struct responder_vip *vip = &state->vips[within(at, RESPONDER_VIPS)];
+	struct responder_vip *vip = &state->vips[limited_position(at, RESPONDER_VIPS)];
 
 	for (int i = 0; i < 4; i++)
 		if (vip->ipv6[i] != (ipv6 ? ipv6->in6_u.u6_addr32[i] : 0))
@@ -136,7 +136,7 @@ inline_always struct responder_vip *find_vip(struct responder *state, __be32 num
 inline_always struct responder_link *receiving_link(const struct __sk_buff *skb, struct responder *state, const struct mac *sender)
 {
 	__u32 own = link_position(0, mac_of((const __u8 *)sender)), at = link_position(skb->ifindex, 0);
-	struct responder_link *link = &state->links[within(at, RESPONDER_LINKS)];
+	struct responder_link *link = &state->links[limited_position(at, RESPONDER_LINKS)];
 
 	if (at >= RESPONDER_LINKS || skb->pkt_type > PACKET_MULTICAST)
 		return NULL;
