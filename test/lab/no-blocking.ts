@@ -2,13 +2,17 @@
 import { chmodSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterAll, expect } from 'vitest'
+import { pathToFileURL } from 'node:url'
+import { afterAll, beforeAll, expect } from 'vitest'
 
 const report = join(tmpdir(), `dpr-blocking-${crypto.randomUUID()}`)
-writeFileSync(report, '', { flag: 'wx' })
-// Some daemons run as another user.
-chmodSync(report, 0o622)
-process.env['DPR_LAB_PRELOAD'] = `${import.meta.resolve('./blocking-preload.ts')}?report=${report}`
+process.env['DPR_LAB_PRELOAD'] = `${pathToFileURL(join(import.meta.dirname, 'blocking-preload.ts')).href}?report=${report}`
+
+beforeAll(() => {
+  writeFileSync(report, '', { flag: 'wx' })
+  // Some daemons run as another user.
+  chmodSync(report, 0o622)
+})
 
 afterAll(() => {
   const calls = readFileSync(report, 'utf8')
