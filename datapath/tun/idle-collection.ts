@@ -1,12 +1,12 @@
 /**
  * Schedules garbage collection in a packet thread. The thread allocates so little that V8 would let old snapshots pile
  * up for many minutes, and it has no event loop in which V8 could collect them while idle. A forced collection blocks
- * the thread for some milliseconds, so it is skipped while the thread is busy. Pure.
+ * the thread and competes with the server for the CPU, so it is skipped while the node is busy. Pure.
  */
 
 export const COLLECT_EVERY_MS = 60_000
 /** Highest packet rate at which a collection is forced. It then delays only a few packets. */
-export const IDLE_FRAMES_PER_SECOND = 200
+export const IDLE_FRAMES_PER_SECOND = 50
 /** Growth of the thread's memory since the last collection that justifies another. */
 export const GROWTH_BYTES_MIN = 4 * 2 ** 20
 /** The packet rate is measured over this time before a collection. */
@@ -26,7 +26,7 @@ export class IdleCollection {
 
   /**
    * Whether to collect garbage now.
-   * @param frames total number of frames that the thread has read
+   * @param frames total number of frames that the thread or the eBPF programs have handled
    */
   isDue(frames: number, nowMs: number): boolean {
     if (nowMs < this.#dueMs - WINDOW_MS) return false

@@ -170,8 +170,9 @@ function runUntilClosed(worker: PacketWorker): void {
     const nowMs = libc.boottimeMs()
     if (isReady(watched - 1)) lastFilters?.notified(nowMs)
     sleepMs = worker.turn(nowMs)
+    const packets = values[COUNTER.framesRead]! + values[COUNTER.packetsBypassed]!
     // cli/dpr exposes `gc` in the daemon.
-    if (collection.isDue(values[COUNTER.framesRead]!, nowMs)) globalThis.gc?.()
+    if (collection.isDue(packets, nowMs)) globalThis.gc?.()
   }
 }
 
