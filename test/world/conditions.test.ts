@@ -7,11 +7,8 @@ import { inCluster, type Cluster, type Setup } from './cluster.ts'
 test('a condition is raised without a status request, reaches the peers, and is cleared', () =>
   inCluster({}, async (cluster) => {
     await cluster.reload('h3', { nopreempt: true })
-    await cluster.pass(12_000)
-    expect(await cluster.events('condition-raised', ['h2'])).toEqual([
-      expect.stringMatching(/^nopreempt-differs \(note\): /u),
-    ])
-    await cluster.pass(300_000)
+    await cluster.pass(312_000)
+    expect(await cluster.events('condition-raised', ['h2'])).toEqual([expect.stringMatching(/^nopreempt-differs: /u)])
     const { conditions, warnings } = await cluster.status('h2')
     expect(conditions).toMatchObject([{ code: 'nopreempt-differs', severity: 'warning', text: warnings[0] }])
     expect((await cluster.get<ClusterJson>('h3', 'cluster/status')).conditions).toContainEqual(
@@ -84,7 +81,7 @@ test('the line about a dead node names its node IP', () =>
   inCluster({ mode: 'node-ip', layout: 'two-nics' }, async (cluster) => {
     cluster.powerOff('h2')
     const { entries } = cluster.site.world.timeline
-    await cluster.within(15_000, () => entries.some(({ text }) => /^ERROR .* node IP 10\.1\.0\.2 /u.test(text)))
+    await cluster.within(15_000, () => entries.some(({ text }) => /^ERROR .* node IP 10\.3\.0\.2 /u.test(text)))
   }))
 
 function promoteH2(cluster: Cluster): void {

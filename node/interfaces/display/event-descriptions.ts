@@ -113,7 +113,6 @@ export const DRAIN_BEGUN = /^drain requested/u
 export function severityOfEvent({ type, why }: EventFields): Exclude<Severity, 'good'> | undefined {
   if (type === 'draining' && DRAIN_BEGUN.test(why)) return undefined
   if (type === 'health' && why.endsWith('(while drained)')) return undefined
-  if (type === 'condition-raised' && /^\S+ \(note\)/u.test(why)) return undefined
   // Skip the service's name, which may contain any word.
   if (type === 'health' && /failing|refused/u.test(healthChangeOf({ type, why })?.change ?? why)) return 'bad'
   if (type === 'primary') return / has no /u.test(why) ? 'bad' : / backup/u.test(why) ? 'warning' : undefined

@@ -205,8 +205,9 @@ export class PathLog {
     for (const path of paths) {
       const [from, pathMode] = [before.get(path.name), modeOf(path)]
       if (from === pathMode) continue
-      // A path that has never been up is not reported as down.
-      if (from === undefined && pathMode === CLOSED) continue
+      // A path that has never been up, or whose first probes have no result yet, is not reported as down.
+      const isPending = [path.mac, path.ipip, path.nat].some(isUnknown)
+      if (pathMode === CLOSED && (from === undefined || isPending)) continue
       this.#note({ type: 'path', member: path.name, why: whyText(from, pathMode, path.why) })
       const fields = {
         event: 'path',

@@ -40,6 +40,14 @@ describe('the path log', () => {
     ])
   })
 
+  it('does not report a path as down while its first probes have no result', () => {
+    const probing = {
+      ...path('b', 'ipip', false),
+      ipip: { state: 'unknown', answerAgeMs: null, rttMicros: null },
+    } as const
+    expect(logged([[path('b', 'ipip', true)], [probing]])[1]).toEqual([])
+  })
+
   it('reports when traffic becomes unencrypted', () => {
     const looks = [true, false].map((encrypted) => [path('b', 'ipip', true, encrypted)])
     expect(logged(looks)).toEqual([['info path b - ipip in WireGuard'], ['info path b ipip in WireGuard ipip']])
