@@ -29,6 +29,8 @@ interface Logged {
   /** Whether the condition has ended, and its line is postponed. */
   hasEnded: boolean
   recurred: number
+  /** False as long as the condition has only been `info`. */
+  readonly isEvent: boolean
 }
 
 interface Change {
@@ -36,6 +38,7 @@ interface Change {
   readonly level: Level
   readonly condition: ConditionJson
   readonly recurred: number
+  readonly isEvent: boolean
 }
 
 export class ConditionLog {
@@ -77,21 +80,22 @@ export class ConditionLog {
       else Object.assign(logged!, { hasEnded: false, count: Math.min(logged!.count, some.length) })
     }
     for (const [id, logged] of this.#logged) {
-      const { condition, recurred } = logged
+      const { condition, recurred, isEvent } = logged
       if (active.has(id) || !isKnown(condition)) continue
       logged.hasEnded = true
       if (!this.#ends.take(id, nowMs)) continue
       this.#logged.delete(id)
-      changes.push({ type: 'condition-cleared', level: 'info', condition, recurred })
+      changes.push({ type: 'condition-cleared', level: 'info', condition, recurred, isEvent })
     }
     this.#write(changes)
   }
 
   #open(id: string, some: readonly ConditionJson[]): Change {
     const condition = { ...some[0]!, text: someOf(some.map(({ text }) => text)) }
-    const { recurred = 0 } = this.#logged.get(id) ?? {}
-    this.#logged.set(id, { condition, count: some.length, hasEnded: false, recurred: 0 })
-    return { type: 'condition-raised', level: levelOf(condition), condition, recurred }
+    const { recurred = 0, isEvent: wasEvent = false } = this.#logged.get(id) ?? {}
+    const isEvent = wasEvent || condition.severity !== 'info'
+    this.#logged.set(id, { condition, count: some.length, hasEnded: false, recurred: 0, isEvent })
+    return { type: 'condition-raised', level: levelOf(condition), condition, recurred, isEvent }
   }
 
   #write(changes: readonly Change[]): void {
@@ -118,7 +122,7 @@ export class ConditionLog {
     const fields = { code, severity, about, ...names, ...(recurred > 0 && { recurred }) }
     if (isStart) this.#log[level]({ event, ...fields, explainedBy, ...(remedy !== '' && { remedy }) }, why)
     else this.#log.info({ event: type, ...fields }, why)
-    if (severity === 'info') return
+    if (!some.some(({ isEvent }) => isEvent)) return
     this.#eventLog.note({ type, ...(about === 'address' && some.length === 1 && { address: subject }), why })
   }
 }

@@ -51,6 +51,13 @@ test.each<[string, Partial<ConditionJson>[], string[]]>([
   expect(changes.map((change) => levelsOf(follow([{ ...down(), ...change }])))).toEqual(levels)
 })
 
+test('a note is no event, unless it has been a warning', () => {
+  const { follow, events } = logging()
+  const note = [{ ...down(), severity: 'info' as const }]
+  for (const conditions of [note, [], [down()], note, []]) follow(conditions)
+  expect(events.list().map(({ type }) => type)).toEqual(['condition-raised', 'condition-raised', 'condition-cleared'])
+})
+
 test('a second text with the same code and subject is logged', () => {
   const { follow } = logging()
   follow([down()])
