@@ -282,6 +282,8 @@ export interface MemberRecord {
   hashKey?: string
   /** Present if the member sends and accepts load pushes: 16 hex digits that are random for each daemon. */
   pushNonce?: string
+  /** Present while the member's daemon is restarted again and again: the number of restarts. */
+  restartLoop?: number
   draining: boolean
   /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number

@@ -29,6 +29,7 @@ import { TokenStore } from '../node/features/members/join/token-store.ts'
 import { readHashKeyFile, readRotationFile } from '../node/features/members/key-state.ts'
 import { MembersFile } from '../node/features/members/members-file.ts'
 import { initialState } from '../node/features/ownership/floating-ips/saved-state.ts'
+import { RestartHistory } from '../node/features/members/restart-history.ts'
 import { advertisedOf, readVerdicts } from '../node/features/ownership/roles/verdict-file.ts'
 import { storedVips } from '../node/features/ownership/vips/kept-vips.ts'
 import { readWireguardKey } from '../node/features/tunnels/wireguard/key-file.ts'
@@ -228,6 +229,14 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       const resets = new ClientResets({ ...PLACE, files, bootId, end, localClients, isHostEnding: async () => true })
       await resets.localClients()
       return (await resets.ending()) !== undefined
+    },
+  },
+  'restarts.json': {
+    content: { bootId, crashes: 2, restarts: 2, wasAskedToExit: false },
+    use: async (files) => {
+      const history = new RestartHistory(files, directory, bootId)
+      await history.leave(true)
+      return history.loop !== undefined
     },
   },
   'verdicts.json': {

@@ -43,6 +43,7 @@ export const STORED_FILES = {
     'host.lock',
     'indices.json',
     'pinned-clients.json',
+    'restarts.json',
     'served.json',
     'sessions.b64',
     'verdicts.json',

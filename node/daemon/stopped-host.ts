@@ -23,6 +23,7 @@ import { CONTROL_SOCKET } from '../interfaces/api/control-client.ts'
 import { forgetDatapath } from './datapath-file.ts'
 import { removePinnedClients } from '../features/flows/affinity/pinned-clients.ts'
 import { removeLists } from '../features/flows/resets/list-file.ts'
+import { removeRestartHistory } from '../features/members/restart-history.ts'
 import { removeState } from '../features/ownership/floating-ips/saved-state.ts'
 import { writeVerdicts } from '../features/ownership/roles/verdict-file.ts'
 import { openConnections, DrainedFile } from '../features/maintenance/drain/drain.ts'
@@ -136,6 +137,7 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
     log.warn({ event: 'handover', address }, why)
   }
   await new MemberIndexFile(linuxFiles, runtimeDirectory, '').remove()
+  await removeRestartHistory(linuxFiles, runtimeDirectory)
   await forgetDatapath(linuxFiles, runtimeDirectory)
   await removeHalfWritten(runtimeDirectory).catch(() => undefined)
   return wasLeft

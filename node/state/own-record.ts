@@ -79,6 +79,7 @@ export interface OwnState {
   drainedServices?: DrainedServices
   unfit?: Unfit | undefined
   transitionStep?: number | undefined
+  restartLoop?: number | undefined
   document?: OwnRecord['document'] | undefined
   /** The services that this node leaves to others while it is cut off from their clients. */
   yielded?: DrainedServices
@@ -184,6 +185,7 @@ export function ownRecord(
     ...(own.unfit !== undefined && { unfit: own.unfit }),
     ...(own.document !== undefined && { document: own.document }),
     ...(own.transitionStep !== undefined && { transitionStep: own.transitionStep }),
+    ...(own.restartLoop !== undefined && { restartLoop: own.restartLoop }),
     draining: drained || !isServing,
     restartLeaseMs: stage === 'starting' || stage === 'restarting' ? config.exits.restartLeaseMs : 0,
     capacity: config.capacity,

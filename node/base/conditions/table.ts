@@ -687,6 +687,12 @@ export const RAISED_CONDITIONS = {
     'raise `datapath.flowTableEntries` or `datapath.translationEntries` to the value in the message',
     { textAdvises: true },
   ),
+  'restart-loop': critical(
+    'node',
+    'A daemon has crashed 3 times, or was restarted 10 times, in a row. Ends when it has run for 2 minutes',
+    "look for the cause in that node's log, with `journalctl -u dpr -p warning`, and for the OOM killer in its kernel log",
+    { category: 'cluster' },
+  ),
   'file-unsaved': warning(
     'node',
     'A state file cannot be written',

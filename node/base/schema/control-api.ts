@@ -41,6 +41,8 @@ export interface PeerJson {
    * the daemon instead of taking over its VIPs.
    */
   restarting?: true
+  /** The number of restarts, while the node's daemon is restarted again and again. */
+  restartLoop?: number
   /** Time since this node saw that start or restart begin, in ms. Present until the node has served for a moment. */
   startForMs?: number
   /**

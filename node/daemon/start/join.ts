@@ -9,6 +9,7 @@ import { type ClusterKeys, readClusterKeys } from '../../features/members/cluste
 import { Cluster } from '../../features/members/cluster.ts'
 import { loadOrCreateIdentity, type Identity } from '../../features/members/identity-file.ts'
 import { isReachOpen, readReach, serveObservedAddresses } from '../../features/members/reached-at.ts'
+import { RestartHistory } from '../../features/members/restart-history.ts'
 import { resolveSeeds } from '../../features/members/seed-names.ts'
 import { initialState } from '../../features/ownership/floating-ips/saved-state.ts'
 import { advertisedOf, readVerdicts } from '../../features/ownership/roles/verdict-file.ts'
@@ -27,6 +28,7 @@ import {
 } from '../../host/links/host-facts.ts'
 import { MemberIndexFile } from '../../state/member-index.ts'
 import { ownRecord, STARTING } from '../../state/own-record.ts'
+import { restartLoopText } from '../../state/restart-loops.ts'
 import type { DaemonContext } from '../context.ts'
 import type { OwnersWatch } from '../watches/owners-watch.ts'
 import { PublicIpWatch } from '../watches/public-ip-watch.ts'
@@ -52,6 +54,7 @@ export interface Joined {
   isNewId: boolean
   /** Whether a previous daemon has left the host set up. False at the first start, and after a stop or a reboot. */
   isRestart: boolean
+  restarts: RestartHistory
   vips: ReturnType<typeof storedVips>
 }
 
@@ -65,6 +68,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   const keys = readClusterKeys(files, reloader.config)
   for (const directory of [reloader.config.stateDirectory, reloader.config.runtimeDirectory])
     await host.directories.removeHalfWritten(directory).catch(() => undefined)
+  const restarts = countRestart(context)
   const clusterFile = await openClusterFile(context, keys)
   undo.add('kept defaults', reloader.defaults.save({ files, log, warnings }))
   const documents = new Documents({ files, keys: keys.fingerprints, clusterFile, reloader, eventLog, log, warnings })
@@ -106,6 +110,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
       ...STARTING,
       hasPrograms,
       isJoining: !isRestart,
+      restartLoop: restarts.loop,
       document: documents.record,
       ...advertisedOf(readVerdicts(files, config.runtimeDirectory, bootId)),
       wireguardKey: mesh?.publicKeyBefore,
@@ -154,8 +159,20 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     hasSeed: isAnybodyThere,
     isNewId: identity.created,
     isRestart,
+    restarts,
     vips,
   }
+}
+
+function countRestart({ host, reloader: { config }, exits, undo, warnings }: DaemonContext): RestartHistory {
+  const restarts = new RestartHistory(host.files, config.runtimeDirectory, host.bootId)
+  undo.add(
+    'restart history',
+    () => restarts.remove(),
+    () => restarts.leave(exits.request !== undefined && exits.request.error === undefined),
+  )
+  if (restarts.loop !== undefined) warnings.raise('restart-loop', restartLoopText(config.name, restarts.loop))
+  return restarts
 }
 
 async function openIdentity(

@@ -77,6 +77,10 @@ export function wireCore(wiring: Wiring) {
     emit: (event, level) => eventLog.record(event, level),
   })
   control.record.setPushNonce(choice.push?.nonce)
+  wiring.restarts.follow((restarts) => {
+    control.record.setRestartLoop(restarts)
+    if (restarts === undefined) wiring.warnings.clear('restart-loop')
+  })
   pins.onChange(() => control.requestRound())
   control.onHandshakes((rows) => pins.observeHandshakes(rows))
   const localClients = host.sockets.localClients()

@@ -202,6 +202,10 @@ export class RecordPublisher {
     if (transitionStep !== this.#own.transitionStep) this.#publishChange({ transitionStep })
   }
 
+  setRestartLoop(restartLoop: number | undefined): void {
+    if (restartLoop !== this.#own.restartLoop) this.#publishChange({ restartLoop })
+  }
+
   setHashKey(hashKey: string): void {
     this.#publishChange({ hashKey })
   }

@@ -35,6 +35,7 @@ export const HOST_STATES = {
     serves: false,
     explanation: "the queried node gets no gossip from the node, although something answers at the node's address",
   },
+  'restart loop': { tone: 'bad', serves: false, explanation: 'the daemon is restarted again and again' },
   refusing: {
     tone: 'bad',
     serves: false,
@@ -144,8 +145,9 @@ export function withStates(hosts: readonly KnownHost[]): HostWithStates[] {
   const isRequestScale = asked?.requests !== undefined
   return hosts.map((known) => {
     const host = { ...known, isRequestScale }
-    const all = statesOf(host, version, hasPaths && !isStarting(host)).toSorted((a, b) => rankOf(a) - rankOf(b))
-    const [first = stateOf('alive'), ...others] = all
+    const all = statesOf(host, version, hasPaths && !isStarting(host))
+    if (host.restartLoop !== undefined) all.push(stateOf('restart loop', `${host.restartLoop} restarts`))
+    const [first = stateOf('alive'), ...others] = all.toSorted((a, b) => rankOf(a) - rankOf(b))
     return { ...host, states: [first, ...others] }
   })
 }

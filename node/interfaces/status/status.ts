@@ -42,6 +42,7 @@ import {
   requestsJson,
   type RequestMetrics,
 } from './request-status.ts'
+import { restartLoopConditions, restartLoopOf } from '../../state/restart-loops.ts'
 import { serviceSettingsJson, servicesJson } from './service-status.ts'
 import { isWarning, withCode, type Condition, type ConditionJson } from '../../base/conditions/condition.ts'
 
@@ -84,6 +85,7 @@ function peerJson(known: KnownMember, clusterState: ClusterState, states?: Servi
   const { record, report, status, deadReason, self } = member
   const requests = nodeRequestsJson(known, clusterState)
   const services = servicesJson(known, clusterState, states)
+  const restartLoop = restartLoopOf(member, nowMs)
   const startSinceMs = clusterState.starts?.startSinceMs(record.id, nowMs)
   return {
     name: record.name,
@@ -101,6 +103,7 @@ function peerJson(known: KnownMember, clusterState: ClusterState, states?: Servi
     ...(drains && { drainingForMs: age(drainingSinceMs, nowMs) }),
     ...(isRestarting(known) && { restarting: true as const }),
     ...(startSinceMs !== undefined && { startForMs: Math.max(0, Math.round(nowMs - startSinceMs)) }),
+    ...(restartLoop !== undefined && { restartLoop }),
     healthy: services.every((one) => one.health === 'healthy' || one.excluded === true || isPassive(one)),
     services,
     self,
@@ -297,6 +300,7 @@ export function stateConditions(clusterState: ClusterState, isPolicySet: boolean
       text: ejectedText(one),
     })),
     ...differences(members, isPolicySet),
+    ...restartLoopConditions(members, clusterState.nowMs),
   ]
 }
 

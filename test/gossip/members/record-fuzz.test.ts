@@ -34,6 +34,7 @@ const RECORD: Required<MemberRecord> = {
   unservedOffers: [{ ...UNSERVED, addresses: [VIP], id: 7 }],
   roles: [[7, 1]],
   transitionStep: 1,
+  restartLoop: 3,
   routesIpv6: true,
   localClients: true,
   restores: true,
