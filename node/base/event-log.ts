@@ -6,9 +6,9 @@
  *
  *     eventLog.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'previous owner h2 is dead' })
  */
+import type { Logger } from 'pino'
 import { TokenBucket } from '../../system/token-bucket.ts'
 import type { EventJson } from './schema/control-api.ts'
-import type { Logger } from './log.ts'
 
 /**
  * Event types. Add a type for anything that would help to diagnose a problem later, and document it in
