@@ -267,11 +267,13 @@ function fuzzOnDisk(name: string, valid: Uint8Array, code: string, read: (path: 
   return fuzz({ valid: [valid], parse }, COUNT / 10)
 }
 
+const NO_DISK = { exists: () => false, load: async (read: () => unknown) => read(), replace: async () => undefined }
+
 describe('a damaged file', { tags: 'long' }, () => {
   test.each(Object.entries(FILES))('%s', (_, { content, use }) =>
     fuzz({
       valid: [json(content)],
-      parse: (bytes) => use({ read: () => Buffer.from(bytes), exists: () => false } as unknown as Files),
+      parse: (bytes) => use({ ...NO_DISK, read: () => Buffer.from(bytes) } as unknown as Files),
     }),
   )
 
