@@ -13,7 +13,6 @@ import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
 import { AccessFollower, type AccessFollowerOptions } from '../features/access/access-follower.ts'
 import type { Host } from '../host/host.ts'
 import type { ConfigSource, DaemonContext } from './context.ts'
-import { chooseDatapath } from './start/datapath-settings.ts'
 import type { EarlyStart } from './start/early-start.ts'
 import { ConditionLog } from '../base/conditions/condition-log.ts'
 import { conditionJson } from '../base/conditions/condition.ts'
@@ -218,11 +217,8 @@ class Daemon {
   async #assemble(joined: Joined) {
     const { host, reloader, early, exits, undo, warnings, log } = this.#context
     const { config } = reloader
-    const choice = early?.choice ?? chooseDatapath(host.forwarding, config, joined.attachments, log)
-    const closeClassifier = (): void => choice.close()
-    undo.add('classifier', closeClassifier, closeClassifier, true)
-    const setup = early?.setup ?? choice.createSetup()
-    const wiring = { ...this.#context, ...joined, config, membership: joined.cluster.membership, choice }
+    const setup = early?.setup ?? joined.choice.createSetup()
+    const wiring = { ...this.#context, ...joined, config, membership: joined.cluster.membership }
     const parts = makeParts(wiring)
     this.#parts = parts
     const datapathFailed = (error: unknown) => this.die('engine-failed', error)

@@ -12,10 +12,10 @@ import { TRUST } from './documents.ts'
 import { rotate } from './rotation.ts'
 
 const SITES: [string, Setup][] = [
+  ['two nodes with node IPs', { mode: 'node-ip', nodes: 2 }],
   ['two nodes with a floating VIP', { nodes: 2 }],
   ['floating VIPs', { services: ['web', 'voice', 'ftp'], vips: 2 }],
   ['floating VIPs that a hook moves', { hooks: true, moves: { moveMs: 300 } }],
-  ['two nodes with node IPs', { mode: 'node-ip', nodes: 2 }],
   ['node IPs with DNS failover', { mode: 'node-ip', dns: true }],
   ['floating IPs', { mode: 'floating-ip' }],
   ['anycast on two segments', { mode: 'anycast', layout: 'two-segments' }],
@@ -142,6 +142,8 @@ function inNewCluster(setup: Setup, script: (c: Cluster) => Promise<unknown>): P
     // As after `dpr init` and `dpr join`, a node's seeds are the nodes before it.
     for (const [at, { config }] of nodes.entries()) (config['gossip'] as { seeds: string[] }).seeds.splice(at)
     nodes.at(-1)!.verifyMs = 2_500
+    // A node with a new id asks its peers for its public IP, so they know it early.
+    if (setup.mode === 'node-ip') nodes.at(-1)!.disk.delete('/var/lib/dpr/identity.key')
   }
   return inCluster({ hasLongLivedClients: false, ...setup, config: CONFIG, prepare }, async (c) => {
     for (const [at, name] of c.names.entries()) {

@@ -17,6 +17,7 @@ import { storedVips } from '../../features/ownership/vips/kept-vips.ts'
 import { EncryptionSwitch } from '../../features/tunnels/wireguard/encryption-switch.ts'
 import { type WireguardMesh, makeMesh } from '../../features/tunnels/wireguard/mesh.ts'
 import { Saver } from '../../host/files/saver.ts'
+import type { DatapathChoice } from '../../host/forwarding.ts'
 import type { HostGossip } from '../../host/host.ts'
 import type { InterfaceTable } from '../../host/interfaces.ts'
 import {
@@ -33,6 +34,7 @@ import type { DaemonContext } from '../context.ts'
 import type { OwnersWatch } from '../watches/owners-watch.ts'
 import { PublicIpWatch } from '../watches/public-ip-watch.ts'
 import { openClusterFile } from './cluster-past.ts'
+import { chooseDatapath } from './datapath-settings.ts'
 import { interfacesAtStart } from './interface-start.ts'
 
 /** Startup state after the node has joined the cluster. */
@@ -42,6 +44,7 @@ export interface Joined {
   /** VIPs left on the host by a previous daemon. */
   left: LeftoverAddresses
   keys: ClusterKeys
+  choice: DatapathChoice
   /** Undefined if encryption is off. */
   mesh: WireguardMesh | undefined
   encryption: EncryptionSwitch
@@ -120,6 +123,10 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
   // Hosts at different providers may have the same private IP, so do not publish the node IP until the public IP is
   // known.
   const record = recordBy(isReachAsked ? { ...config, publishNodeAddress: false } : config)
+  // Loading the eBPF programs blocks for up to seconds, in which peers would declare a member dead.
+  const choice = context.early?.choice ?? chooseDatapath(host.forwarding, config, attachments, log)
+  const closeClassifier = (): void => choice.close()
+  undo.add('classifier', closeClassifier, closeClassifier, true)
   const { key: privateKey } = identity
   const cluster = await Cluster.create({
     host,
@@ -150,6 +157,7 @@ export async function joinCluster(context: DaemonContext, owners: OwnersWatch, s
     attachments,
     left,
     keys,
+    choice,
     mesh,
     encryption,
     cluster,
