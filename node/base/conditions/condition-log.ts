@@ -117,7 +117,7 @@ export class ConditionLog {
     const own = reportedBy === undefined ? `${subject}: ${text}` : text
     const what = some.length === 1 ? own : `${some.length} times, for ${someOf(keys.length > 0 ? keys : subjects)}`
     const flapping = recurred === 0 ? '' : `; flapping, recurred ${recurred} times since its last line`
-    const why = `${isStart ? `${code}${severity === 'info' ? ' (note)' : ''}: ${what}` : `${code} has ended (was: ${what})`}${flapping}`
+    const why = `${isStart ? `${code}: ${what}` : `${code} has ended (was: ${what})`}${flapping}`
     const names = some.length === 1 ? { subject, key } : { subjects, ...(keys.length > 0 && { keys }) }
     const fields = { code, severity, about, ...names, ...(recurred > 0 && { recurred }) }
     if (isStart) this.#log[level]({ event, ...fields, explainedBy, ...(remedy !== '' && { remedy }) }, why)

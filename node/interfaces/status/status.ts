@@ -286,7 +286,12 @@ function reachJson(
 /** Returns the conditions that follow from the cluster state. Other nodes may report the same ones. */
 export function stateConditions(clusterState: ClusterState, isPolicySet: boolean): Condition[] {
   const { members, conditions, ejections, engine: datapath } = clusterState
-  const paths = pathsJson(clusterState)
+  // Only a daemon that serves answers path probes.
+  const isSettled = ({ id }: KnownMember): boolean =>
+    clusterState.starts?.startSinceMs(id, clusterState.nowMs) === undefined
+  const paths = isSettled(clusterState.self)
+    ? pathsJson({ ...clusterState, known: clusterState.known.filter(isSettled) })
+    : []
   return [
     ...conditions,
     ...withCode('services-punted', puntedWarnings(datapath)),
