@@ -246,12 +246,13 @@ describe('probes', { tags: 'long' }, () => {
       expect(await alarms(cluster)).toBe('')
     }))
 
-  it('are limited to 16 in 5 s with many services', () => {
+  it('average 16 in 5 s with 64 services', () => {
     const services = Array.from({ length: 64 }, (_, i) => ({ protocol: 'tcp', port: 1_000 + i, nodes: ['h2'] }))
     return inCluster({ nodes: 2, config: { services } }, async (cluster) => {
       const syns = countSyns(cluster)
-      await cluster.pass(10_000)
-      expect(syns()).toBe(32)
+      await cluster.pass(30_000)
+      // The time may include one more round of eight.
+      expect(Math.abs(syns() - 6 * 16)).toBeLessThanOrEqual(8)
     })
   })
 })

@@ -22,8 +22,10 @@ import { lacksEthernet } from '../../../host/links/vpn.ts'
 
 /** Interval between rounds. It and the repetitions, one per second, find an outage within 12 s. */
 const ROUND_MS = 4_900
-/** With more than `BATCH_MAX` targets, this many are in every round. The others take turns, at least as many per round. */
+/** With more than `BATCH_MAX` targets, this many are in every round. The others take turns. */
 const ALWAYS = BATCH_MAX / 2
+/** The longest time between two turns. */
+const TURN_MS = 5_000 / ALWAYS
 /** Every target of a page (`targetsAt`) is probed within this time. */
 export const PAGE_MS = 120_000
 /** The longest cycle of turns. It leaves the last target of a page time for a verdict. */
@@ -148,7 +150,7 @@ export class AddressProbes {
     const provenPorts = this.#provenPorts.get([services.table], () => new Map())
     const listed = targetsAt(vips, clusterState, page).map((target) => this.#track(target))
     const [always, nowMs] = [alwaysOf(listed), this.#options.nowMs()]
-    this.#cycleMs = Math.min(CYCLE_MS_MAX, (ROUND_MS * (listed.length - always)) / ALWAYS)
+    this.#cycleMs = Math.min(CYCLE_MS_MAX, TURN_MS * (listed.length - always))
     for (const [place, one] of listed.entries())
       one.turnMs = place < always ? undefined : (one.turnMs ?? nowMs + one.target.turn * this.#cycleMs)
     const planned = new Set(listed)
