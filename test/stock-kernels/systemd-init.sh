@@ -10,7 +10,7 @@ set -eu
 exec >/dev/ttyS1 2>&1
 trap 'journalctl -u dpr -n 40 --no-pager >/dev/console; systemctl poweroff -ff' EXIT
 
-until_true() { until eval "$1"; do sleep 0.2; done; }
+until_true() { for _ in $(seq 120); do ! eval "$1" || return 0; sleep 1; done; echo "never: $1"; exit 1; }
 show() { systemctl show --value -p "$1" dpr; }
 cgroup=/sys/fs/cgroup/system.slice/dpr.service
 settings() { echo "$1: $(cat $cgroup/cpu.weight $cgroup/memory.swap.max | xargs) $(show OOMPolicy) $(show ManagedOOMPreference)"; }
@@ -64,8 +64,8 @@ echo "guard: $(/etc/dpr/values "$(grep -l 'dpr-guar[d]' /proc/[0-9]*/cmdline | c
 until_true '[ -e /run/check ] && ls /run/notify*[!w] >/dev/null 2>&1'
 echo "check: $(cat /run/check)"
 echo "hook: $(cat /run/notify*[!w])"
-# Waits for a locked mapping of the executable.
-until_true "grep -A 30 'r-xp.*/bin/node' /proc/$daemon/smaps | grep -q '^VmFlags:.* lo '"
+# The executable has about 100 MB.
+until_true "grep -qE '^VmLck:\s+[0-9]{5,} kB' /proc/$daemon/status"
 echo 'code: locked'
 
 slice=/sys/fs/cgroup/system.slice
