@@ -47,7 +47,7 @@ export interface ProcessFigures {
 }
 
 export interface HostResources {
-  /** Raises the CPU priority. @returns the error on failure */
+  /** Raises the CPU priority and lowers the OOM score. @returns the error on failure */
   readonly raisePriority: () => string | undefined
   /** Reads the use of file descriptors, and the free space in these directories. Never rejects. */
   readonly read: (directories: readonly string[]) => Promise<ResourceReading>

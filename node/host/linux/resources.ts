@@ -6,6 +6,7 @@ import { trimHeap } from '../../../system/linux/libc.ts'
 import { releaseProgramPages } from '../../../system/linux/program-pages.ts'
 import { errnoOf } from '../../base/errors.ts'
 import type { HostResources, ResourceReading, ProcessFigures } from '../process.ts'
+import { lowerOomScore } from '../process/oom-score.ts'
 import { raisePriority } from '../process/priority.ts'
 import { MemoryUse } from './memory-use.ts'
 
@@ -16,7 +17,7 @@ const SWEEP_MS = 1_000
 const memoryUse = new MemoryUse()
 
 export const linuxResources: HostResources = {
-  raisePriority,
+  raisePriority: () => raisePriority() ?? lowerOomScore(),
   read: readResources,
   figures: processFigures,
   memory: (wireguardDevice) => memoryUse.read(wireguardDevice),
