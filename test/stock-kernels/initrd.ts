@@ -3,17 +3,7 @@
  * and the lab run. Everything is in memory, so the VM needs no disk or disk driver.
  */
 import { execFileSync } from 'node:child_process'
-import {
-  appendFileSync,
-  copyFileSync,
-  cpSync,
-  globSync,
-  mkdirSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  symlinkSync,
-} from 'node:fs'
+import { appendFileSync, copyFileSync, cpSync, mkdirSync, readFileSync, renameSync, rmSync, symlinkSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
 import { bundle } from '../../lab/package/bundle.ts'
@@ -103,7 +93,7 @@ export async function packArm64(directory: string): Promise<string> {
 }
 
 /**
- * Packs a Debian 12 system with systemd, the project with its units, and systemd-init.sh.
+ * Packs a Debian 12 system with systemd, the project with its unit, and systemd-init.sh.
  * @param directory for intermediate files; emptied first
  * @returns the archive's path
  */
@@ -113,8 +103,7 @@ export async function packSystemd(directory: string): Promise<string> {
   await bundle(join(root, 'dpr'))
   const copy = (source: string, name: string) =>
     cpSync(source, join(root, name), { recursive: true, dereference: true })
-  const units = globSync('docs/dpr*.service', { cwd: PROJECT })
-  for (const name of [NODE, ...NATIVE_PACKAGES.map((one) => `node_modules/${one}`), ...units])
+  for (const name of [NODE, ...NATIVE_PACKAGES.map((one) => `node_modules/${one}`), 'docs/dpr.service'])
     copy(join(PROJECT, name), join('dpr', name))
   copy(output('sh', ['-c', 'command -v busybox']).trim(), 'busybox')
   copy(join(HERE, 'systemd-init.sh'), 'init')
