@@ -111,7 +111,9 @@ describe.each([
   })
 
   test('the daemon is protected on an overloaded host', async () => {
-    const example = parseDocument(await h1.sh('docker compose -f dpr/compose.yaml config --format json')).toJS() as object
+    const example = parseDocument(
+      await h1.sh('docker compose -f dpr/compose.yaml config --format json'),
+    ).toJS() as object
     const limit = String(2 ** 40)
     const protection = { oom_score_adj: -900, cpu_shares: 26_000, mem_limit: limit, memswap_limit: limit }
     expect(example).toMatchObject({ services: { dpr: protection, guard: protection } })
