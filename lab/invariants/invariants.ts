@@ -1,9 +1,10 @@
-/** The six invariants of docs/design/testing.md, as pure functions of a history. */
+/** The invariants of docs/design/testing.md, as pure functions of a history. */
 import { isIP } from 'node:net'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { headline } from '../../node/interfaces/display/headline.ts'
 import { problems } from '../../node/interfaces/display/problems.ts'
 import type { Alarm, Attempt, Connection, History, Move } from './history.ts'
+import { unloggedEnds, unloggedOutages } from './logged-outages.ts'
 import { isExcused, type Outage, outagesOf } from './outages.ts'
 
 /** Invariant 2. It covers the restart lease of 10 s, followed by a failover. */
@@ -29,6 +30,7 @@ export type Violation = { fromMs: number; atMs: number; text: string } & (
   | { invariant: 'drained nodes are avoided' | 'sessions are on one node'; service: string }
   | { invariant: 'alarms are true' | 'alarms end'; alarm: Alarm }
   | { invariant: 'moves are bounded'; subject: string }
+  | { invariant: 'outages are logged' }
 )
 
 export function violationsOf(history: History): Violation[] {
@@ -44,6 +46,8 @@ export function violationsOf(history: History): Violation[] {
     missedResets,
     splitSessions,
     excessMoves,
+    unloggedOutages,
+    unloggedEnds,
   ]
     .flatMap((invariant) => [...invariant(history)])
     .toSorted((a, b) => a.atMs - b.atMs)

@@ -7,6 +7,7 @@ import { describeFrame } from './network/frames.ts'
 import { describeStep, type Plan, type Step, STEP_TYPES } from './plan.ts'
 import { simulate, type Site } from './site.ts'
 import { allowanceOf } from './steps/allowances.ts'
+import { logLineOf } from './timeline.ts'
 import { ATTEMPT_MS } from './traffic/client-machine.ts'
 import { Workload } from './traffic/workload.ts'
 import type { World } from './world.ts'
@@ -46,6 +47,8 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
     await readAlarms(site, site.nodes[0]!)
     world.timeline.add('step', 'all clients make a last request')
     await workload.finish()
+    await Promise.all(site.nodes.map((node) => readConditions(site, node)))
+    world.history.logLines.push(...world.timeline.entries.flatMap(logLineOf))
     return { world, steps, violations: violationsOf(world.history) }
   })
 }
@@ -98,23 +101,30 @@ async function readStatuses(site: Site, joins: readonly Step[]): Promise<never> 
     const hidesFailure = (status: ClusterJson): boolean =>
       isGreen(status) && failing.some(({ target }) => !isUnknown(target, status))
     const green = await Promise.all(
-      site.nodes.map(async ({ daemon }) =>
-        daemon?.get<ClusterJson>('/v1/cluster/status').then(hidesFailure, () => false),
-      ),
+      site.nodes.map(async (node) => {
+        const status = await readConditions(site, node)
+        return status !== undefined && hidesFailure(status)
+      }),
     )
     history.statuses.push({ atMs, green: site.nodes.filter((_, i) => green[i]).map(({ name }) => name) })
   }
 }
 
-async function readAlarms(
-  { world: { history, scheduler, spec } }: Site,
-  { name, daemon }: SimulatedNode,
-): Promise<void> {
+async function readConditions({ world }: Site, { name, daemon }: SimulatedNode): Promise<ClusterJson | undefined> {
   const status = await daemon?.get<ClusterJson>('/v1/cluster/status').catch(() => undefined)
+  if (status === undefined) return undefined
+  const uptimesMs = new Map(status.hosts.flatMap((host) => (host.own ? [[host.name, host.own.uptimeMs] as const] : [])))
+  world.history.readings.push({ atMs: world.scheduler.now(), node: name, conditions: status.conditions!, uptimesMs })
+  return status
+}
+
+async function readAlarms(site: Site, node: SimulatedNode): Promise<void> {
+  const { history, scheduler, spec } = site.world
+  const status = await readConditions(site, node)
   // A node that has yet to join describes only itself.
   if (spec.nodes > 1 && status?.hosts.length === 1) return
   const shown = status?.conditions?.filter(({ severity, explainedBy }) => severity !== 'info' && !explainedBy) ?? []
-  history.alarms.push(...shown.map((one) => ({ ...one, atMs: scheduler.now(), node: name })))
+  history.alarms.push(...shown.map((one) => ({ ...one, atMs: scheduler.now(), node: node.name })))
 }
 
 function tracePackets({ topology, timeline }: World, wanted: string): void {
