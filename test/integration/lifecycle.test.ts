@@ -94,7 +94,8 @@ async function warningsOf(host: string): Promise<string[]> {
 async function startAndStop(): Promise<void> {
   const daemon = await startedNode(lab, 'h1')
   expect((await lab.status('h1')).steering).toBe('on')
-  expect(await warningsOf('h1')).toEqual([])
+  // Earlier daemons may have been killed several times in a row.
+  expect((await warningsOf('h1')).filter((text) => !text.includes('keeps restarting'))).toEqual([])
   expect(await stopNode(daemon)).toEqual({ code: 0, signal: null })
   expect(daemon.stderr()).toBe('')
   await expectAsFound()
@@ -147,7 +148,7 @@ describe('a graceful stop reverts every change to the host', () => {
     }
     // The last file comes with the first control round, which may be over or not, or be writing it.
     expect(during.runtimeFiles).toMatch(
-      /^control\.sock\nhost\.json\nhost\.lock\nindices\.json(\nserved\.json(\.\w+\.tmp)?)?$/,
+      /^control\.sock\nhost\.json\nhost\.lock\nindices\.json\nrestarts\.json(\nserved\.json(\.\w+\.tmp)?)?$/,
     )
     await end(daemon)
     expect(await daemon.ended).toEqual({ code: 0, signal: null })
