@@ -6,6 +6,7 @@
 import type { BigIntStats } from 'node:fs'
 import { lstat, rm } from 'node:fs/promises'
 import { connect } from 'node:net'
+import { finished } from 'node:stream/promises'
 import {
   fastify,
   type FastifyInstance,
@@ -135,7 +136,7 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
       message: `${request.method} ${request.url}: unknown route; available routes: ${Object.keys(routes).join(', ')}`,
     }),
   )
-  app.setErrorHandler((error, _request, reply) => {
+  app.setErrorHandler(async (error, request, reply) => {
     reply.type('application/json')
     const coded = errnoOf(error)
     // Return the error code and remedy, so that the CLI can print the remedy and exit with the matching code.
@@ -147,10 +148,16 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
     }
     const statusCode = error instanceof Error && 'statusCode' in error ? Number(error.statusCode) : 500
     const code = statusCode >= 400 && statusCode < 500 ? statusCode : 500
-    const message = messageOf(error)
+    if (code === 413) await discardBody(request)
+    const message = messageOf(error) + (code === 413 ? `: the limit is ${request.routeOptions.bodyLimit} bytes` : '')
     return reply.code(code).send({ error: code === 500 ? 'internal error' : 'bad request', message })
   })
   return app
+}
+
+/** A client that is still sending would otherwise see a broken pipe instead of the response. */
+function discardBody({ raw }: FastifyRequest): Promise<void> {
+  return finished(raw.resume()).catch(() => undefined)
 }
 
 function hasHead(url: string): boolean {

@@ -165,6 +165,8 @@ describe('the control server', () => {
   test('rejects a body over the size limit', async () => {
     await server().start()
     expect((await send('POST', '/v1/elsewhere', JSON.stringify('x'.repeat(2_000)))).statusCode).toBe(413)
+    const huge = controlPost(socketPath, '/v1/elsewhere', { text: 'x'.repeat(10_000_000) }, 300_000)
+    await expect(huge).rejects.toThrow('the limit is 1024 bytes')
   })
 
   test('returns 500 with the message if a handler fails, and keeps running', async () => {
