@@ -1,5 +1,6 @@
 /**
  * Saves the ban list as `bans.json` in the state directory. The file holds remaining durations and the time of writing.
+ * Until its next write, the node's own changes are in `bans-recent.json`, so that a ban does not rewrite a full list.
  * The downtime is measured with the monotonic clock, or with this host's wall clock after a reboot.
  */
 import { join } from 'node:path'
@@ -9,7 +10,7 @@ import { readJsonFile } from '../../host/files/json-file.ts'
 import type { Ban } from './ban-list.ts'
 import { banOf, isRow, rowOf } from './ban-messages.ts'
 
-const FILE = 'bans.json'
+const FILES = { all: 'bans.json', recent: 'bans-recent.json' }
 const FORMAT = 1
 /** A full list with the longest names and reasons takes 12 MB. */
 const FILE_BYTES_MAX = 16 * 1_048_576
@@ -24,22 +25,27 @@ const fileSchema = z.object({
 
 export class BanFile {
   readonly #files: Files
-  readonly #path: string
+  readonly #directory: string
   readonly #bootId: string
 
   constructor(files: Files, stateDirectory: string, bootId: string) {
     this.#files = files
-    this.#path = join(stateDirectory, FILE)
+    this.#directory = stateDirectory
     this.#bootId = bootId
   }
 
-  /** @returns the entries, and the reason if the file was ignored */
-  load(nowMs: number, wallMs: number): [Ban[], string?] {
+  /** @returns the entries to merge, and the reasons if files were ignored */
+  load(nowMs: number, wallMs: number): [Ban[], ...string[]] {
+    const loaded = Object.values(FILES).map((name) => this.#load(join(this.#directory, name), nowMs, wallMs))
+    return [loaded.flatMap(([bans]) => bans), ...loaded.flatMap(([, problem]) => problem ?? [])]
+  }
+
+  #load(path: string, nowMs: number, wallMs: number): [Ban[], string?] {
     const what = `a ban list in format version ${FORMAT}`
-    const { value, problem } = readJsonFile(this.#files, this.#path, FILE_BYTES_MAX, fileSchema, what)
+    const { value, problem } = readJsonFile(this.#files, path, FILE_BYTES_MAX, fileSchema, what)
     if (problem !== undefined) {
       // Keep the file as a backup, because a newer version may have written it.
-      this.#files.quarantine(this.#path)
+      this.#files.quarantine(path)
       return [[], problem]
     }
     if (value === undefined) return [[]]
@@ -48,9 +54,10 @@ export class BanFile {
   }
 
   /** @throws NodeError E_FILE_UNWRITABLE */
-  save(entries: readonly Ban[], nowMs: number, wallMs: number): Promise<void> {
+  async save(entries: readonly Ban[], nowMs: number, wallMs: number, part: keyof typeof FILES = 'all'): Promise<void> {
     const bans = entries.map((ban) => rowOf(ban, nowMs))
     const text = JSON.stringify({ version: FORMAT, bootId: this.#bootId, bootMs: nowMs, wallMs, bans })
-    return this.#files.replace(this.#path, `${text}\n`, 0o600)
+    await this.#files.replace(join(this.#directory, FILES[part]), `${text}\n`, 0o600)
+    if (part === 'all') await this.#files.remove(join(this.#directory, FILES.recent))
   }
 }

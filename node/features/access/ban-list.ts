@@ -11,6 +11,7 @@
  */
 import { hash } from 'node:crypto'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
+import { enclosingBlocks } from '../../base/config/ip.ts'
 
 /** Maximum number of active bans. The datapath has space for this many. */
 export const BANS_MAX = 10_000
@@ -58,6 +59,8 @@ export class BanList {
   readonly #bansMax: number
   readonly #tombstonesMax: number
   #dueMs = Infinity
+  /** The prefix lengths of all bans so far. */
+  readonly prefixLengths = new Set<number>()
   /** Number of active bans that were dropped because the list was full. */
   evicted = 0
 
@@ -79,6 +82,17 @@ export class BanList {
   active(nowMs: number): Ban[] {
     this.#expire(nowMs)
     return Array.from(this.#active.values(), ({ ban }) => ban)
+  }
+
+  count(nowMs: number): number {
+    this.#expire(nowMs)
+    return this.#active.size
+  }
+
+  /** Returns the active bans that contain one of these blocks. */
+  covering(blocks: Iterable<string>, nowMs: number): Ban[] {
+    const wanted = new Set(Iterator.from(blocks).flatMap((block) => enclosingBlocks(block, this.prefixLengths)))
+    return this.active(nowMs).filter(({ block }) => wanted.has(block))
   }
 
   /** Returns the tombstones, oldest first, and then the active bans. */
@@ -116,6 +130,7 @@ export class BanList {
         if (!isSame) changed.add(key)
         this.#tombstones.delete(key)
         this.#active.set(key, stored)
+        this.prefixLengths.add(Number(ban.block.split('/')[1]))
         this.#dueMs = Math.min(this.#dueMs, merged.untilMs)
       } else {
         if (this.#active.delete(key)) changed.add(key)

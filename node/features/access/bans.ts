@@ -5,6 +5,7 @@
  */
 import { ReportLimiter } from '../../../gossip/rate-limit.ts'
 import type { Membership } from '../../../gossip/types.ts'
+import { enclosingBlocks } from '../../base/config/ip.ts'
 import type { BanJson, BansJson, UnbanJson } from '../../base/schema/ban-api.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { RecordedEvent } from '../../base/event-log.ts'
@@ -15,12 +16,12 @@ import type { Warnings } from '../../base/warnings.ts'
 import type { BanFile } from './ban-file.ts'
 import { BanList, BANS_MAX, keyOf, type Ban } from './ban-list.ts'
 import { BanSync } from './ban-sync.ts'
-import { addressesOf, enclosingBlocks, MemberAddresses, subnetOf, type MemberAddress } from './blocks.ts'
+import { addressesOf, MemberAddresses, subnetOf, type MemberAddress } from './blocks.ts'
 import { Throttle } from './throttle.ts'
 
 /** Minimum interval between two updates of the datapath's list, and between two scans of the member list. */
 const UPDATE_MS = 200
-/** Minimum interval between two writes of the state file for changes from peers. */
+/** Minimum interval between two writes of the whole list. */
 const SAVE_MS = 1_000
 /** Interval between anti-entropy exchanges, which are the only work of an idle node. */
 const REPAIR_MS = 30_000
@@ -50,7 +51,9 @@ export class Bans {
   readonly #saver: Saver
   readonly #following = new Throttle(UPDATE_MS, () => this.#follow())
   readonly #enforcing = new Throttle(UPDATE_MS, () => this.#enforce())
-  readonly #saving = new Throttle(SAVE_MS, () => void this.#saver.save())
+  readonly #saving = new Throttle(SAVE_MS, () => this.#saveAll())
+  /** The keys of this node's changes since the whole list was last saved. Undefined while that write is due. */
+  #recent: Set<string> | undefined = new Set()
   readonly #repairing: NodeJS.Timeout
   readonly #unsubscribe: () => void
   #expiry: NodeJS.Timeout | undefined
@@ -68,10 +71,12 @@ export class Bans {
   constructor(options: BansOptions) {
     this.#options = options
     const { membership, file, log, warnings, now, wall } = options
-    const [saved, problem] = file.load(now(), wall())
-    if (problem !== undefined) log.warn({ event: 'bans-file', reason: problem }, 'cannot load the saved bans')
+    const [saved, ...problems] = file.load(now(), wall())
+    for (const reason of problems) log.warn({ event: 'bans-file', reason }, 'cannot load the saved bans')
     this.#list.merge(saved, now())
-    const write = () => file.save(this.#list.entries(now()), now(), wall())
+    // The next write of recent changes would replace those of the previous daemon.
+    if (saved.length > 0) this.#recent = undefined
+    const write = () => this.#write()
     this.#saver = new Saver({ write, about: 'bans-file', harm: 'the ban list is not saved', log, warnings })
     const onChange = (): void => {
       this.#enforcing.request()
@@ -99,15 +104,14 @@ export class Bans {
     clearTimeout(this.#expiry)
     this.#following.cancel()
     this.#enforcing.cancel()
-    if (this.#saving.cancel()) void this.#saver.save()
+    if (this.#saving.cancel()) this.#saveAll()
     await this.#saver.stop({ once: true })
   }
 
   /** Lists the bans, longest first. @param covering list only the bans that contain this block */
   list(covering?: string): BansJson {
     const nowMs = this.#options.now()
-    const wanted = covering === undefined ? undefined : new Set(enclosingBlocks(covering))
-    const bans = this.#list.active(nowMs).filter(({ block }) => wanted?.has(block) ?? true)
+    const bans = covering === undefined ? this.#list.active(nowMs) : this.#list.covering([covering], nowMs)
     bans.sort((a, b) => b.untilMs - a.untilMs)
     return { bans: bans.map((ban) => this.#json(ban, nowMs)), olderNodes: [] }
   }
@@ -128,7 +132,7 @@ export class Bans {
       throw new NodeError('E_BAN_REFUSED', `${block} covers ${found.address}, an address of the node ${found.member}`)
     }
     const nowMs = Math.floor(now())
-    const count = this.#list.active(nowMs).length
+    const count = this.#list.count(nowMs)
     const isNew = (block: string): boolean => (this.#list.get(keyOf({ block, writer }))?.untilMs ?? -Infinity) <= nowMs
     const added = blocks.filter(isNew).length
     if (count + added > BANS_MAX) {
@@ -157,8 +161,8 @@ export class Bans {
   async unban(blocks: readonly string[] | 'all', ownReason?: string, withSubnets = false): Promise<UnbanJson> {
     const nowMs = Math.floor(this.#options.now())
     const requested = new Set(blocks === 'all' ? [] : blocks)
-    const active = this.#list.active(nowMs)
-    const subnets = withSubnets ? releasedSubnets(active, requested) : new Set()
+    const active = blocks === 'all' ? this.#list.active(nowMs) : this.#list.covering(requested, nowMs)
+    const subnets = withSubnets ? releasedSubnets(this.#list.active(nowMs), requested) : new Set()
     const isMeant = (ban: Ban): boolean =>
       (blocks === 'all' || requested.has(ban.block) || subnets.has(ban)) &&
       (ownReason === undefined || (ban.writer === this.#options.name && ban.reason === ownReason))
@@ -166,9 +170,8 @@ export class Bans {
     const liftedBlocks = new Set(lifted.map(({ block }) => block))
     const remaining = active.filter((ban) => !isMeant(ban) && this.#coveredBy(ban.block) === null)
     const longest = new Map(remaining.toSorted((a, b) => a.untilMs - b.untilMs).map((ban) => [ban.block, ban]))
-    const lengths = new Set(remaining.map(({ block }) => Number(block.split('/')[1])))
     const stillBanned = [...requested].flatMap((block) => {
-      const covering = enclosingBlocks(block, lengths).flatMap((wider) => longest.get(wider) ?? [])
+      const covering = enclosingBlocks(block, this.#list.prefixLengths).flatMap((wider) => longest.get(wider) ?? [])
       const [by] = covering.toSorted((a, b) => b.untilMs - a.untilMs)
       return by === undefined ? [] : [{ block, by: this.#json(by, nowMs) }]
     })
@@ -190,8 +193,26 @@ export class Bans {
     this.#enforcing.request()
     const blocks = new Set(changed.map((key) => this.#list.get(key)!.block))
     this.#options.emit({ type: 'ban', why: describe(someOf([...blocks])) })
+    for (const key of changed) this.#recent?.add(key)
+    this.#saving.request()
     void this.#saver.save()
     await this.#saver.settle().catch(() => undefined)
+  }
+
+  #saveAll(): void {
+    this.#recent = undefined
+    void this.#saver.save()
+  }
+
+  async #write(): Promise<void> {
+    const { file, now, wall } = this.#options
+    const recent = this.#recent && [...this.#recent].flatMap((key) => this.#list.get(key) ?? [])
+    if (recent !== undefined) return await file.save(recent, now(), wall(), 'recent')
+    this.#recent = new Set()
+    await file.save(this.#list.entries(now()), now(), wall()).catch((error: unknown) => {
+      this.#recent = undefined
+      throw error
+    })
   }
 
   #json({ block, untilMs, writer, reason }: Ban, nowMs: number): BanJson {
@@ -252,7 +273,9 @@ function releasedSubnets(active: readonly Ban[], addresses: ReadonlySet<string>)
   const subnets = new Set([...addresses].map(subnetOf))
   const candidates = active.filter(({ block }) => subnets.has(block))
   if (candidates.length === 0) return new Set()
-  const others = active.filter(({ block }) => !addresses.has(block))
+  // Parsing a full list is slow. The addresses of a /64 begin like it, up to its first group of zeros.
+  const near = new RegExp(`^(?:${candidates.map(({ block }) => block.split(/:0?:/u)[0]).join('|')}):`, 'u')
+  const others = active.filter(({ block }) => near.test(block) && !addresses.has(block))
   const needed = new Set(others.map(({ block, writer, reason }) => JSON.stringify([subnetOf(block), writer, reason])))
   return new Set(candidates.filter(({ block, writer, reason }) => !needed.has(JSON.stringify([block, writer, reason]))))
 }

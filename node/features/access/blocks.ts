@@ -31,8 +31,6 @@ export function subnetOf(block: string): string | undefined {
   return SUBNETTED.some((range) => isIn(range, base)) ? formatIpBlock(ipBlockOf(base, 64)) : undefined
 }
 
-export { enclosingBlocks } from '../../base/config/ip.ts'
-
 export interface MemberAddress {
   member: string
   address: string

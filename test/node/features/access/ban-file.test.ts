@@ -24,6 +24,16 @@ it.each([
   ])
 })
 
+it('recent changes are loaded with the list, until the list is saved again', async () => {
+  const file = new BanFile(linuxFiles, directory, 'boot-1')
+  const recent = { ...BAN, block: '192.0.2.0/24' }
+  await file.save([BAN], 0, 0)
+  await file.save([recent], 0, 0, 'recent')
+  expect(file.load(0, 0)).toEqual([[BAN, recent]])
+  await file.save([BAN, recent], 0, 0)
+  expect(readdirSync(directory)).toEqual(['bans.json'])
+})
+
 it('a missing file is no problem, and a damaged file is reported and set aside', () => {
   const file = new BanFile(linuxFiles, directory, 'boot-1')
   expect(file.load(0, 0)).toEqual([[]])

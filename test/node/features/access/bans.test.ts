@@ -24,7 +24,8 @@ let membership: FakeMembership
 let notify: ((event: MembershipEvent) => void) | undefined
 let bans: Bans
 let warnings: Warnings
-let saved: Ban[]
+let saved: { all: Ban[]; recent: Ban[] }
+let savedRows: number
 /** Every list that was passed to the datapath. */
 let enforced: (readonly string[])[]
 
@@ -35,7 +36,8 @@ beforeEach(async () => {
     notify = listener
     return () => (notify = undefined)
   }
-  saved = []
+  saved = { all: [], recent: [] }
+  savedRows = 0
   setMember('h2')
   start()
   await after(1_000)
@@ -54,7 +56,13 @@ function start(): void {
   bans = new Bans({
     membership,
     name: 'h1',
-    file: { load: () => [saved], save: async (entries) => void (saved = [...entries]) },
+    file: {
+      load: () => [[...saved.all, ...saved.recent]],
+      async save(entries, _nowMs, _wallMs, part = 'all') {
+        saved = { all: saved.all, recent: [], [part]: [...entries] }
+        savedRows += entries.length
+      },
+    },
     enforce: (blocks) => enforced.push(blocks),
     emit: () => undefined,
     log: { warn: () => undefined },
@@ -135,6 +143,34 @@ describe('propagation', () => {
     await bans.close()
     start()
     expect(enforced).toEqual([[A, B]])
+  })
+})
+
+describe('saving', () => {
+  const savedBlocks = () => new Set([...saved.all, ...saved.recent].map(({ block }) => block))
+
+  it('a burst of single bans and unbans does not rewrite a long list each time', async () => {
+    await bans.ban(addresses(1_000), HOUR_MS, '')
+    await after(100)
+    savedRows = 0
+    for (const block of addresses(10, 101)) {
+      await bans.ban([block], HOUR_MS, '')
+      expect(savedBlocks()).toContain(block)
+      await bans.unban([block])
+    }
+    expect(savedRows).toBeLessThan(1_000)
+    await after(1_000)
+    expect([saved.all.length, saved.recent.length]).toEqual([1_010, 0])
+  })
+
+  it('the recent bans of a crashed daemon survive the first ban of the next', async () => {
+    await bans.ban([A], HOUR_MS, '')
+    const atCrash = saved
+    await bans.close()
+    saved = atCrash
+    start()
+    await bans.ban([B], HOUR_MS, '')
+    expect(savedBlocks()).toEqual(new Set([A, B]))
   })
 })
 
