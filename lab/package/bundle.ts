@@ -13,7 +13,13 @@ import { LIBRARIES, libraryFile, PAGE, SHARED_MODULES, stripped } from '../../no
 export const PROJECT = resolve(import.meta.dirname, '../..')
 
 /** Modules that Node is told to run, by whoever starts it, and the commands, from which manuals are made. */
-const ENTRIES = ['cli/main', 'cli/selected-commands', 'cli/commands', 'datapath/tun/worker'] as const
+const ENTRIES = [
+  'cli/main',
+  'cli/selected-commands',
+  'cli/commands',
+  'datapath/tun/worker',
+  'node/base/config/config-worker',
+] as const
 
 interface Parts {
   /** Entries besides those of the program, without their extension. */

@@ -5,7 +5,6 @@
 import * as fs from 'node:fs'
 import * as pooled from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { yieldToIo } from '../event-loop.ts'
 import { openFile } from './open-file.ts'
 import { queueOf } from './queues.ts'
 
@@ -50,29 +49,10 @@ export function rereading<Result>(read: () => Result): () => Promise<Result> {
   }
 }
 
-/** Runs a long computation, such as parsing a file. Inside `withoutBlocking`, each step gets a turn of the event loop. */
-export function inSteps<Result>(key: string, steps: Iterator<void, Result>): Result {
-  const outcome = run?.fetched.get(key)
-  if (outcome?.status === 'fulfilled') return outcome.value as Result
-  if (outcome !== undefined) throw outcome.reason
-  if (run === undefined)
-    for (;;) {
-      const { done, value } = steps.next()
-      if (done) return value
-    }
-  run.missing.set(key, async () => {
-    for (;;) {
-      const { done, value } = steps.next()
-      await yieldToIo()
-      if (done) return value
-    }
-  })
-  throw NOT_FETCHED
-}
-
 let readerCount = 0
 
-function reader<Options extends unknown[], Result>(
+/** Joins the blocking and the asynchronous form of a read. `withoutBlocking` uses the second. */
+export function reader<Options extends unknown[], Result>(
   now: (path: string, ...options: Options) => Result,
   later: (path: string, ...options: Options) => Promise<Result>,
 ): (path: string, ...options: Options) => Result {

@@ -51,10 +51,9 @@ export default class NodeStart extends Command {
     Buffer.poolSize = BUFFER_POOL_BYTES
     const { configFileOf, loadConfig, loadValidSections } = await import('../../../node/base/config/config.ts')
     const [file, overrides] = [flags.config ?? configFileOf(process.env), overrideValues('start', flags)]
-    const read = () => loadConfig({ file, env: process.env, flags: overrides })
     let config: ConfigFile | undefined, host: EarlyHost, early: EarlyStart | undefined
     try {
-      config = read()
+      config = loadConfig({ file, env: process.env, flags: overrides })
       const { stopListingRules } = await import('../../../node/base/config/wireguard-device.ts')
       stopListingRules()
       // Start forwarding packets before the rest of the daemon is loaded. The previous daemon's lists still hold.
@@ -72,11 +71,12 @@ export default class NodeStart extends Command {
     upgradeUnits(config, file, process.env['DPR_CALLED_AS'] ?? '', this.#hasLists).catch((error: Error) =>
       this.warn(`cannot upgrade the systemd units: ${error.message}`),
     )
+    const { configReader } = await import('../../../node/base/config/config-reader.ts')
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
     const { linuxHost } = await import('../../../node/host/linux/linux-host.ts')
     // Node.js keeps a copy of all compiled code in memory until it has written the compile cache.
     flushCompileCache()
-    const source = { path: file, read }
+    const source = { path: file, read: configReader(file, process.env, overrides) }
     const code = await runDaemon(linuxHost(host), config, source, isSupervised(process.env, flags.supervised), early)
     // Exit explicitly, because libp2p leaves a timer running. Waiting for the timer would delay a restart by a second.
     process.exit(code)

@@ -90,14 +90,20 @@ export function configFileOf(env: Environment): string {
  * @param name the file path to show in error messages
  * @throws NodeError E_CONFIG_INVALID with all errors
  */
-export function parseConfig(text: string, name: string, env: Environment = {}, flags: FlagValues = {}): ConfigFile {
+export function parseConfig(
+  text: string,
+  name: string,
+  env: Environment = {},
+  flags: FlagValues = {},
+  device = adaptedWireguardDevice,
+): ConfigFile {
   // A crash during a write can leave a file full of NUL bytes.
   if (/^[\s\0]*$/u.test(text)) {
     throw invalid(name, [{ message: `${name} is empty`, remedy: 'create a new configuration with dpr init --force' }])
   }
   const file = parseYaml(text, name)
   if ('problems' in file) throw invalid(name, withOddCharacter(file.problems, text, name, false))
-  const { config, problems } = examine(file, env, flags)
+  const { config, problems } = examine(file, env, flags, device)
   if (config !== undefined) return config
   if (!hasOnlyServices(file)) throw invalid(name, withOddCharacter(problems, text, name, true))
   const message = `${name} has none of a node's keys, such as name and nodeAddress`
@@ -105,7 +111,12 @@ export function parseConfig(text: string, name: string, env: Environment = {}, f
 }
 
 /** Returns the complete configuration if validation finds no errors. */
-function examine(file: YamlFile, env: Environment, flags: FlagValues): { config?: ConfigFile; problems: Problem[] } {
+function examine(
+  file: YamlFile,
+  env: Environment,
+  flags: FlagValues,
+  device: () => string,
+): { config?: ConfigFile; problems: Problem[] } {
   const { value: overridden, place, unread } = applyOverrides(migrateConfig(file.value).value, file.place, env, flags)
   const value = withPoolRanges(overridden)
   const { plain, sections, unresolved } = readSections(value)
@@ -120,7 +131,7 @@ function examine(file: YamlFile, env: Environment, flags: FlagValues): { config?
     problems.length === 0 && whole.data !== undefined
       ? withPlaceholder({ ...whole.data, services: sections.services ?? whole.data.services })
       : undefined
-  return { ...(config !== undefined && { config: deepFreeze(withAdaptedDevice(config, value)) }), problems }
+  return { ...(config !== undefined && { config: deepFreeze(withAdaptedDevice(config, value, device)) }), problems }
 }
 
 /** Returns the valid sections with their named checks resolved, and the tree without references for the schema. */
@@ -144,10 +155,10 @@ function readSections(value: unknown): { plain: unknown; sections: Sections; unr
  * If encryption is on and `wireguard.device` is not set, uses the device name that the host's firewall or routing rules
  * expect.
  */
-function withAdaptedDevice(config: ConfigFile, given: unknown): ConfigFile {
+function withAdaptedDevice(config: ConfigFile, given: unknown, device: () => string): ConfigFile {
   const isNamed = (given as { wireguard?: { device?: string } | null }).wireguard?.device !== undefined
   if (isNamed || encryptionOf(config) === 'none') return config
-  return { ...config, wireguard: { ...config.wireguard, device: adaptedWireguardDevice() } }
+  return { ...config, wireguard: { ...config.wireguard, device: device() } }
 }
 
 /**

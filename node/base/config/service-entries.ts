@@ -3,6 +3,7 @@
  * come from any member, so the work is linear in its size. Pure.
  */
 import { z } from 'zod'
+import { yieldToIo } from '../../../system/event-loop.ts'
 import type { Finding } from './findings.ts'
 import { CHECK_DEFAULTS, timeoutMsOf } from './implied-check.ts'
 import { migrateService } from './migration.ts'
@@ -78,7 +79,7 @@ export async function readEntriesAhead(services: readonly unknown[] | null): Pro
     characters += JSON.stringify(services[index]).length
     if (characters < SLICE_CHARACTERS) continue
     characters = 0
-    await new Promise(setImmediate)
+    await yieldToIo()
   }
 }
 

@@ -3,23 +3,7 @@
  * the type of its key decides what a scalar means (spellings.ts). Aliases and merge keys (yaml.org/type/merge.html) are
  * resolved here, because the library's conversion loses the typed text and takes quadratic time. Pure.
  */
-import {
-  Composer,
-  isAlias,
-  isMap,
-  isNode,
-  isScalar,
-  isSeq,
-  Lexer,
-  Parser,
-  type CST,
-  type Document,
-  YAMLParseError,
-  Scalar,
-  type Node,
-  type YAMLMap,
-} from 'yaml'
-import { inSteps } from '../../../system/files/reads.ts'
+import { isAlias, isMap, isNode, isScalar, isSeq, Lexer, parseDocument, Scalar, type Node, type YAMLMap } from 'yaml'
 import type { Problem } from '../errors.ts'
 import { HIDDEN } from '../secrets.ts'
 import { escapeInvisible } from '../text.ts'
@@ -45,8 +29,6 @@ const DEPTH_MAX = 16
 const EXTENSION_KEY = /^(?:x-|\.)/u
 /** Maximum other top-level keys that hold anchors. Each is compared with all known keys. */
 const ANCHOR_KEYS_MAX = 1_024
-/** About 10 ms of parsing. */
-const TOKENS_PER_STEP = 2_000
 const PAYLOAD_KEYS = new Set(['send', 'expect'])
 
 export interface YamlFile {
@@ -65,7 +47,7 @@ export function parseYaml(text: string, name: string): YamlFile | { problems: Pr
     const message = `${name} has too many values: the limit is ${WRITTEN_VALUES_MAX}`
     return { problems: [{ message, remedy: 'use shorter lists, or share them with YAML aliases' }] }
   }
-  const { contents, errors } = inSteps(`yaml ${text}`, parseDocument(text))
+  const { contents, errors } = parseDocument(text, { prettyErrors: false, uniqueKeys: false, logLevel: 'error' })
   // Report only the first syntax error. Later ones usually follow from it.
   const [syntax] = errors
   if (syntax !== undefined) {
@@ -90,24 +72,6 @@ export function parseYaml(text: string, name: string): YamlFile | { problems: Pr
 function hasTooManyValues(text: string): boolean {
   const indicators = Iterator.from(new Lexer().lex(text)).filter((token) => INDICATORS.has(token))
   return indicators.drop(WRITTEN_VALUES_MAX).next().done !== true
-}
-
-/** Like the library's function, which would stall a daemon for a quarter of a second on a thousand services. */
-function* parseDocument(text: string): Generator<void, Document.Parsed> {
-  const parser = new Parser()
-  const tokens: CST.Token[] = []
-  let count = 0
-  for (const lexeme of new Lexer().lex(text)) {
-    tokens.push(...parser.next(lexeme))
-    if (++count % TOKENS_PER_STEP === 0) yield
-  }
-  tokens.push(...parser.end())
-  const [first, second] = new Composer({ uniqueKeys: false, logLevel: 'error' }).compose(tokens, true, text.length)
-  if (second)
-    first!.errors.push(
-      new YAMLParseError([second.range[0], second.range[1]], 'MULTIPLE_DOCS', 'Source contains multiple documents'),
-    )
-  return first!
 }
 
 /** Whether a file is meant as a services file: it has `services`, or a typo of it, and no other key of a node. */

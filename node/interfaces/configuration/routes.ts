@@ -1,10 +1,9 @@
 /** The control API routes behind `dpr config apply`, and the handlers for the queries that they send to each node. */
-import { setImmediate as nextTurn } from 'node:timers/promises'
 import { z } from 'zod'
 import type { Membership } from '../../../gossip/types.ts'
 import { gossipPortConflict } from '../../base/config/gossip-port.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
-import { readEntries, readEntriesInSteps } from '../../base/config/service-entries.ts'
+import { readEntries, readEntriesAhead } from '../../base/config/service-entries.ts'
 import { SERVICES_BYTES_MAX } from '../../base/config/service-keys.ts'
 import { resolveServices, shareableServices } from '../../base/config/shared-services.ts'
 import { NodeError } from '../../base/errors.ts'
@@ -203,8 +202,7 @@ async function validate(
   }
   const query = { topic: TOPIC_CONFIG_VALIDATE, requests: encodePages(json, toFiles), read: readValidation, skip }
   const nodes = await queryNodes(membership, host.clock.boottimeMs, query)
-  // Reading large services at once would stall gossip.
-  for (const step of readEntriesInSteps(services)) await nextTurn(step)
+  await readEntriesAhead(services)
   const warnings = warningsOf(sources, services)
   if (nodes.some((node) => node.state === 'responded' && node.response.problems.length > 0)) return { nodes, warnings }
   const trials = await queryNodes(membership, host.clock.boottimeMs, {

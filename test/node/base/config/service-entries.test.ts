@@ -9,7 +9,7 @@ it('the event loop runs after each full list, and the later reading has nothing 
   let timer = setImmediate(count)
   await readEntriesAhead(services)
   clearImmediate(timer)
-  expect(turns).toBe(services.length)
+  expect(turns).toBeGreaterThanOrEqual(services.length)
   const expected = structuredClone(services)
   services.length = 0
   expect(readEntries(services).entries.map(({ service }) => service)).toEqual(expected)
