@@ -10,6 +10,7 @@ export const STORED_FILES = {
   /** In the state directory, until the node is removed or joins another cluster. */
   cluster: [
     'access.json',
+    'bans-recent.json',
     'bans.json',
     'cluster.json',
     'deploy-grant.json',

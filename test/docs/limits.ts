@@ -18,6 +18,7 @@ import {
 } from '../../node/base/config/service-keys.ts'
 import { FRONTENDS_MAX, NAT_SERVICES_MAX, PREFIXES_MAX } from '../../node/base/config/service-rules.ts'
 import { SERVICES_FILE_BYTES_MAX } from '../../node/base/config/services-file.ts'
+import { WRITTEN_VALUES_MAX } from '../../node/base/config/yaml-file.ts'
 import { ADDRESS_COUNT_MAX, SOURCE_RANGES_MAX } from '../../node/features/kubernetes/objects.ts'
 import { SLICE_NAMES_MAX } from '../../node/features/kubernetes/store-feed.ts'
 import { CLUSTER_VIPS_MAX } from '../../node/state/claims.ts'
@@ -59,6 +60,7 @@ export const LIMITS: readonly (readonly [what: string, maximum: string])[] = [
   ],
   ['`allow` and `deny` entries', `${n(LIST_MAX)} per list, ${n(PREFIXES_MAX)} in total`],
   ['bans', n(BANS_MAX)],
+  ['keys and values in one YAML file, without expanding aliases', n(WRITTEN_VALUES_MAX)],
   ['sticky clients', `${n(HELD_CLIENTS_MAX)} per backend node, ${n(PINNED_MAX)} per entry node`],
   ['labels per node', n(LABELS_MAX)],
   ['names for DNS failover', n(RECORDS_MAX)],

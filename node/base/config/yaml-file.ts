@@ -16,7 +16,7 @@ import { Ambiguous, isMapping, itemSlot, keySlot, readEscapes, readTyped, takesN
 /** Where the YAML library's messages go on to quote the file, which may have a secret there. */
 const QUOTED_SOURCE = /(?:; please use|(?<=\S): |(?<=escape sequence|YAML version|unresolved plain scalar) | \S*!).*/isu
 /** Maximum values as written, because the parser needs 1 KB for each. Services of 1 MiB as JSON have fewer. */
-const WRITTEN_VALUES_MAX = 300_000
+export const WRITTEN_VALUES_MAX = 300_000
 /** The tokens that a value or key follows. */
 const INDICATORS = new Set(',:?-[{')
 /** Maximum values after aliases are expanded. It lets all 1,024 services share a list of 1,024 entries. */
