@@ -61,7 +61,7 @@ describe('size limits', { tags: 'long' }, () => {
   it('256 VIPs of both families move in a drain, a failback and a power loss', async () => {
     const vipOf = (i: number): string => (i % 2 === 0 ? `2001:db8:0:1::1:${i + 1}` : `10.1.0.${101 + (i >> 1)}`)
     const vips = times(NODE_VIPS_MAX, vipOf)
-    const publishedRanges = ['10.1.0.0/24', '2001:db8:0:1::1:0/112']
+    const publishedRanges = ['10.1.0.96/27', '10.1.0.128/26', '10.1.0.192/27', '10.1.0.224/28', '2001:db8:0:1::1:0/112']
     const overrides = { h1: { publishedRanges, published: vips }, h2: { publishedRanges, published: [] } }
     await up({ daemons: false, overrides })
     for (const { name } of lab.hosts) await lab.startDaemon(name)
