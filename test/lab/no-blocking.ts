@@ -2,11 +2,10 @@
 import { chmodSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, expect } from 'vitest'
 
 const report = join(tmpdir(), `dpr-blocking-${crypto.randomUUID()}`)
-process.env['DPR_LAB_PRELOAD'] = `${pathToFileURL(join(import.meta.dirname, 'blocking-preload.ts')).href}?report=${report}`
+process.env['DPR_LAB_PRELOAD'] = `${new URL('./blocking-preload.ts', import.meta.url).href}?report=${report}`
 
 beforeAll(() => {
   writeFileSync(report, '', { flag: 'wx' })
