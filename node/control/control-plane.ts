@@ -316,6 +316,10 @@ export class ControlPlane {
     return this.#pace.isStable(nowMs) && this.#pace.isLight(nowMs) && this.#isSettled(this.clusterState, nowMs)
   }
 
+  get isAtRest(): boolean {
+    return this.#pace.isAtRest(this.#nowMs())
+  }
+
   /** Reports this node's load and follows those of its peers. @returns false if that takes a round */
   #followLoads(nowMs: number): boolean {
     this.#reportLoad(nowMs)

@@ -28,7 +28,7 @@ import type { ServiceDrain } from '../features/maintenance/drain/service-drain.t
 import type { ServiceGates } from '../features/ownership/roles/service-gates.ts'
 import type { RoleWatch } from '../features/ownership/roles/role-watch.ts'
 import type { DnsUpdates } from '../features/ownership/dns/dns-updates.ts'
-import { RELEASE_EVERY_MS, ReleaseSchedule } from '../host/process/memory.ts'
+import { MemoryRelease, RELEASE_EVERY_MS } from '../host/process/memory.ts'
 import type { ResourceWatch } from './watches/resources.ts'
 import type { Warnings } from '../base/warnings.ts'
 import type { EncryptionSwitch } from '../features/tunnels/wireguard/encryption-switch.ts'
@@ -127,11 +127,9 @@ export class Rounds {
     )
     this.every(HOUSEKEEPING_MS, this.#housekeeping(parts))
     this.every(HOUSEKEEPING_MS, () => void parts.resets.tick())
-    const { resources } = parts.host
-    const releases = new ReleaseSchedule()
-    this.every(RELEASE_EVERY_MS, () => {
-      if (releases.isDue(resources.residentBytes())) void resources.releaseMemory()
-    })
+    const release = new MemoryRelease(parts.host.resources)
+    this.every(RELEASE_EVERY_MS, () => release.check())
+    this.every(HOUSEKEEPING_MS, () => release.tick(control.isAtRest))
   }
 
   /** Call it after `start`. A task that is more frequent than housekeeping gets its own timer. */

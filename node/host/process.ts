@@ -56,7 +56,9 @@ export interface HostResources {
   /** All memory of the node. Costly. @param wireguardDevice the device of `wireguard-go`, if that is in use */
   readonly memory: (wireguardDevice: string | undefined) => MemoryJson | undefined
   readonly residentBytes: () => number
-  /** Collects garbage, and returns the free pages to the kernel. */
+  /** Returns free pages to the kernel. */
+  readonly trimHeap: () => void
+  /** Collects garbage, and then returns the free pages. */
   readonly releaseMemory: () => Promise<void>
   /** Drops the pages of the executable that only the startup needed. */
   readonly releaseProgramPages: () => Promise<void>

@@ -32,6 +32,7 @@ const RESOURCES: HostResources = {
   }),
   memory: () => undefined,
   residentBytes: () => 0,
+  trimHeap: () => undefined,
   releaseMemory: async () => undefined,
   releaseProgramPages: async () => undefined,
 }

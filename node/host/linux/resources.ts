@@ -22,6 +22,7 @@ export const linuxResources: HostResources = {
   figures: processFigures,
   memory: (wireguardDevice) => memoryUse.read(wireguardDevice),
   residentBytes: () => process.memoryUsage.rss(),
+  trimHeap,
   releaseMemory,
   releaseProgramPages,
 }

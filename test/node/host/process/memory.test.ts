@@ -1,7 +1,7 @@
 import { setImmediate } from 'node:timers/promises'
 import { expect, it } from 'vitest'
 import { releaseMemory } from '../../../../node/host/linux/resources.ts'
-import { GROWTH_BYTES_MIN, ReleaseSchedule, SKIPPED_MAX } from '../../../../node/host/process/memory.ts'
+import { GROWTH_BYTES_MIN, MemoryRelease, SKIPPED_MAX } from '../../../../node/host/process/memory.ts'
 
 it('releasing memory collects garbage without allocation pressure', async () => {
   const garbage = new WeakRef({})
@@ -18,6 +18,25 @@ it.each([
   { name: 'after growth from a size below the last peak', sizes: [30, 20, 21], due: [0, 2] },
   { name: 'rarely without growth', sizes: Array<number>(SKIPPED_MAX + 3).fill(20), due: [0, SKIPPED_MAX + 1] },
 ])('memory is released $name', ({ sizes, due }) => {
-  const schedule = new ReleaseSchedule()
-  expect(sizes.flatMap((size, minute) => (schedule.isDue(size * GROWTH_BYTES_MIN) ? minute : []))).toEqual(due)
+  expect(run(sizes, () => true).collected).toEqual(due)
 })
+
+it('a busy node only trims its heap, and collects garbage when it comes to rest', () => {
+  expect(run([20, 22, 24, 26], (minute) => minute === 3)).toEqual({ trimmed: [1, 2, 3], collected: [3] })
+})
+
+/** @param sizes the resident size in each minute, in units of `GROWTH_BYTES_MIN` */
+function run(sizes: number[], isAtRest: (minute: number) => boolean) {
+  const minutes = { trimmed: [] as number[], collected: [] as number[] }
+  let minute = 0
+  const release = new MemoryRelease({
+    residentBytes: () => sizes[minute]! * GROWTH_BYTES_MIN,
+    trimHeap: () => void minutes.trimmed.push(minute),
+    releaseMemory: async () => void minutes.collected.push(minute),
+  })
+  for (; minute < sizes.length; minute++) {
+    release.check()
+    for (let second = 0; second < 60; second++) release.tick(isAtRest(minute))
+  }
+  return minutes
+}
