@@ -33,7 +33,7 @@ firstInCi().each([2_300, 800, 1_300])('the owner answers through repeated stalls
   }),
 )
 
-it('the owner answers for a minute if no daemon is left, also while its next daemon starts', () =>
+it('the owner answers for five minutes if no daemon is left, also while its next daemon starts', () =>
   inCluster({ datapath: 'bpf', nodes: 2 }, async (c) => {
     c.crash('h2')
     const start = c.crash('h1')
@@ -42,7 +42,7 @@ it('the owner answers for a minute if no daemon is left, also while its next dae
     expect(await answersFor(c, 15_000)).toEqual(['h1'])
     expect((await c.status('h1')).announces).toEqual([VIP])
     c.crash('h1')
-    expect(await answersFor(c, 60_000)).toEqual(['h1'])
+    expect(await answersFor(c, 300_000)).toEqual(['h1'])
     expect(await answersFor(c, 2_000)).toEqual(['h1', ''])
   }))
 

@@ -2,7 +2,7 @@
 export const RESPONDER_VIPS = 256
 export const RESPONDER_LINKS = 64
 export const CLAIM_GRACE_MS = 2000
-export const ANSWER_GRACE_MS = 60000
+export const ANSWER_GRACE_MS = 300000
 export const PROBE_WAIT_MS = 100
 export const PROBE_VALID_MS = 3000
 export const RESPONDER_VIP = {

@@ -251,7 +251,7 @@ describe.each([ARP, NDP])('$name', (family) => {
     expect(await exchange(family, request)).toEqual({ sent: [ownProbe()], isPassed: true })
   })
 
-  it('ends a minute after the lease', async () => {
+  it('ends five minutes after the lease', async () => {
     renew([vip], -at.ANSWER_GRACE_MS - 1)
     setTime('probed', HOUR_MS)
     expect(await exchange(family, request)).toEqual(IGNORED)

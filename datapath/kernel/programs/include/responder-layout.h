@@ -17,7 +17,7 @@
  */
 #define CLAIM_GRACE_MS 2000
 /* How long after the lease's end the clients are answered, if no other host takes the VIP. */
-#define ANSWER_GRACE_MS 60000
+#define ANSWER_GRACE_MS 300000
 /* The time that another host gets to answer the responder's own probe, and for how long its silence counts. */
 #define PROBE_WAIT_MS 100
 #define PROBE_VALID_MS 3000
