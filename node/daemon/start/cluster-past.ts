@@ -74,7 +74,7 @@ async function hasLeftItsPeers(context: DaemonContext, keys: ClusterKeys, isKeyN
 }
 
 async function removeFiles(files: Files, stateDirectory: string, names: readonly string[]): Promise<boolean> {
-  const paths = names.map((name) => join(stateDirectory, name)).filter((path) => files.exists(path))
+  const paths = await files.load(() => names.map((name) => join(stateDirectory, name)).filter(files.exists))
   for (const path of paths) await files.remove(path, { recursive: true })
   return paths.length > 0
 }
