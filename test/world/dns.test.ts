@@ -120,7 +120,7 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     started({ nodes }, async (c) => {
       filter(c, 'h2')
       expect(await contents(c, 45_000)).toEqual([allBut(c), allBut(c, 'h2')])
-      expect(await c.warnings()).toMatch(/^removed from DNS.*10\.1\.0\.2 \(h2\)/mu)
+      await c.within(4_000, async () => /^removed from DNS.*10\.1\.0\.2 \(h2\)/mu.test(await c.warnings()))
     }),
   )
 
@@ -172,7 +172,7 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
   it('a node that has never met a peer removes no address, and warns', () =>
     started({ nodes: 1, prepare: (c) => (c.site.api.record = ['10.1.0.7', '10.1.0.8']) }, async (c) => {
       expect(await contents(c, 120_000)).toEqual(['7 8'])
-      expect(await c.warnings()).toContain('until this node has met a peer')
+      expect(await c.conditions()).toContain('until this node has met a peer')
     }))
 
   it('a delayed request of an isolated node does not last', () =>

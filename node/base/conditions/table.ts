@@ -279,12 +279,14 @@ export const RAISED_CONDITIONS = {
     'node',
     'DNS failover waits for the first peer',
     'start the other nodes, or check `gossip.seeds`',
+    { plannedMs: ROLLOUT_MS },
   ),
   'dns-address-unreachable': warning(
     'cluster',
     'A node IP is offline, or peers do not reach it',
     'check the address, routes and firewall of the node',
-    { textAdvises: true },
+    // The first peer needs a moment to verify an address that has waited for it.
+    { textAdvises: true, delayMs: 3_000 },
   ),
   'dns-address-private': warning(
     'cluster',

@@ -170,6 +170,8 @@ function outage(service: ServiceStatusJson, unseen: readonly HostWithStates[], i
     {
       code: state === 'down' ? 'service-down' : 'service-partly-down',
       subject: service.service,
+      // At its first start, a node has not checked its server yet.
+      isPlanned: unseen.length === 1 && unseen[0]!.self && nodes.length === 1 && nodes[0]!.name === unseen[0]!.name,
       text: `the service is ${stateText(service)}${effect}: ${isDetailed || nodes.length === 0 ? notesText(service) : summary}`,
       ...(remedy && { remedy }),
     },
