@@ -6,6 +6,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { ipv4HeaderValid } from '../../datapath/packet/checksum.ts'
+import { ADDRESS_PROBE_SEQUENCE } from '../../datapath/packet/probes-layout.generated.ts'
 import { put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
@@ -16,7 +17,7 @@ import { expectBackends } from './backends.ts'
 import { DropWatch } from './drops.ts'
 import { settledStatus } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
-import { capture, checksum, destination, hex, protocol, source } from './pcap.ts'
+import { capture, checksum, destination, hex, protocol, source, type Frame } from './pcap.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { FORWARDS_MAX } from '../../datapath/rules/loop-guard.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -72,6 +73,12 @@ function hopless(packet: Uint8Array): Uint8Array {
   return copy
 }
 
+/** Peers probe the VIP every few seconds, and its owner's stack answers. */
+function answersAddressProbe(frame: Frame): boolean {
+  const isToNode = lab.hosts.some((host) => host.address === destination(frame))
+  return isToNode && protocol(frame) === 6 && u32(frame.ip, 20 + 8) === ADDRESS_PROBE_SEQUENCE + 1
+}
+
 describe('on the wire', () => {
   it('the entry node forwards every request packet and sees no reply', () =>
     repeatAfterStall(lab, async () => {
@@ -83,7 +90,7 @@ describe('on the wire', () => {
       unlessStalled(() => expect(names['h1']).toBeUndefined())
       const requests = atRewriter.filter((frame) => destination(frame) === address && source(frame) === CLIENT_ADDRESS)
       expect(requests.length, 'SYN, ACK, GET, FIN of each').toBeGreaterThan(30 * 4)
-      expect(atRewriter.filter((frame) => source(frame) === address)).toEqual([])
+      expect(atRewriter.filter((frame) => source(frame) === address && !answersAddressProbe(frame))).toEqual([])
       const replies = atServers.filter((frame) => source(frame) === address && destination(frame) === CLIENT_ADDRESS)
       expect(replies.length, 'SYN-ACK, answer, FIN of each').toBeGreaterThan(30 * 3)
     }))
