@@ -21,10 +21,11 @@ const OUTPUT_MAX = 500
 /** Time to wait for remaining output after the hook exits. A background child could keep the pipe open forever. */
 const OUTPUT_WAIT_MS = 50
 /**
- * A shell drops the daemon's protection (priority.ts) and then becomes the program, which therefore never has it. The
- * shell cannot change its own CPU priority, and waits for a line that says that the daemon has done so.
+ * A shell drops the daemon's protection (priority.ts) and tuning (cli/dpr), and then becomes the program. The shell
+ * cannot change its own CPU priority, and waits for a line that says that the daemon has done so.
  */
 const UNPROTECT =
+  'unset UV_THREADPOOL_SIZE MALLOC_ARENA_MAX MALLOC_MMAP_THRESHOLD_; ' +
   'read -r dpr_line </proc/self/oom_score_adj && [ "$dpr_line" -ge 0 ] || echo 0 >/proc/self/oom_score_adj; ' +
   'read -r dpr_line && cd / && '
 const EXEC = 'exec "$@" </dev/null'
