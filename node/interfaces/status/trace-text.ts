@@ -8,7 +8,7 @@ import { pathText } from './path-report.ts'
 /** Returns the trace as labeled lines, ordered so that each line builds on the previous ones. */
 export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: string, text: string][] {
   const { entry, opening, repeated, table } = trace
-  const hasPort = /^(?:\[.*\]|[\d.]+):/u.test(trace.client)
+  const hasPort = /^(?:\[.*\]|[\d.]+):\d+$/u.test(trace.client)
   const facts: [string, string][] = [
     ['flow', `${trace.protocol} ${trace.client}${hasPort ? '' : ' (any port)'} to ${trace.published}`],
     ['address', addressText(trace, paint)],

@@ -281,6 +281,14 @@ describe('traces', () => {
     await expect(inquiry.follow(request, 1)).rejects.toMatchObject({ code: 'E_USAGE' })
   })
 
+  it.each([
+    ['2001:db8::9', '2001:db8::9 (any port)'],
+    ['[2001:db8::9]:400', '[2001:db8::9]:400'],
+  ])('show whether the IPv6 client %s has a port', async (client, shown) => {
+    const facts = new Map(traceFacts({ ...(await inquiry.trace(traceRequest(words))), client }))
+    expect(facts.get('flow')).toContain(`${shown} to `)
+  })
+
   it.each(['tcp', 'udp'])(
     'without a client port name no node that a hash of the port selects: %s',
     async (protocol) => {
