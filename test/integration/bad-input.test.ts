@@ -449,8 +449,10 @@ it("the peer's daemon keeps running and logs no errors", async () => {
   const living = async () =>
     (await lab.peers('h2')).filter(({ status }) => status === 'alive' || status === 'suspect').map(({ name }) => name)
   await eventually('nobody else alive', living, (names) => names.join() === 'h2')
-  // h2 rightly reports the daemons that have died on h1.
-  const lines = logLines(lab, 'h2').filter((line) => line['subject'] !== 'h1')
+  // h2 rightly reports the daemons that have died on h1, and h1's VIP, which h2 cannot announce on its own segment.
+  const isAboutH1 = ({ code, subject }: Record<string, unknown>): boolean =>
+    subject === 'h1' || (code === 'address-unannounced' && subject === lab.host('h1').published[0])
+  const lines = logLines(lab, 'h2').filter((line) => !isAboutH1(line))
   expect(lines.filter(({ level }) => !['info', 'warn'].includes(level))).toEqual([])
   const config = writeConfig(lab, 'h1', join(directory, 'good.yaml'), { runtimeDirectory: runtime })
   rmSync(runtime, { recursive: true, force: true })
