@@ -113,3 +113,18 @@ test('a node that starts before its peers, or wakes from a stall, logs no outage
       logOf(cluster, 'h1').filter((line) => /^\w+ (?:service|node-dead|node-isolated|daemon)/u.test(line)),
     ).toEqual([])
   }))
+
+test('a node that was isolated raises no alarm about the peers that it meets a moment later', () =>
+  inCluster({}, async (cluster) => {
+    await cluster.pass(STARTUP_MS)
+    const resumes = [cluster.stall('h2'), cluster.stall('h3')]
+    await cluster.within(15_000, () => logOf(cluster, 'h1').includes('error node-isolated h1'))
+    const before = logOf(cluster, 'h1').length
+    resumes[0]!()
+    await cluster.within(15_000, () => logOf(cluster, 'h1').includes('end node-isolated h1'))
+    await cluster.pass(1_000)
+    resumes[1]!()
+    await cluster.pass(15_000)
+    const later = logOf(cluster, 'h1').slice(before)
+    expect(later.filter((line) => /^error (?:node|daemon)/u.test(line))).toEqual([])
+  }))

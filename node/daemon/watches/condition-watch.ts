@@ -17,6 +17,8 @@ import { ownView } from '../../interfaces/cluster-query/own-view.ts'
 export const CONDITION_TICK_MS = 1_000
 /** Some conditions begin or end only because time passes. After a change, the interval doubles up to this limit. */
 const INTERVAL_MS_MAX = 10_000
+/** Time in which a node that was isolated meets its other peers again, once it has met the first. */
+const REJOIN_MS = 3_000
 
 export interface ConditionWatchOptions {
   control: Pick<ControlPlane, 'clusterState'>
@@ -36,6 +38,7 @@ export class ConditionWatch {
   #changedMs = 0
   #followedMs = 0
   #servingSinceMs = Infinity
+  #rejoinedMs = -Infinity
 
   constructor(options: ConditionWatchOptions) {
     this.#options = options
@@ -62,8 +65,11 @@ export class ConditionWatch {
     const { control, conditionLog, exits, nowMs } = this.#options
     const { clusterState } = control
     const cluster = ownView(clusterState, status, conditions)
+    const wasIsolated = this.conditions.some(isIsolation)
     this.conditions = conditionsOfNode(cluster)
     this.#followedMs = nowMs()
+    if (wasIsolated && !this.conditions.some(isIsolation)) this.#rejoinedMs = nowMs()
+    const seesPeers = nowMs() - this.#rejoinedMs >= REJOIN_MS
     // A starting node has not met all peers, and the peers of an exiting node report what it leaves behind.
     if (this.#isStarting || exits.request !== undefined) return
     const seesServices = !isCutOff(cluster)
@@ -71,8 +77,13 @@ export class ConditionWatch {
       if (clusterState.isStale) return code === 'node-stalled'
       if (reportedBy !== undefined) return true
       // A node that runs logs its own state.
-      if (about === 'node') return subject === status.name || conditionType(code)!.isLoggedByPeers === true
+      if (about === 'node')
+        return subject === status.name || (seesPeers && conditionType(code)!.isLoggedByPeers === true)
       return about !== 'service' || seesServices
     })
   }
+}
+
+function isIsolation({ code }: ConditionJson): boolean {
+  return code === 'node-isolated'
 }
