@@ -33,7 +33,7 @@ test('peers has request columns, with dashes for nodes without figures', () => {
   expect(text).toContain('LOAD | IN FLIGHT | MEAN TIME | CAPACITY | FLOWS SENT')
   expect(text).toContain('0.10 | 12 | 40 ms | 0.50 |')
   expect(text).toContain('~0.20 | - | - | - |')
-  expect(text).toContain('dead | 10.1.0.3 | - | - | - | - |')
+  expect(text).toContain('dead (no answer) | 10.1.0.3 | - | - | - | - |')
 })
 
 test('status --cluster shows the highest percentiles per node, then each service', () => {

@@ -4,6 +4,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { timeoutError, waitUntilSettled } from '../../cli/convergence-wait.ts'
 import type { ConvergenceJson } from '../../node/base/schema/convergence-api.ts'
 import { createControlServer } from '../../node/host/http/control-server.ts'
+import { withConditions } from '../../node/interfaces/status/cluster-conditions.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { runDpr } from './run-dpr.ts'
 
@@ -21,7 +22,9 @@ async function serve(...responses: (ConvergenceJson | Error)[]): Promise<void> {
     return next
   }
   const server = createControlServer(socket, {
-    '/v1/cluster/status': { get: () => ({ by: 'h1', hosts: [], services: [], addresses: [UNOWNED] }) },
+    '/v1/cluster/status': {
+      get: () => withConditions({ by: 'h1', hosts: [], services: [], addresses: [UNOWNED] } as never),
+    },
     ...(responses.length > 0 && { '/v1/cluster/convergence': { get } }),
   })
   await server.start()

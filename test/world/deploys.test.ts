@@ -170,6 +170,8 @@ describe.each(['waiting', 'draining', 'drained', 'starting', 'running', 'checkin
       inCluster({}, async (c) => {
         const outcomes = deployAll(c, ['h1', 'h2'])
         await untilPhase(c, phase)
+        // The first phase begins before the request is saved and answered.
+        if (phase === 'waiting') await c.pass(10)
         const start = c.crash('h1')
         await c.pass(5_000)
         start()

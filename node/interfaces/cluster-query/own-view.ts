@@ -5,7 +5,7 @@
 import type { ConditionJson } from '../../base/conditions/condition.ts'
 import type { StatusJson } from '../../base/schema/control-api.ts'
 import type { ClusterState, KnownMember } from '../../state/cluster-state.ts'
-import { stateOn, type ServiceGroup, type ServiceState } from '../../state/service-state.ts'
+import { stateOn, type ServiceGroup } from '../../state/service-state.ts'
 import { hostJson } from './responder.ts'
 import type { ConditionSources } from '../status/cluster-conditions.ts'
 import { peersJson } from '../status/status.ts'

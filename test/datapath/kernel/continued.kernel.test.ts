@@ -113,9 +113,22 @@ describe('the XDP program', () => {
   it('is skipped with a warning if the kernel is too old', () => {
     const said: object[] = []
     const log = { warn: (fields: object) => void said.push(fields) }
-    expect(loadWithXdp(refusing([]), log)).toEqual(['dpr_tc', 'dpr_egress', 'dpr_loopback', 'dpr_push', 'dpr_xdp'])
+    expect(loadWithXdp(refusing([]), log)).toEqual([
+      'dpr_tc',
+      'dpr_egress',
+      'dpr_loopback',
+      'dpr_push',
+      'dpr_arp',
+      'dpr_xdp',
+    ])
     expect(said).toEqual([])
-    expect(loadWithXdp(refusing(['dpr_xdp']), log)).toEqual(['dpr_tc', 'dpr_egress', 'dpr_loopback', 'dpr_push'])
+    expect(loadWithXdp(refusing(['dpr_xdp']), log)).toEqual([
+      'dpr_tc',
+      'dpr_egress',
+      'dpr_loopback',
+      'dpr_push',
+      'dpr_arp',
+    ])
     expect(said).toEqual([{ event: 'hook', reason: 'too old' }])
     expect(() => loadWithXdp(refusing(['dpr_tc']), log)).toThrow('too old')
   })

@@ -22,6 +22,8 @@ it.each([
   if (other === 'not synced') a.asks.prepare('id-c', 'pull', never)
   else if (other !== 'synced') a.set('c', other)
   a.handoff.begin(VIP, 1, { id: 'id-b', name: 'b', why: 'dead' })
+  // A claim runs a round at once.
+  a.handoff.flowMissesOf(VIP)
   a.set('b', status)
   await a.pass(STARTUP_HOLD_MS)
   expect(a.handoff.flowMissesOf(VIP).do).toBe(action)

@@ -8,7 +8,7 @@ import type { ClusterState } from '../../../../../node/state/cluster-state.ts'
 import { peersJson, statusJson } from '../../../../../node/interfaces/status/status.ts'
 import { withConditions } from '../../../../../node/interfaces/status/cluster-conditions.ts'
 import { status } from '../../../interfaces/api/control-fixtures.ts'
-import { clusterStateOf, found, factsOf } from '../../../cluster-states.ts'
+import { clusterStateOf, memoryOf, found, factsOf } from '../../../cluster-states.ts'
 import { A, memberWith, servicesFrom } from '../../../state/services/fixtures.ts'
 
 export const PG =
@@ -44,7 +44,8 @@ export function stateWith(services: string, nodes: readonly RoleNode[], nowMs = 
     }
   })
   const engine = { ...factsOf({ members }).engine, paths: found('up', 'up') }
-  return clusterStateOf({ members, stored, engine, nowMs })
+  const isReturning = ({ record }: Member) => nowMs < record.restartLeaseMs
+  return clusterStateOf({ members, stored, engine, nowMs }, memoryOf({ leases: { isReturning } }))
 }
 
 export function statusOf(state: ClusterState): StatusJson {

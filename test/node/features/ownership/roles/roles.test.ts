@@ -120,8 +120,8 @@ describe('a fault is visible', () => {
         { ...PRIMARY, term: 2 },
         { ...PRIMARY, member: NO_DAEMON },
       ],
-      ['pg degraded: primary: h1; h2 dead'],
-      'primary: h1; <bad>dead: h2',
+      ['pg degraded: primary: h1; h2 without gossip'],
+      'primary: h1; <bad>no gossip: h2',
     ],
   ])('%s', (_title, services, nodes, rows, phrase) => {
     const cluster = clusterOf(stateWith(services, nodes))
@@ -133,7 +133,7 @@ describe('a fault is visible', () => {
     const nodes = [REPLICA, { ...PRIMARY, member: NO_DAEMON, restartLeaseMs: 1_000 }]
     expect(rowsOf(clusterOf(stateWith(PG, nodes, 1)))).toEqual(['pg degraded: primary: h2; standby: h1; h2 restarting'])
     expect(rowsOf(clusterOf(stateWith(PG, nodes, 3_600_000)))).toEqual([
-      'pg down: no known primary; h1 failing; h2 restarting',
+      'pg down: no known primary; h1 failing; h2 without gossip',
     ])
   })
 
