@@ -178,7 +178,7 @@ describe('planned work that goes wrong warns', () => {
     await c.pass(20_000)
   }
   firstInCi(2).each<[string, Setup, (c: Cluster) => unknown, RegExp]>([
-    ['a daemon does not return', {}, (c) => c.terminate('h1'), /^h2 logs ERROR.*daemon-down.*not returned/u],
+    ['a daemon does not return', {}, (c) => c.terminate('h1'), /^h2 logs ERROR.*daemon-down.*or restart/u],
     ['the last server is stopped', { config: onlyOnH1 }, (c) => stop(c, 'h1'), /^h2 logs (?:WARN|ERROR).*\bweb\b/u],
     [
       'a node is undrained without its server',

@@ -252,7 +252,7 @@ const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) =
 
 function lost(host: HostWithStates): Described {
   const [text, check] = contactOf(host)
-  const overdue = host.startForMs === undefined ? '' : 'the daemon has just started or restarted; '
+  const overdue = host.startForMs === undefined ? '' : 'the daemon was last seen at a start or restart; '
   return [host.deadReason === 'daemon-only' ? 'daemon-down' : 'node-dead', `${overdue}no gossip: ${text}`, check]
 }
 
