@@ -130,7 +130,12 @@ async function warningsOf(c: Cluster, work: () => unknown): Promise<string[]> {
 }
 
 async function expectQuiet(c: Cluster, works: Work): Promise<void> {
-  for (const [name, work] of Object.entries(works)) expect.soft(await warningsOf(c, () => work(c)), name).toEqual([])
+  for (const [name, work] of Object.entries(works)) {
+    // Each piece of work may move an address away and back.
+    const end = c.site.world.history.begin(name)
+    expect.soft(await warningsOf(c, () => work(c)), name).toEqual([])
+    end()
+  }
 }
 
 /** Installs a cluster, and lets its last node join later. */

@@ -723,6 +723,8 @@ export const RAISED_CONDITIONS = {
 export const DERIVED_CONDITIONS = {
   'address-unannounced': critical('address', 'No known node announces a VIP', 'run `dpr events --cluster` to see why', {
     headline: 'no owner',
+    // In a handover, a moment passes between the release and the claim.
+    delayMs: 1_000,
   }),
   'address-owner-unknown': warning(
     'address',

@@ -246,7 +246,11 @@ const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) =
   ],
   suspect: () => ['node-suspect', 'the node is missing its probes'],
   stalled: () => ['node-stalled', 'the daemon stalled, so its cluster state may be stale'],
-  unresponsive: ({ silent }) => ['node-unresponsive', `the node is alive but did not report its status: ${silent}`],
+  // A daemon reports no status early in its start, and late in its stop.
+  unresponsive: (host) =>
+    isStarting(host) || host.draining
+      ? undefined
+      : ['node-unresponsive', `the node is alive but did not report its status: ${host.silent}`],
   draining: () => ['node-draining', 'the node is drained and accepts no new connections'],
 }
 
