@@ -77,8 +77,11 @@ export class ConditionWatch {
       if (clusterState.isStale) return code === 'node-stalled'
       if (reportedBy !== undefined) return true
       // A node that runs logs its own state.
-      if (about === 'node')
-        return subject === status.name || (seesPeers && conditionType(code)!.isLoggedByPeers === true)
+      if (about === 'node') {
+        // An end is known at once.
+        const isPending = !seesPeers && this.conditions.some((one) => one.code === code && one.subject === subject)
+        return subject === status.name || (!isPending && conditionType(code)!.isLoggedByPeers === true)
+      }
       return about !== 'service' || seesServices
     })
   }
