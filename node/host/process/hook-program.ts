@@ -119,7 +119,7 @@ function lowerPriority(pid: number): void {
   }
 }
 
-/** The shell's message is not passed on, because a path with arguments in it may hold a secret. */
+/** The shell's message is left out, because a path with arguments in it may hold a secret. */
 async function startFailure(path: string, message: string, likely: string): Promise<ProgramFailure> {
   const errno = /no such file|not found/iu.test(message)
     ? 'ENOENT'
