@@ -7,9 +7,9 @@
  *     FUZZ_SEED=7 FUZZ_COUNT=1000000 npx vitest run --testTimeout 600000 test/parsers.test.ts
  */
 import { hash } from 'node:crypto'
-import { EventEmitter } from 'node:events'
+import { EventEmitter, once } from 'node:events'
 import { readdirSync, readFileSync } from 'node:fs'
-import { isIPv4 } from 'node:net'
+import { createServer, isIPv4, type AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import type { Socket } from 'node:dgram'
 import { deflateRawSync } from 'node:zlib'
@@ -60,7 +60,7 @@ import {
   encodeFlows,
   LOOKUP_FLOWS_MAX,
 } from '../node/features/flows/sync/flow-lookup.ts'
-import { ResponseReader } from '../node/host/checks/response-reader.ts'
+import { httpGet } from '../node/host/checks/http-get.ts'
 import { parseIpBlock } from '../node/base/config/ip.ts'
 import { readEntries } from '../node/base/config/service-entries.ts'
 import { readPolicyState } from '../node/features/members/cluster-policy.ts'
@@ -868,13 +868,22 @@ const QUESTIONS: Readonly<Record<string, (words: Record<string, string>) => unkn
   'policy change': (words) => expect(policyFrom(policyBytes(changedPolicy(POLICY, words)))).toBeDefined(),
 }
 
-test('responses to a web check: at most a three-digit status', () => {
+test('responses to a web check: at most a three-digit status', async () => {
   const random = mulberry32(SEED)
   const valid = Buffer.from('HTTP/1.1 103 A\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok')
-  for (let i = 0; i < COUNT; i++) {
-    const reader = new ResponseReader()
-    reader.read(Buffer.from(damaged(valid, random)).toString('latin1'))
-    expect(reader.head?.status ?? 0).toBeLessThan(1_000)
+  await using server = createServer((socket) =>
+    socket
+      .on('error', () => undefined)
+      .resume()
+      .end(damaged(valid, random)),
+  )
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const { address, port } = server.address() as AddressInfo
+  const request = { endpoints: { address }, port, host: 'a', path: '/', tls: undefined, timeoutMs: 300_000 }
+  // A connection costs far more than the other parsers' inputs.
+  for (let i = 0; i < COUNT / 20; i++) {
+    const { head } = await httpGet({ ...request, signal: new AbortController().signal }, 'body')
+    expect(String(typeof head === 'object' ? head.status : head)).toMatch(/^(?:\d{1,3}|closed|not-http)$/u)
   }
 })
 

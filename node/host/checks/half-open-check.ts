@@ -43,7 +43,7 @@ export async function halfOpenCheck(
   port: number,
   signal?: AbortSignal,
 ): Promise<CheckResult> {
-  const fd = openTcpSocket(address)
+  const fd = libc.socket(familyOf(address), SOCK_STREAM | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
   if (fd < 0) return verdictOnErrno(errnoName())
   using _socket = libc.closing(fd)
   if (localAddress !== undefined) markLocal(fd)
@@ -65,10 +65,6 @@ export async function halfOpenCheck(
     await sleep(Math.max(1, pollMs), undefined, { ref: signal !== undefined })
   }
   return { outcome: 'passed', answer: 'SYN-ACK received' }
-}
-
-export function openTcpSocket(address: string): number {
-  return libc.socket(familyOf(address), SOCK_STREAM | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
 }
 
 function setOptions(fd: number): boolean {
@@ -95,7 +91,7 @@ export function socketAddress(address: string, port: number): number {
   return memory.address
 }
 
-export function errnoName(): string {
+function errnoName(): string {
   const number = libc.errno()
   return ERRNO_NAMES.get(number) ?? `error ${number}`
 }

@@ -20,7 +20,7 @@
 import { constants, readFileSync, readSync } from 'node:fs'
 import { open } from 'node:fs/promises'
 import { openFile } from '../../../system/files/open-file.ts'
-import { httpGet } from './http-get.ts'
+import { httpGet, nameIn, WITHOUT_STATUS } from './http-get.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { errnoOf, messageOf } from '../../base/errors.ts'
 import { withoutEcho } from '../../base/secrets.ts'
@@ -158,22 +158,17 @@ export class PressureMeter {
 function urlReader({ url: text, key }: Load, timeoutMs: number): Read {
   return async (_nowMs, signal) => {
     const url = new URL(text!)
-    const scheme = url.protocol === 'https:' ? 'https' : 'http'
-    const answer = await httpGet({
-      scheme,
-      address: url.hostname.replace(/^\[|\]$/gu, ''),
-      port: Number(url.port || (scheme === 'https' ? 443 : 80)),
-      path: `${url.pathname}${url.search}`,
-      host: url.host,
-      insecure: false,
-      timeoutMs,
-      bytesMax: TEXT_BYTES_MAX,
-      signal,
-    })
-    if (answer === undefined) return { problem: `timed out after ${timeoutMs} ms` }
-    if (answer.status !== 200) return { problem: `status ${answer.status}` }
-    if (answer.cut) return { problem: `more than ${TEXT_BYTES_MAX} bytes` }
-    return readNumber(decodeText(answer.body), key, [url.search.slice(1), ...url.searchParams.values()])
+    const tls = url.protocol === 'https:' ? { isNamed: true, verifies: true } : undefined
+    const server = { endpoints: { address: nameIn(url.host) }, port: Number(url.port || (tls ? 443 : 80)), tls }
+    const page = { host: url.host, path: `${url.pathname}${url.search}` }
+    const { head, error, body } = await httpGet({ ...server, ...page, timeoutMs, signal }, 'body')
+    if (head === 'timeout') return { problem: `timed out after ${timeoutMs} ms` }
+    if (typeof head === 'string') throw error ?? new Error(WITHOUT_STATUS[head])
+    if (head.status !== 200) return { problem: `status ${head.status}` }
+    if (body === undefined) return { problem: 'the response has a malformed head' }
+    if (body.bytes.length > TEXT_BYTES_MAX) return { problem: `more than ${TEXT_BYTES_MAX} bytes` }
+    if (!body.isWhole) return { problem: 'the response is incomplete' }
+    return readNumber(decodeText(body.bytes), key, [url.search.slice(1), ...url.searchParams.values()])
   }
 }
 

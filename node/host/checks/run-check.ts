@@ -5,21 +5,12 @@
  * resolves.
  */
 import { isIP, isIPv6 } from 'node:net'
-import type { TLSSocket } from 'node:tls'
 import type { HairpinAddresses, HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
 import { isAddressMissing } from '../../../system/linux/local-address.ts'
-import { httpGet, hostHeader, nameIn } from './http-get.ts'
-import {
-  ADDRESS_MISSING,
-  timedOut,
-  verdictOn,
-  type CheckSpec,
-  type CheckResult,
-  type ServerCertificate,
-} from './check-basics.ts'
+import { httpGet, hostHeader, nameIn, WITHOUT_STATUS } from './http-get.ts'
+import { ADDRESS_MISSING, timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
 import { DnsCheck } from './dns-check.ts'
 import { halfOpenCheck } from './half-open-check.ts'
-import { readCertificate } from './server-certificate.ts'
 import { tcpExchangeCheck } from './tcp-exchange-check.ts'
 import { udpCheck } from './udp-check.ts'
 import { schemeOf, type WebCheck } from './web-check.ts'
@@ -29,9 +20,6 @@ import { schemeOf, type WebCheck } from './web-check.ts'
  * @param signal aborts the check; the result is then meaningless
  */
 export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: AbortSignal) => Promise<CheckResult>
-
-/** Maximum number of response bytes to read. A longer response is truncated, which does not fail the check. */
-const ANSWER_BYTES_MAX = 65_536
 
 export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck): RunCheck {
   const dns = new DnsCheck()
@@ -72,24 +60,17 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
 async function checkHttp(
   spec: CheckSpec,
   scheme: 'http' | 'https',
-  { address, localAddress }: HairpinAddresses,
+  endpoints: HairpinAddresses,
   port: number,
   signal: AbortSignal,
 ): Promise<CheckResult> {
-  const { path, host, timeoutMs, insecure, authority } = spec
-  const name = host === undefined ? address : nameIn(host)
-  const seen: { certificate?: ServerCertificate | undefined } = {}
-  // Node.js would close the socket before a rejected certificate can be read, so the check rejects it itself.
-  const onSecure = (socket: TLSSocket): void => {
-    seen.certificate = readCertificate(socket, name, isIP(name) === 0)?.certificate
-    if (!insecure && !socket.authorized) throw new Error(String(socket.authorizationError))
-  }
-  const get = { scheme, address, port, path, localAddress, host, authority, timeoutMs, signal, onSecure }
-  const result = await httpGet({ ...get, insecure: true, bytesMax: ANSWER_BYTES_MAX }).then(
-    (answer) => (answer === undefined ? timedOut(spec) : verdictOnStatus(spec, answer.status)),
-    verdictOn,
-  )
-  return { ...result, ...seen }
+  const { path, host = hostHeader(endpoints.address, port, scheme), timeoutMs, insecure, authority } = spec
+  const tls = scheme === 'https' ? { authority, isNamed: isIP(nameIn(host)) === 0, verifies: !insecure } : undefined
+  const { head, error, presented } = await httpGet({ endpoints, port, host, path, timeoutMs, tls, signal })
+  const seen = presented && { certificate: presented.certificate }
+  if (typeof head === 'object') return { ...verdictOnStatus(spec, head.status), ...seen }
+  if (head === 'timeout') return { ...timedOut(spec), ...seen }
+  return { ...verdictOn(error ?? WITHOUT_STATUS[head]), ...seen }
 }
 
 function verdictOnStatus(spec: CheckSpec, status: number): CheckResult {

@@ -7,27 +7,23 @@ import { setMaxListeners } from 'node:events'
 import { isIP } from 'node:net'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { WEB_PORTS } from '../../base/config/ports.ts'
-import { hostHeader, nameIn } from './http-get.ts'
+import { hostHeader, httpGet, nameIn, WITHOUT_STATUS, type Head } from './http-get.ts'
 import {
   connectCheck,
+  connectVerdict,
   timedOut,
   type CheckSpec,
   type CheckResult,
   type ServerCertificate,
   type WebResponse,
 } from './check-basics.ts'
-import { polledGet } from './polled-get.ts'
-import type { Head } from './response-reader.ts'
 import { TlsReuse } from './tls-reuse.ts'
-import { WebConnection, type WebReply, type WebRequest } from './web-connection.ts'
 
 const REDIRECTS_MAX = 3
 /** 5xx statuses that pass the check, because a working server sends them for a request that it does not support. */
 const UNSUPPORTED = [501, 505]
 /** A target whose check is overdue by this time belongs to a removed service or address. */
 const UNUSED_MS = 120_000
-/** Polling for a slower response would cost more than it saves. */
-const FAST_MS = 8
 /** The timeout is at least this multiple of the slowest recent response time, capped at `TIMEOUT_MS_MAX`. */
 const TIMEOUT_FACTOR = 4
 const RESPONSE_TIMES_KEPT = 5
@@ -44,11 +40,8 @@ const REST_MS_MAX = 10_000
  */
 const SHARED_PART = 0.8
 
-const WITHOUT_STATUS = {
-  closed: 'connection closed without a response',
-  'not-http': 'the response is not HTTP/1',
-  'tls-failed': 'TLS handshake failed',
-}
+/** OpenSSL's errors for a record of another protocol. A failed write has them only in its message. */
+const NOT_TLS = /wrong.version.number|packet.length.too.long/iu
 
 type Scheme = 'http' | 'https'
 
@@ -201,7 +194,8 @@ export class WebCheck {
     const startedMs = now()
     for (let redirects = 0; ; redirects++) {
       const request = { endpoints, port, host: page.host, path: page.path, timeoutMs, tls, signal }
-      const { head, verdict, presented: seen, isNotTls } = await get(spec, target, request)
+      const reply = tls ? target.reuse.get(request, mayReuse(spec, target)) : httpGet(request)
+      const { head, error, presented: seen } = await reply
       if (certificate === undefined && !isNamed && seen?.otherName) this.#certificateNames.set(port, seen.otherName)
       // After a redirect to another name, clients depend on both certificates.
       if (certificate === undefined || (seen?.coversName && seen.certificate.validToMs < certificate.validToMs))
@@ -209,7 +203,8 @@ export class WebCheck {
       if (head === 'timeout') return undefined
       if (typeof head === 'string') {
         const advice = tls && !isNamed ? '; if the server requires SNI, set `host`' : ''
-        return verdict ?? verdictOnResponse({ status: head, isNotTls, certificate, guessedName }, advice)
+        const isNotTls = NOT_TLS.test(error?.message ?? '') || undefined
+        return connectVerdict(error) ?? verdictOnResponse({ status: head, isNotTls, certificate, guessedName }, advice)
       }
       const next = redirects < REDIRECTS_MAX ? redirectWithinSite(head, scheme, page, port) : undefined
       if (next === undefined) {
@@ -219,12 +214,6 @@ export class WebCheck {
       page = next
     }
   }
-}
-
-function get(spec: CheckSpec, target: Target, request: WebRequest): Promise<WebReply> {
-  if (request.tls) return target.reuse.get(request, mayReuse(spec, target))
-  const isFast = target.last?.isSteady === true && Math.min(...target.responseTimesMs) < FAST_MS
-  return isFast ? polledGet(request) : new WebConnection(request).get(request)
 }
 
 function newTarget(place: Pick<Target, 'endpoints' | 'port' | 'host' | 'isNamed' | 'generation'>): Target {
@@ -251,8 +240,8 @@ interface Page {
 
 /** Returns the redirect target; undefined for another site, scheme or port, which this server may not serve. */
 function redirectWithinSite(head: Head, scheme: Scheme, from: Page, port: number): Page | undefined {
-  const location = head.fields.get('location')
-  if (head.status < 300 || head.status >= 400 || location === undefined) return undefined
+  const location = head.status >= 300 && head.status < 400 ? head.message?.headers.location : undefined
+  if (location === undefined) return undefined
   const url = URL.parse(Buffer.from(location, 'latin1').toString(), `${scheme}://${from.host}${from.path}`)
   if (url === null || url.protocol !== `${scheme}:`) return undefined
   const isSamePort = url.host === from.host || url.host === hostHeader(nameIn(url.hostname), port, scheme)

@@ -67,8 +67,8 @@ it.each(['tcp', 'udp'] as const)('a %s port probe stays local', async (protocol)
 })
 
 it.each([VIP, VIP6, 'localhost'])("a load source's request to %s stays local", async (address) => {
-  const get = httpGet({ scheme: 'http', address, port: 80, path: '/', insecure: true, timeoutMs, bytesMax: 1, signal })
-  await expect(get).rejects.toMatchObject({ code: 'ECONNREFUSED' })
+  const request = { endpoints: { address }, port: 80, host: 'a', path: '/', tls: undefined, timeoutMs, signal }
+  expect(await httpGet(request, 'body')).toMatchObject({ error: { code: 'ECONNREFUSED' } })
   expect(sent()).toBe('check')
 })
 

@@ -169,21 +169,12 @@ describe('a check', () => {
   const silent: { name: string; speak: (socket: Socket) => void; why: RegExp }[] = [
     { name: 'says nothing', speak: () => undefined, why: /timed out after 300 ms/ },
     { name: 'stalls in the headers', speak: (s) => s.write('HTTP/1.1 200 OK\r\nx: '), why: /timed out/ },
-    {
-      name: 'stalls in the body',
-      speak: (s) => s.write('HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf'),
-      why: /timed out/,
-    },
   ]
   const bad: typeof silent = [
-    { name: 'closes', speak: (s) => s.end(), why: /ECONNRESET/ },
-    { name: 'resets', speak: (s) => s.resetAndDestroy(), why: /ECONNRESET/ },
-    { name: 'speaks something else', speak: (s) => s.end('220 mail ESMTP\r\n'), why: /HPE_/ },
-    {
-      name: 'sends endless headers',
-      speak: (s) => s.write(`HTTP/1.1 200 OK\r\n${'x: y\r\n'.repeat(9_000)}`),
-      why: /HPE_HEADER_OVERFLOW/,
-    },
+    { name: 'closes', speak: (s) => s.resume().end(), why: /closed without a response/ },
+    { name: 'resets', speak: (s) => s.once('data', () => s.resetAndDestroy()), why: /ECONNRESET/ },
+    { name: 'speaks something else', speak: (s) => s.end('220 mail ESMTP\r\n'), why: /not HTTP/ },
+    { name: 'sends endless hints', speak: (s) => s.write('HTTP/1.1 103 A\r\n\r\n'.repeat(9_000)), why: /not HTTP/ },
   ]
   const all = [
     ...silent.map((row) => ({ ...row, timeoutMs: TIMEOUT_MS })),

@@ -86,37 +86,6 @@ it.each<[string, (socket: Socket) => void, string | number]>([
   ['sends headers and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n'), 200],
 ])('a server that %s passes', async (_, speak, status) => {
   expect(await check(await listening(createServer(speak)))).toMatchObject({ outcome: 'passed', response: { status } })
-  expect(await check(await onceFast(speak)), 'polled').toMatchObject({ outcome: 'passed', response: { status } })
-})
-
-/** Starts a server that has answered one check at once, so that the next check polls for its response. */
-async function onceFast(later: (socket: Socket) => void): Promise<number> {
-  let speak = (socket: Socket): void => void socket.resume().end('HTTP/1.0 204 OK\r\n\r\n')
-  const port = await listening(createServer((socket) => speak(socket)))
-  await check(port)
-  speak = later
-  return port
-}
-
-it('a fast server that starts to hang fails, and a stop closes the request', async () => {
-  const closed = Promise.withResolvers<unknown>()
-  const port = await onceFast((socket) => socket.resume().on('close', closed.resolve))
-  expect(await check(port, SHORT)).toMatchObject({ outcome: 'failed', isTimeout: true })
-  stopped.abort()
-  await closed.promise
-})
-
-it('polls an endless body rarely', async () => {
-  const port = await onceFast((socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n'))
-  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'Date'] })
-  onTestFinished(() => void vi.useRealTimers())
-  const result = check(port)
-  await vi.waitFor(() => result, { ...PATIENT, interval: 1 })
-  const startMs = Date.now()
-  for (let polls = 0; polls < 40; polls++) vi.advanceTimersToNextTimer()
-  expect(Date.now() - startMs).toBeGreaterThan(20_000)
-  stopped.abort()
-  vi.advanceTimersToNextTimer()
 })
 
 it('follows redirects within the site to the application, and no others', async () => {
