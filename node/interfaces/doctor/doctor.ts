@@ -55,6 +55,7 @@ import { checkKernel, datapathHere, checkBpfDatapath, bpfLoadError, wantedDatapa
 import { readClusterObjects } from './cluster-objects.ts'
 import { evaluateOtherBalancers } from './other-balancers.ts'
 import { evaluateKubeProxy } from './kube-proxy.ts'
+import { checkProxyProtocol } from './proxy-protocol.ts'
 import { evaluateServers, checkGossipPort, readListeningProcesses } from './listeners.ts'
 import {
   resultsOfError,
@@ -219,6 +220,7 @@ async function examineServices(
     )
     const servers = { ...host, listeners: await readListeningProcesses() }
     await check('servers', () => evaluateServers(servers))
+    await check('servers', () => checkProxyProtocol(config))
     await check('Docker', () => checkDocker(servers))
   } else {
     await check('kube-proxy', async () => {
