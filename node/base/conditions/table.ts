@@ -667,6 +667,11 @@ export const RAISED_CONDITIONS = {
     'if clients on that node use the services, see docs/local-clients.md',
     { hasDoctorCheck: true },
   ),
+  'host-change-contested': warning(
+    'node',
+    "Another program keeps undoing DPR's addresses, routes, filters or rules",
+    'run `dpr doctor` on that node, and `ip monitor` to see when it happens',
+  ),
   'host-update-failed': warning(
     'node',
     'Addresses, routes or filters could not be updated',
