@@ -10,6 +10,8 @@ import { defaultSocket, wouldStartDocker } from './socket.ts'
 const TIMEOUT_MS = 5_000
 /** Limits the reading rate, so that a flood of events leaves time for the control loop. */
 const BYTES_PER_MS = 8_192
+/** Podman 5.1 and 5.2 send the headers of `/events` only with the first event. This is ample time to subscribe. */
+const PODMAN_SUBSCRIBE_MS = 500
 const NEWEST_MAX = 200
 const MALFORMED = 'the response is malformed or too large'
 const REASONS: Readonly<Record<string, string>> = {
@@ -33,7 +35,10 @@ export class EngineClient implements ContainerEngine {
   readonly #agent = new Agent({ keepAlive: true })
   #socket = ''
   #prefix = ''
-  #events: IncomingMessage | undefined
+  #isPodman = false
+  /** Podman 5.6 and later show the state `stopping` only in their own API, whose response has the same fields. */
+  #inspectPrefix = ''
+  #events: AbortController | undefined
   #isClosed = false
 
   constructor(options: EngineClientOptions) {
@@ -48,24 +53,29 @@ export class EngineClient implements ContainerEngine {
       // Every engine accepts its own version, and the fields that DPR reads are the same in all versions.
       const version = String(response.headers['api-version'])
       this.#prefix = /^\d\.\d{1,3}$/u.test(version) ? `/v${version}` : ''
-      return { isPodman: 'libpod-api-version' in response.headers }
+      const [podman] = /^\d[\d.]{0,15}/u.exec(String(response.headers['libpod-api-version'])) ?? []
+      this.#isPodman = podman !== undefined
+      this.#inspectPrefix = this.#isPodman ? `/v${podman}/libpod` : this.#prefix
+      return { isPodman: this.#isPodman }
     })
   }
 
-  subscribe(onEvent: (event: ContainerEvent) => void, onEnd: (error: Error) => void): Promise<void> {
+  async subscribe(onEvent: (event: ContainerEvent) => void, onEnd: (error: Error) => void): Promise<void> {
     const path = `${this.#prefix}/events?${filters({ type: ['container'], event: ACTIONS })}`
-    return this.#request(path, async (response) => {
-      requireOk(response)
-      this.#events?.destroy()
-      this.#events = response
-      const end = (error: unknown): void => {
-        if (this.#events === response) onEnd(this.#explain(error))
-      }
-      readObjects(response, (value) => {
-        const event = parseEvent(value)
-        if (event !== undefined && this.#events === response) onEvent(event)
-      }).then(() => end(new Error(REASONS['ECONNRESET'])), end)
-    })
+    const stream = new AbortController()
+    const opened = this.#send({ path, signal: stream.signal }).then(requireOk)
+    const subscribed = this.#isPodman ? Promise.race([opened, sleep(PODMAN_SUBSCRIBE_MS)]) : opened
+    await this.#inTime(subscribed, stream)
+    this.#events?.abort()
+    this.#events = stream
+    const each = (value: unknown): void => {
+      const event = parseEvent(value)
+      if (event !== undefined && this.#events === stream) onEvent(event)
+    }
+    const end = (error: unknown): void => {
+      if (this.#events === stream) onEnd(this.#explain(error))
+    }
+    opened.then((response) => readObjects(response, each)).then(() => end(new Error(REASONS['ECONNRESET'])), end)
   }
 
   list(labels: readonly string[], each: (container: ListedContainer) => void): Promise<void> {
@@ -76,7 +86,7 @@ export class EngineClient implements ContainerEngine {
   }
 
   inspect(id: string): Promise<Container | undefined> {
-    return this.#request(`${this.#prefix}/containers/${id}/json`, async (response) => {
+    return this.#request(`${this.#inspectPrefix}/containers/${id}/json`, async (response) => {
       if (response.statusCode === 404) return read(response).then(() => undefined)
       let container: Container | undefined
       await readObjects(response, (value) => (container = parseContainer(value)))
@@ -90,11 +100,16 @@ export class EngineClient implements ContainerEngine {
     this.#agent.destroy()
   }
 
-  async #request<Result>(path: string, use: (response: IncomingMessage) => Promise<Result>): Promise<Result> {
+  #request<Result>(path: string, use: (response: IncomingMessage) => Promise<Result>): Promise<Result> {
     const abort = new AbortController()
+    return this.#inTime(this.#send({ path, signal: abort.signal }).then(use), abort)
+  }
+
+  /** Aborts a request that fails or times out, and explains the error. */
+  async #inTime<Result>(result: Promise<Result>, abort: AbortController): Promise<Result> {
     const timer = setTimeout(() => abort.abort(), this.#options.timeoutMs)
     try {
-      return await use(await this.#send({ path, signal: abort.signal }))
+      return await result
     } catch (error) {
       const cause = abort.signal.aborted ? new Error(REASONS['EAGAIN']) : error
       abort.abort()
@@ -134,8 +149,9 @@ function filters(values: Record<string, readonly string[]>): string {
   return `filters=${encodeURIComponent(JSON.stringify(values))}`
 }
 
-function requireOk({ statusCode }: IncomingMessage): void {
-  if (statusCode !== 200) throw new Error(`the engine responded with status ${statusCode}`)
+function requireOk(response: IncomingMessage): IncomingMessage {
+  if (response.statusCode !== 200) throw new Error(`the engine responded with status ${response.statusCode}`)
+  return response
 }
 
 function malformed(): never {

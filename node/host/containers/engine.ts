@@ -1,4 +1,4 @@
-/** Read-only access to the container engine of this host: Docker, or Podman through its Docker-compatible API. */
+/** Read-only access to the container engine of this host: Docker or Podman. */
 
 export interface ListedContainer {
   readonly id: string

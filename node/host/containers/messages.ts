@@ -82,11 +82,15 @@ const word = z.string().regex(/^[ -~]{0,64}$/u)
 const labels = z.record(z.string(), z.string()).nullish()
 const listed = z.object({ Id: id, Labels: labels })
 const event = z.object({ Action: z.string(), Actor: z.object({ ID: id, Attributes: labels }) })
+/** Podman 3 calls this field `Healthcheck`. */
+const health = z.object({ Status: word }).nullish()
+/** The API of Podman 4 has the signal's number. */
+const stopSignal = z.union([word, z.number().transform(String)]).nullish()
 const inspected = z.object({
   Id: id,
   Name: z.string(),
-  State: z.object({ Status: word, StartedAt: word.optional(), Health: z.object({ Status: word }).nullish() }),
-  Config: z.object({ Labels: labels, StopSignal: word.nullish(), StopTimeout: z.number().nullish() }),
+  State: z.object({ Status: word, StartedAt: word.optional(), Health: health, Healthcheck: health }),
+  Config: z.object({ Labels: labels, StopSignal: stopSignal, StopTimeout: z.number().nullish() }),
 })
 
 export function parseListed(value: unknown): ListedContainer | undefined {
@@ -114,7 +118,7 @@ export function parseContainer(value: unknown): Container | undefined {
     name: escapeInvisible(Name.replace(/^\//u, '').slice(0, NAME_LENGTH_MAX)),
     labels: labelTexts(Config.Labels),
     status: State.Status,
-    health: State.Health?.Status,
+    health: (State.Health ?? State.Healthcheck)?.Status,
     startedAt: State.StartedAt,
     stopSignal: signalNumber(Config.StopSignal ?? ''),
     stopTimeoutMs: seconds && (seconds < 0 ? Infinity : seconds * 1_000),

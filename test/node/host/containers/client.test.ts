@@ -3,6 +3,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { EngineClient, type EngineClientOptions } from '../../../../node/host/containers/client.ts'
 import { OBJECT_BYTES_MAX, ObjectSplitter, parseContainer } from '../../../../node/host/containers/messages.ts'
 import { defaultSocket } from '../../../../node/host/containers/socket.ts'
+import { untilPasses } from '../../../patience.ts'
 import { eventLine, inspection, scriptedEngine } from './scripted-engine.ts'
 
 function clientOf(socket: string, options: Partial<EngineClientOptions> = {}): EngineClient {
@@ -20,7 +21,34 @@ test.each(['1.41', '1.52'])('reads an engine that accepts only API %s', async (v
   found.push(await client.inspect('a'), await client.inspect('gone'))
   expect(found).toMatchObject([{ id: 'a', labels: ['app=web'] }, { name: 'a', status: 'running' }, undefined])
   expect(JSON.stringify(found)).not.toContain('secret')
-  expect(engine.requests[1]).toBe(`GET /v${version}/containers/json?all=1&filters={"label":["app=web"]}`)
+  const paths = ['json?all=1&filters={"label":["app=web"]}', 'a/json', 'gone/json']
+  expect(engine.requests).toEqual(['GET /_ping', ...paths.map((path) => `GET /v${version}/containers/${path}`)])
+})
+
+test.each([
+  ['5.8.2', 'SIGQUIT'],
+  ['4.9.4-rhel', 3],
+])('finds a stopping container of Podman %s, whose stop signal is %j', async (version, StopSignal) => {
+  const engine = await scriptedEngine('1.41', version)
+  engine.containers = [inspection('a', { Status: 'stopping' }, { StopSignal })]
+  const client = clientOf(engine.socket)
+  await client.ping()
+  expect(await client.inspect('a')).toMatchObject({ name: 'a', status: 'stopping', stopSignal: 3 })
+})
+
+test.each([
+  [200, ['start'], 'closed the connection'],
+  [500, [], 'status 500'],
+])('subscribes to a Podman that sends status %i only with the first event', async (status, expected, reason) => {
+  const engine = await scriptedEngine('1.41', '5.2.2')
+  const client = clientOf(engine.socket)
+  const actions: string[] = []
+  const ended = Promise.withResolvers<Error>()
+  await client.ping()
+  await client.subscribe(({ action }) => actions.push(action), ended.resolve)
+  await untilPasses(() => engine.events!.writeHead(status).end(eventLine('a', 'start')))
+  expect((await ended.promise).message).toContain(reason)
+  expect(actions).toEqual(expected)
 })
 
 test("skips exec events, translates Podman's, and reports the end of the stream", async () => {
@@ -91,6 +119,10 @@ test('splits objects at any chunk boundary, up to a size', () => {
   const splitter = new ObjectSplitter()
   expect([...Buffer.from(JSON.stringify(objects))].flatMap((byte) => splitter.push(Buffer.of(byte)))).toEqual(objects)
   expect(splitter.push(Buffer.from(`{"${'a'.repeat(OBJECT_BYTES_MAX)}`))).toBeUndefined()
+})
+
+test.each(['Health', 'Healthcheck'])('reads the health from the field %s', (field) => {
+  expect(parseContainer(inspection('a', { [field]: { Status: 'unhealthy' } }))?.health).toBe('unhealthy')
 })
 
 test.each(Object.entries({ SIGQUIT: 3, winch: 28, '10': 10, 'SIGRTMIN+3': 37 }))(

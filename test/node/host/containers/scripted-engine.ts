@@ -19,7 +19,8 @@ export function eventLine(ID: string, Action: string, more: object = {}): string
   return `${JSON.stringify({ Type: 'container', Action, Actor: { ID, Attributes: { app: 'web', ...more } } })}\n`
 }
 
-export async function scriptedEngine(version = '1.45') {
+/** @param podman the version of a Podman with the quirks of both 5.2 and 5.6 */
+export async function scriptedEngine(version = '1.45', podman?: string) {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-engine-'))
   const engine = {
     socket: join(directory, 'engine.sock'),
@@ -33,11 +34,16 @@ export async function scriptedEngine(version = '1.45') {
     engine.requests.push(`${method} ${decodeURIComponent(url!)}`)
     const [, prefix, kind, id] = url!.split(/[/?]/u)
     const found = engine.containers.find(({ Id }) => Id === id)
+    const native = engine.containers.find(({ Id }) => url === `/v${podman?.split('-')[0]}/libpod/containers/${Id}/json`)
+    if (podman !== undefined) response.setHeader('Libpod-Api-Version', podman)
     if (engine.respond) engine.respond(response)
+    else if (native) response.end(JSON.stringify(native))
     else if (prefix === '_ping') response.setHeader('Api-Version', version).end('OK')
     else if (prefix !== `v${version}`) response.writeHead(400).end()
+    else if (kind === 'events' && podman !== undefined) engine.events = response
     else if (kind === 'events') (engine.events = response).flushHeaders()
-    else if (id !== 'json') response.writeHead(found ? 200 : 404).end(JSON.stringify(found))
+    else if (id !== 'json')
+      response.writeHead(found ? 200 : 404).end(JSON.stringify(found)?.replace('stopping', 'running'))
     else response.end(JSON.stringify(engine.containers.map(({ Id, Config }) => ({ Id, Labels: Config.Labels }))))
   })
   await once(server.listen(engine.socket), 'listening')
