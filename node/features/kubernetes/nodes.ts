@@ -4,6 +4,8 @@ import { z } from 'zod'
 import { canonicalIp } from '../../base/config/ip.ts'
 
 export const EXCLUDED_LABEL = 'node.kubernetes.io/exclude-from-external-load-balancers'
+/** The cluster autoscaler sets this taint before it evicts a Node's pods. Its taint for mere candidates does not count. */
+const DELETION_TAINT = 'ToBeDeletedByClusterAutoscaler'
 /** The values that Go's `strconv.ParseBool` reads as false. Kubernetes excludes a Node with any other value. */
 const FALSE = new Set(['0', 'f', 'F', 'false', 'False', 'FALSE'])
 /** A restarted kubelet can report its Node as not ready for 10 s, although the pods run. Only the message shows why. */
@@ -20,6 +22,7 @@ export const nodeSchema = z.object({
   isReady: z.boolean(),
   isKubeletStarting: z.literal(true).optional(),
   isNetworkUnavailable: z.literal(true).optional(),
+  isDeleting: z.literal(true).optional(),
   isCordoned: z.boolean(),
   isExcluded: z.boolean(),
 })
@@ -35,6 +38,7 @@ export function reduceNode({ metadata, spec, status }: INode): KubeNode {
   const isOverdue =
     Date.parse(ready?.lastHeartbeatTime ?? '') - Date.parse(ready?.lastTransitionTime ?? '') > KUBELET_START_MS_MAX
   const isStarting = ready?.status === 'False' && KUBELET_STARTING.test(ready.message ?? '') && !isOverdue
+  const isDeleting = Boolean(metadata!.deletionTimestamp) || spec?.taints?.some(({ key }) => key === DELETION_TAINT)
   return {
     name: metadata!.name!,
     internalIps: ips('InternalIP'),
@@ -43,6 +47,7 @@ export function reduceNode({ metadata, spec, status }: INode): KubeNode {
     isReady: has('Ready'),
     ...(isStarting && { isKubeletStarting: true }),
     ...(has('NetworkUnavailable') && { isNetworkUnavailable: true }),
+    ...(isDeleting && { isDeleting: true }),
     isCordoned: spec?.unschedulable === true,
     isExcluded: !FALSE.has(metadata!.labels?.[EXCLUDED_LABEL] ?? 'false'),
   }

@@ -3,14 +3,14 @@
  * VIPs. Pure.
  *
  * A VIP belongs to the serving member with the highest rendezvous hash, which is also the first failover candidate. A
- * node stops being a candidate when it is unavailable, cordoned, excluded or drained, and while its daemon restarts.
+ * node stops being a candidate when it is unfit (scope.ts), excluded or drained, and while its daemon restarts.
  */
 import type { Member } from '../../../gossip/types.ts'
 import { present, type Rendezvous } from '../../state/claims.ts'
 import type { KubernetesConfig } from '../../base/config/kubernetes-keys.ts'
 import { segmentFinder } from '../../host/links/pool-subnets.ts'
 import type { KubeNode } from './nodes.ts'
-import { fittest, isAvailable, isIncluded, membersByName } from './scope.ts'
+import { fittest, isIncluded, membersByName, PREFERENCES } from './scope.ts'
 
 /**
  * Time for which a node with stale Nodes lists a VIP together with a peer. A normal transfer takes far less. Of two such
@@ -85,12 +85,7 @@ export class PreferredOwners {
     const attachments = known.flatMap(({ status, record }) => (status === 'left' ? [] : record.attachments))
     const key = JSON.stringify([
       attachments.map(({ segment, subnets }) => [segment, subnets]),
-      candidates.map((one) => [
-        one.record.id,
-        one.record.attachments,
-        isAvailable(nodeOf(one)),
-        nodeOf(one).isCordoned,
-      ]),
+      candidates.map((one) => [one.record.id, one.record.attachments, PREFERENCES.map((isMet) => isMet(nodeOf(one)))]),
     ])
     if (key !== this.#ranks.candidates) this.#ranks = { candidates: key, isFirst: new Map() }
     const { isFirst } = this.#ranks

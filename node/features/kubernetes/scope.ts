@@ -18,13 +18,19 @@ export function isAvailable({ isReady, isNetworkUnavailable }: KubeNode): boolea
   return isReady && isNetworkUnavailable !== true
 }
 
-/** Returns the items that should get traffic: available Nodes if there are any, and of those the schedulable ones. */
+/** What makes a Node fit for traffic, most important first. */
+export const PREFERENCES: readonly ((node: KubeNode) => boolean)[] = [
+  isAvailable,
+  ({ isDeleting }) => isDeleting !== true,
+  ({ isCordoned }) => !isCordoned,
+]
+
+/** Returns the items that should get traffic. A preference that no remaining Node meets is skipped. */
 export function fittest<Item>(items: readonly Item[], nodeOf: (item: Item) => KubeNode): readonly Item[] {
-  const prefer = (among: readonly Item[], isBetter: (node: KubeNode) => boolean): readonly Item[] => {
+  return PREFERENCES.reduce((among, isBetter) => {
     const better = among.filter((item) => isBetter(nodeOf(item)))
     return better.length > 0 ? better : among
-  }
-  return prefer(prefer(items, isAvailable), ({ isCordoned }) => !isCordoned)
+  }, items)
 }
 
 /** Returns the node IPs that the daemon on a Node uses: the first one of each address family, the primary one first. */

@@ -42,9 +42,11 @@ interface Candidates {
   readonly names: ReadonlySet<string>
   /** Those among `names` that are ready and have a pod network. */
   readonly available: ReadonlySet<string>
+  /** Those among `available` that are not being deleted. */
+  readonly staying: ReadonlySet<string>
   /**
    * `externalTrafficPolicy: Cluster`: kube-proxy on any node reaches every pod. A connection depends on that node's
-   * conntrack entry, so unavailable and cordoned nodes are avoided.
+   * conntrack entry, so only the fittest nodes are used.
    */
   readonly proxies: Backends
 }
@@ -132,7 +134,9 @@ export class StoreFeed {
       )
       const proxies = new Map(fittest(nodes, (node) => node).map(({ name }) => [name, {}]))
       const namesOf = (some: readonly KubeNode[]) => new Set(some.map(({ name }) => name))
-      candidates = { names: namesOf(nodes), available: namesOf(nodes.filter(isAvailable)), proxies }
+      const available = nodes.filter(isAvailable)
+      const staying = namesOf(available.filter(({ isDeleting }) => isDeleting !== true))
+      candidates = { names: namesOf(nodes), available: namesOf(available), staying, proxies }
     }
     this.#candidates.set(key, candidates)
     return candidates
@@ -209,7 +213,7 @@ function backendFinder(
 
 /**
  * `externalTrafficPolicy: Local`: the nodes with ready pods, or else those whose terminating pods still serve.
- * Unavailable nodes are the last resort.
+ * A node that is being deleted serves only if no other has a ready pod. Unavailable nodes are the last resort.
  */
 function nodesWithPods(slices: readonly KubeSlice[], candidates: Candidates): Backends {
   const count = (state: 'ready' | 'terminating', nodes: ReadonlySet<string>): Backends => {
@@ -219,6 +223,8 @@ function nodesWithPods(slices: readonly KubeSlice[], candidates: Candidates): Ba
     const names = [...pods.keys()].filter((name) => nodes.has(name)).toSorted()
     return new Map(names.map((name) => [name, { endpoints: pods.get(name)! }]))
   }
+  const staying = count('ready', candidates.staying)
+  if (staying.size > 0) return staying
   for (const nodes of [candidates.available, candidates.names]) {
     for (const state of ['ready', 'terminating'] as const) {
       const backends = count(state, nodes)

@@ -8,6 +8,7 @@ import type { Entry } from '../harness/services.ts'
 import { expectNoFailures, type Site } from '../harness/site.ts'
 
 const EXCLUSION_LABEL = 'node.kubernetes.io/exclude-from-external-load-balancers'
+const DELETION_TAINT = 'ToBeDeletedByClusterAutoscaler:NoSchedule'
 const CLUSTER = { spec: { externalTrafficPolicy: 'Cluster' } }
 
 export function nodeStateTests(site: Site): void {
@@ -42,6 +43,11 @@ export function nodeStateTests(site: Site): void {
         await setCondition('n3', 'Ready', 'False')
       },
       () => site.cluster.restartKubelet('n3'),
+    ],
+    [
+      "has the autoscaler's deletion taint",
+      async () => void (await site.cluster.kubectl('taint', 'node', 'n3', DELETION_TAINT)),
+      async () => void (await site.cluster.kubectl('taint', 'node', 'n3', `${DELETION_TAINT}-`)),
     ],
   ]
 

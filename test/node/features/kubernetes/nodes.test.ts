@@ -1,8 +1,25 @@
-/** The exclusion label and the conditions of a Node. */
+/** The exclusion label, the deletion marks and the conditions of a Node. */
 import type { INode } from 'kubernetes-models/v1'
 import { expect, it } from 'vitest'
 import { EXCLUDED_LABEL, reduceNode } from '../../../../node/features/kubernetes/nodes.ts'
-import { isAvailable } from '../../../../node/features/kubernetes/scope.ts'
+import { fittest, isAvailable } from '../../../../node/features/kubernetes/scope.ts'
+import { untilPasses } from '../../../patience.ts'
+import { FakeApiServer } from './fake-api-server.ts'
+
+it("a watched Node is avoided while it has a deletionTimestamp or the autoscaler's deletion taint", async () => {
+  const api = await FakeApiServer.start()
+  const write = (name: string, fields: object = {}) => api.write(`/api/v1/nodes/${name}`, fields)
+  const tainted = (key: string, effect: string) => ({ spec: { taints: [{ key, effect, value: '1767225600' }] } })
+  write('n1', tainted('DeletionCandidateOfClusterAutoscaler', 'PreferNoSchedule'))
+  write('n2', tainted('ToBeDeletedByClusterAutoscaler', 'NoSchedule'))
+  const { items } = await api.reflect({ path: '/api/v1/nodes', reduce: reduceNode })
+  const used = () => fittest([...items.values()], (node) => node).map(({ name }) => name)
+  expect(used()).toEqual(['n1'])
+  write('n2')
+  await untilPasses(() => expect(used()).toEqual(['n1', 'n2']))
+  write('n1', { metadata: { deletionTimestamp: '2026-01-01T12:00:00Z' } })
+  await untilPasses(() => expect(used()).toEqual(['n2']))
+})
 
 it('the exclusion label counts unless Go parses its value as false', () => {
   const isExcluded = (value: string): boolean =>

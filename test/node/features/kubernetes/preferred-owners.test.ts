@@ -62,6 +62,7 @@ it('keeps the array while nothing changes, and drops a deleted VIP at once', () 
 
 it.each<[string, State]>([
   ['is cordoned', { node: { isCordoned: true } }],
+  ['is being deleted', { node: { isDeleting: true } }],
   ['is not ready', { node: { isReady: false } }],
   ['has no pod network', { node: { isNetworkUnavailable: true } }],
   ['is excluded', { node: { isExcluded: true } }],
@@ -83,14 +84,17 @@ it.each<[string, State]>([
   expect(cluster.listed).toEqual(before)
 })
 
-it.each([{ isCordoned: true }, { isReady: false }])('moves nothing if all nodes have %j', (node) => {
-  const cluster = new Cluster()
-  const before = cluster.listed
-  cluster.states = Object.fromEntries(NAMES.map((name) => [name, { node }]))
-  cluster.update(NAMES)
-  expect(cluster.listed).toEqual(before)
-  expect(cluster.owners.get('n1')!.hasSuccessor).toBe(true)
-})
+it.each([{ isCordoned: true }, { isReady: false }, { isDeleting: true as const }])(
+  'moves nothing if all nodes have %j',
+  (node) => {
+    const cluster = new Cluster()
+    const before = cluster.listed
+    cluster.states = Object.fromEntries(NAMES.map((name) => [name, { node }]))
+    cluster.update(NAMES)
+    expect(cluster.listed).toEqual(before)
+    expect(cluster.owners.get('n1')!.hasSuccessor).toBe(true)
+  },
+)
 
 describe('a node that sees its peers as dead', () => {
   it.each([

@@ -37,6 +37,7 @@ describe('backend nodes', () => {
   const terminating = { terminating: { n3: 2 } }
   const cordoned = (node: KubeNode): KubeNode => ({ ...node, isCordoned: true })
   const notReady = (node: KubeNode): KubeNode => ({ ...node, isReady: false })
+  const deleting = (node: KubeNode): KubeNode => ({ ...node, isDeleting: true })
   const unavailable = [notReady(N1), { ...N2, isNetworkUnavailable: true as const }, N3]
   const excluded = [N1, { ...N2, isExcluded: true }, N3]
 
@@ -49,6 +50,9 @@ describe('backend nodes', () => {
     ['pods on excluded or unknown nodes', [sliceOf('a', { n1: 1, n2: 1, n9: 1, '': 1 })], 'n1:1', excluded],
     ['pods on a cordoned node still serve', [sliceOf('a', { n1: 1 })], 'n1:1', [cordoned(N1), N2]],
     ['pods on unavailable nodes', [sliceOf('a', { n1: 1, n2: 1, n3: 1 })], 'n3:1', unavailable],
+    ['pods on a node that is being deleted', [sliceOf('a', { n1: 1, n2: 1 })], 'n2:1', [deleting(N1), N2]],
+    ['only such a node has ready pods', [sliceOf('a', { n1: 1 }, terminating)], 'n1:1', [deleting(N1), N2, N3]],
+    ['the others are unavailable', [sliceOf('a', { n1: 1, n2: 1 })], 'n1:1', [deleting(N1), notReady(N2)]],
     ['only unavailable nodes have pods', [sliceOf('a', { n1: 1, n2: 1 })], 'n1:1 n2:1', unavailable],
   ])('Local: %s', (_name, slices, backends, nodes = NODES) => {
     expect(tableOf(servicesOf({ at: [VIP], isLocal: true }), slices, nodes).map(backendsOf)).toEqual([backends])
@@ -69,6 +73,8 @@ describe('backend nodes', () => {
       'n1',
       [cordoned(N1), notReady(N2)],
     ],
+    ['a node that is being deleted', [sliceOf('a', { n1: 1 })], 'n2', [deleting(N1), cordoned(N2)]],
+    ['all usable nodes are being deleted', [sliceOf('a', { n1: 1 })], 'n1', [deleting(N1), notReady(N2)]],
     ['no node is ready', [sliceOf('a', { n1: 1 })], 'n1 n2 n3', NODES.map(notReady)],
   ])('Cluster: %s', (_name, slices, backends, nodes = NODES) => {
     expect(tableOf(servicesOf({ at: [VIP] }), slices, nodes).map(backendsOf)).toEqual([backends])
