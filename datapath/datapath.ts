@@ -179,3 +179,26 @@ export interface Datapath {
    */
   onHandshakes(listener: (counts: readonly HandshakeCounts[]) => void): void
 }
+
+/** The announcements and probes of so few VIPs pass an ARP rate limit without further care. */
+export const FEW_VIPS = 5
+/** Frames that the slow rounds may send at once: the whole announcements of two VIPs. */
+export const ANNOUNCE_BURST = 6
+/**
+ * Frames per second in each initial round of announcements (paths/pacer.ts). The first round covers 256 VIPs in a quarter
+ * of a second. The others stay below the common limits of 100, 50 and 15, the default of Cisco's dynamic ARP inspection.
+ */
+const INITIAL_RATES = [3_000, 80, 40, 12]
+/** Frames per second afterwards. The rest of a low limit is left to ARP replies and probes. */
+const PERIODIC_RATE = 8
+
+export function announceRate(round: number): number {
+  return INITIAL_RATES[round] ?? PERIODIC_RATE
+}
+
+/** Duration of the initial rounds after a move of this many VIPs; 0 for few VIPs, which do not need the slow rounds. */
+export function announcingMs(vips: number, scheduleMs: readonly number[]): number {
+  if (vips <= FEW_VIPS) return 0
+  const frames = vips + ANNOUNCE_BURST
+  return scheduleMs.reduce((endMs, atMs, round) => Math.max(endMs, atMs) + (1_000 * frames) / announceRate(round), 0)
+}

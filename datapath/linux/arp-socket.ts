@@ -9,7 +9,7 @@ import { attachFilter, wordFilter } from '../../system/linux/socket-filter.ts'
 /** Frame offsets of the ARP sender and target IP addresses. */
 const ARP_SENDER = 28
 const ARP_TARGET = 38
-const ETH_P_ARP = 0x0806
+export const ETH_P_ARP = 0x0806
 /** struct sockaddr_ll: family | protocol (network order) | ifindex | hatype | pkttype | halen | address[8] */
 const SOCKADDR_LL_BYTES = 20
 const IFINDEX = 4

@@ -272,9 +272,11 @@ export class PacketWorker {
     if (nowMs - this.#reportedMs >= HANDSHAKES_EVERY_MS) this.#reportHandshakes(nowMs)
     this.#queue.tick(nowMs)
     if (lead?.tick(nowMs) === true) this.#watch()
-    const mayIdle =
-      ((values[COUNTER.flowEntries] === 0 && !this.#hasHandshakes) || this.#isLight) && (lead?.mayAnnounce ?? true)
-    return loop.isKeeping ? TICK_MS : mayIdle ? idleMs(lead, nowMs) : POLL_MS
+    if (loop.isKeeping) return TICK_MS
+    if (lead?.mayAnnounce === false) return POLL_MS
+    const mayIdle = (values[COUNTER.flowEntries] === 0 && !this.#hasHandshakes) || this.#isLight
+    const untilMs = Math.min(mayIdle ? IDLE_POLL_MS : POLL_MS, (lead?.nextMs ?? Infinity) - nowMs)
+    return Math.max(1, Math.ceil(untilMs))
   }
 
   #reportHandshakes(nowMs: number): void {
@@ -423,9 +425,4 @@ export class PacketWorker {
       }
     }
   }
-}
-
-function idleMs(lead: Lead | undefined, nowMs: number): number {
-  const untilMs = lead === undefined ? IDLE_POLL_MS : Math.min(IDLE_POLL_MS, lead.nextMs - nowMs)
-  return Math.max(1, Math.ceil(untilMs))
 }

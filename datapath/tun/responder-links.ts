@@ -1,16 +1,18 @@
 /**
  * Manages the interfaces on which the datapath announces VIPs and answers ARP for them, plus NDP while there are IPv6
- * VIPs. Each interface has one socket and one announcement schedule per protocol. When an interface appears, comes back
+ * VIPs. Each interface has one pacer, and one socket per protocol. When an interface appears, comes back
  * up, or changes its MAC or IP, all VIPs are announced on it immediately.
  */
 import { COUNTER } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
 import { HostError } from '../../system/errors.ts'
-import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
+import { ArpSocket, ETH_P_ARP, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
 import { gatewaysOf, ipv6GatewaysOf } from '../../system/linux/routes.ts'
+import { u16 } from '../../system/ip/bytes.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
-import { ArpResponder, type AnnounceSchedule, type ArpOutcome } from '../paths/arp-responder.ts'
+import { Pacer, type AnnounceSchedule } from '../paths/pacer.ts'
+import { ArpResponder, type ArpOutcome, type ResponderLink } from '../paths/arp-responder.ts'
 import { groupsOf, NdpResponder } from '../paths/ndp-responder.ts'
 import type { Ipv6Addresses } from '../rules/ipv6-addresses.ts'
 import type { SnapshotRivals } from '../snapshot.ts'
@@ -19,6 +21,8 @@ import type { SnapshotRivals } from '../snapshot.ts'
 const RETRY_MS = 1_000
 /** Maximum frames read from one socket at a time, so that other sockets and client packets are not starved. */
 const FRAMES_MAX = 64
+/** How long gateways are cached. After a link flap, their routes return later than the link. */
+const GATEWAYS_MS = 150
 
 type ResponderSocket = Pick<NeighbourSocket, 'fd' | 'receive' | 'send' | 'close'>
 
@@ -33,20 +37,16 @@ export const LINUX_ARP: ArpIo = { open: (ifindex) => new ArpSocket(ifindex), gat
 
 interface Speaker {
   socket: ResponderSocket
-  responder: {
-    receive(frame: Uint8Array, nowMs: number, rivals?: SnapshotRivals): ArpOutcome
-    restart(nowMs: number): void
-    due(nowMs: number, rivals?: SnapshotRivals): Uint8Array[]
-    nextMs(): number
-  }
+  responder: Pick<ArpResponder, 'receive'>
 }
 
 interface OpenLink {
   link: DatapathLink
   /** Addresses that the interface's socket filters currently accept. */
-  heard?: { ipv4: ReadonlySet<number>; ipv6: ReadonlyMap<number, Uint8Array> }
-  arp: { socket: ReturnType<ArpIo['open']>; responder: ArpResponder }
-  nd?: { socket: NdSocket; responder: NdpResponder }
+  heard?: ReadonlySet<number>
+  pacer: Pacer
+  arp: { socket: ReturnType<ArpIo['open']>; responder: ArpResponder; gateways: (nowMs: number) => number[] }
+  nd?: { socket: NdSocket; responder: NdpResponder; gateways: (nowMs: number) => Uint8Array[]; joinedMs: number }
 }
 
 export class ResponderLinks {
@@ -101,26 +101,12 @@ export class ResponderLinks {
     this.#retryMs = nowMs + RETRY_MS
     for (const link of links) {
       if (kept.some((old) => sameLink(old.link, link))) continue
-      const io = this.#io
-      const socket = io.open(link.ifindex)
-      const { name, mac } = link
-      const otherMacs = (): Uint8Array[] => this.#otherMacs(link)
-      const responder = new ArpResponder(
-        {
-          mac,
-          isForeign: (address) => this.#isForeign(address, link),
-          // Evaluated on each use, because interfaces come and go.
-          get otherMacs() {
-            return otherMacs()
-          },
-          // Evaluated on each use, because after a link flap the gateway routes return later than the link.
-          get gateways() {
-            return io.gatewaysOf(name)
-          },
-        },
-        this.#schedule,
-      )
-      this.#list([...this.#open, { link, arp: { socket, responder } }])
+      const socket = this.#io.open(link.ifindex)
+      const pacer = new Pacer(this.#schedule, (...what) => this.#framesOf(open, ...what))
+      const responder = new ArpResponder(this.#responderLink(link), pacer)
+      const gateways = cached(() => this.#io.gatewaysOf(link.name))
+      const open: OpenLink = { link, pacer, arp: { socket, responder, gateways } }
+      this.#list([...this.#open, open])
     }
     this.#retryMs = Infinity
     this.#ndRetryMs = -Infinity
@@ -170,10 +156,7 @@ export class ResponderLinks {
     if (addresses === this.#announced) return
     this.#divide(addresses)
     this.#idleUntilMs = -Infinity
-    for (const { arp, nd } of this.#open) {
-      arp.responder.update(this.#ipv4, nowMs)
-      nd?.responder.update(this.#ipv6, nowMs)
-    }
+    for (const open of this.#open) this.#updateAddresses(open, nowMs)
   }
 
   /**
@@ -187,18 +170,14 @@ export class ResponderLinks {
     if (!restart && nowMs < this.#idleUntilMs) return false
     const isChanged = this.#followIpv6(nowMs)
     for (const open of this.#open) {
-      const { arp, nd } = open
-      // Update the socket filters before announcing, so that no request for a new VIP is missed.
-      this.#updateFilters(open)
-      arp.responder.update(this.#ipv4, nowMs)
-      this.#send(arp, restart, nowMs)
-      if (nd === undefined) continue
-      nd.responder.update(this.#ipv6, nowMs)
-      // Join the multicast group first, because a solicitation may follow the announcement immediately.
-      if (restart || nd.responder.nextMs() <= nowMs) {
-        this.#values[COUNTER.groupsMissed]! += nd.socket.follow(groupsOf(this.#ipv6.values()))
+      const { pacer, arp, nd } = open
+      // Update the socket filters and groups before announcing, so that no request for a new VIP is missed.
+      this.#listen(open, nowMs)
+      if (restart) pacer.restart(nowMs)
+      for (const frame of pacer.due(nowMs, this.rivals)) {
+        const { socket } = u16(frame, 12) === ETH_P_ARP ? arp : nd!
+        if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
       }
-      this.#send(nd, restart, nowMs)
     }
     const isNdMissing = this.#ipv6.size > 0 && this.#open.some(({ nd }) => nd === undefined)
     this.#idleUntilMs = Math.min(this.nextMs(), isNdMissing ? this.#ndRetryMs : Infinity)
@@ -207,7 +186,7 @@ export class ResponderLinks {
 
   /** Time of the next announcement or retry; Infinity if there is none. */
   nextMs(): number {
-    return this.#speakers.reduce((next, { responder }) => Math.min(next, responder.nextMs()), this.#retryMs)
+    return this.#open.reduce((next, { pacer }) => Math.min(next, pacer.nextMs), this.#retryMs)
   }
 
   close(): void {
@@ -225,8 +204,16 @@ export class ResponderLinks {
     return (this.announcedOn.get(address) ?? ifindex) !== ifindex
   }
 
-  #otherMacs(link: DatapathLink): Uint8Array[] {
-    return this.#wanted.filter((other) => other !== link).map((other) => other.mac)
+  #responderLink(link: DatapathLink): ResponderLink {
+    const others = (): DatapathLink[] => this.#wanted.filter((other) => other !== link)
+    return {
+      mac: link.mac,
+      isForeign: (address) => this.#isForeign(address, link),
+      // Evaluated on each use, because interfaces come and go.
+      get otherMacs() {
+        return others().map(({ mac }) => mac)
+      },
+    }
   }
 
   #divide(addresses: ReadonlySet<number>): void {
@@ -240,17 +227,31 @@ export class ResponderLinks {
     )
   }
 
-  #updateFilters(open: OpenLink): void {
-    if (open.heard?.ipv4 !== this.#ipv4) open.arp.socket.filterByAddress(this.#ipv4)
-    if (open.heard?.ipv6 !== this.#ipv6) open.nd?.socket.filterByAddress(this.#ipv6.values())
-    open.heard = { ipv4: this.#ipv4, ipv6: this.#ipv6 }
+  #updateAddresses({ pacer, nd }: OpenLink, nowMs: number): void {
+    pacer.update(nd === undefined ? this.#ipv4 : this.#ipv4.union(this.#ipv6), nowMs)
+    if (nd !== undefined) nd.responder.addresses = this.#ipv6
   }
 
-  #send({ socket, responder }: Speaker, restart: boolean, nowMs: number): void {
-    if (restart) responder.restart(nowMs)
-    const frames = responder.due(nowMs, this.rivals)
-    if (this.isPassive) return
-    for (const frame of frames) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
+  #listen(open: OpenLink, nowMs: number): void {
+    const { arp, nd } = open
+    const isNew = open.heard !== this.#announced
+    open.heard = this.#announced
+    if (isNew) {
+      arp.socket.filterByAddress(this.#ipv4)
+      nd?.socket.filterByAddress(this.#ipv6.values())
+      this.#updateAddresses(open, nowMs)
+    }
+    // A failed join is retried about as often as a VIP is announced.
+    if (nd === undefined || (!isNew && nowMs - nd.joinedMs < this.#schedule.everyMs / 2)) return
+    nd.joinedMs = nowMs
+    this.#values[COUNTER.groupsMissed]! += nd.socket.follow(groupsOf(this.#ipv6.values()))
+  }
+
+  #framesOf({ link, arp, nd }: OpenLink, address: number, withGateways: boolean, nowMs: number): Uint8Array[] {
+    if (this.isPassive || this.#isForeign(address, link)) return []
+    return isIpv6Number(address)
+      ? nd!.responder.announcement(address, withGateways ? nd!.gateways(nowMs) : [])
+      : arp.responder.announcement(address, withGateways ? arp.gateways(nowMs) : [])
   }
 
   /** Keeps the NDP sockets open only while there are IPv6 VIPs. @returns whether a socket was opened or closed */
@@ -261,6 +262,7 @@ export class ResponderLinks {
     for (const open of others) {
       open.nd?.socket.close()
       delete open.nd
+      delete open.heard
       if (isWanted) this.#openNd(open, nowMs)
     }
     this.#list(this.#open)
@@ -268,25 +270,23 @@ export class ResponderLinks {
   }
 
   #openNd(open: OpenLink, nowMs: number): void {
-    const { name, ifindex, mac } = open.link
-    const otherMacs = (): Uint8Array[] => this.#otherMacs(open.link)
-    const link = {
-      mac,
-      isForeign: (address: number) => this.#isForeign(address, open.link),
-      get otherMacs() {
-        return otherMacs()
-      },
-      get gateways() {
-        return ipv6GatewaysOf(name)
-      },
-    }
+    const { link, pacer } = open
+    const responder = new NdpResponder(this.#responderLink(link), pacer)
+    const gateways = cached(() => ipv6GatewaysOf(link.name))
     try {
-      open.nd = { socket: new NdSocket(ifindex), responder: new NdpResponder(link, this.#schedule) }
-      open.nd.socket.filterByAddress(this.#ipv6.values())
+      open.nd = { socket: new NdSocket(link.ifindex), responder, gateways, joinedMs: -Infinity }
     } catch (error) {
       if (!(error instanceof HostError)) throw error
       this.#ndRetryMs = nowMs + RETRY_MS
     }
+  }
+}
+
+function cached<Gateway>(read: () => Gateway[]): (nowMs: number) => Gateway[] {
+  let last = { gateways: [] as Gateway[], readMs: -Infinity }
+  return (nowMs) => {
+    if (nowMs - last.readMs >= GATEWAYS_MS) last = { gateways: read(), readMs: nowMs }
+    return last.gateways
   }
 }
 

@@ -8,7 +8,7 @@ import type { FlowAccess } from '../flows/access.ts'
 import type { FlowTuple, FlowEntry } from '../flows/flow.ts'
 import type { FlowPage, FlowQuery } from '../flows/pages.ts'
 import type { FlowTrace, TracedPackets } from '../flows/trace.ts'
-import type { AnnounceSchedule } from '../paths/arp-responder.ts'
+import type { AnnounceSchedule } from '../paths/pacer.ts'
 import { COUNTER, sharedCounters, sharedCountersBuffer, FLOW_STARTS } from '../counters.ts'
 import {
   LINKS_MAX,

@@ -19,7 +19,7 @@ import type {
   StaleFlows,
   MergeResult,
 } from '../flows/transfer.ts'
-import type { AnnounceSchedule } from '../paths/arp-responder.ts'
+import type { AnnounceSchedule } from '../paths/pacer.ts'
 import type { TestTarget } from '../paths/path-states.ts'
 import type { DatapathLink, HandshakeCounts } from '../datapath.ts'
 import type { LocalSockets } from '../../system/sockets/local-sockets.ts'

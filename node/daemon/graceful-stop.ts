@@ -36,7 +36,7 @@ import type { Supervisor } from '../host/process/supervisor.ts'
 const POLL_MS = 250
 const HANDOVER_POLL_MS = 50
 const PROGRESS_MS = 5_000
-/** Maximum wait for routers to converge after anycast routes are withdrawn. */
+/** Maximum wait for routers to converge. */
 const QUIET_MAX_MS = 30_000
 
 const FILE = 'served.json'
@@ -45,7 +45,7 @@ const JOURNAL = 'host.json'
 const BYTES_MAX = 524_288
 
 export interface DrainWait {
-  drain: Pick<Drain, 'beginStop' | 'left' | 'returning' | 'untaken' | 'isForwardingAnycast' | 'countAtStop' | 'endStop'>
+  drain: Pick<Drain, 'beginStop' | 'left' | 'returning' | 'untaken' | 'isForwarding' | 'countAtStop' | 'endStop'>
   /** Returns the remaining drain time. A later shutdown request may shorten it. */
   leftMs: () => number
   /** Time for the drain to propagate to peers, in ms. */
@@ -99,21 +99,15 @@ async function untilHandedOver({ drain, moveMs = 0, hurried, log, supervisor, no
   }
 }
 
-/**
- * Waits for routers to converge after the anycast routes are withdrawn. Until then the node keeps forwarding their
- * packets.
- */
+/** Keeps forwarding until routers have learned the new VIP owners, and that the anycast routes are withdrawn. */
 async function untilQuiet({ drain, hurried, log, supervisor, nowMs }: DrainWait): Promise<void> {
   const endMs = nowMs() + QUIET_MAX_MS
-  while (await drain.isForwardingAnycast()) {
+  while (await drain.isForwarding()) {
     if (hurried.aborted || nowMs() >= endMs) {
-      log.warn(
-        { event: 'handover' },
-        'routers are still sending packets to this node although its anycast routes are withdrawn',
-      )
+      log.warn({ event: 'handover' }, 'routers may still be sending packets to this node')
       return
     }
-    supervisor.status('waiting for routers to stop sending anycast traffic')
+    supervisor.status('waiting for routers to stop sending traffic')
     supervisor.extend(PROGRESS_MS)
     await pause(POLL_MS, hurried)
   }

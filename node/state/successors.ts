@@ -2,12 +2,14 @@
  * Finds the peers that can take over a draining or stopping node's connections and VIPs, based on the cluster state.
  * Pure.
  */
+import { announcingMs } from '../../datapath/datapath.ts'
 import type { Member } from '../../gossip/types.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from './claims.ts'
 import { enforcedServices, Enforcement } from './enforcement.ts'
 import { isFitter } from './fitness.ts'
 import type { Config } from '../base/config/keys.ts'
+import { GARP_SCHEDULE_MS } from '../base/constants.ts'
 import { someOf } from '../base/format.ts'
 import { rendezvous } from './name-hashes.ts'
 import { mayServe, type ClusterState } from './cluster-state.ts'
@@ -79,6 +81,12 @@ export function untakenOf({ addresses, claims, known, members, self, stored }: C
   return floatingVips(addresses)
     .filter((one) => ours.has(one.address) && hasHeir(one))
     .map(({ address }) => address)
+}
+
+/** Returns the time until which routers may still send to this node, because the new owners pace their announcements. */
+export function announcedByMs({ addresses, claims: { formers } }: ClusterState): number {
+  const movedMs = addresses.filter(({ address }) => formers.has(address)).map(({ sinceMs }) => sinceMs)
+  return Math.max(...movedMs) + announcingMs(movedMs.length, GARP_SCHEDULE_MS)
 }
 
 /** Returns the number of flows that this node redirects to peers. */

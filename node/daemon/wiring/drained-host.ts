@@ -5,7 +5,7 @@ import type { DrainParts } from '../../features/maintenance/drain/drain.ts'
 import type { OwnSockets } from '../../features/health/load/own-sockets.ts'
 import { breaksAtStop, localTargetsOf } from '../../features/flows/resets/local-clients.ts'
 import type { LocalClientTable } from '../../host/sockets.ts'
-import { lastServicesOf, returningOf, takersOf, untakenOf } from '../../state/successors.ts'
+import { announcedByMs, lastServicesOf, returningOf, takersOf, untakenOf } from '../../state/successors.ts'
 import { isFloatingIpHere } from '../../state/vip-owners.ts'
 import { isCheckSocket } from '../../../system/sockets/local-sockets.ts'
 
@@ -46,6 +46,7 @@ export function drainedHost(
     lastServices: (among) => lastServicesOf(control.latest(), among),
     returning: () => returningOf(control.clusterState),
     untaken: () => [...untakenOf(control.clusterState), ...untakenIps()],
+    announcedByMs: () => announcedByMs(control.clusterState),
     services: () => control.clusterState.services.table,
     anycast: () => new Set(control.clusterState.config.anycast.map(ipNumber)),
   }

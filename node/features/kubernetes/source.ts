@@ -13,6 +13,7 @@ import { isUnmet } from '../../state/cluster-state.ts'
 import { errorLines } from '../../base/errors.ts'
 import { Saver } from '../../host/files/saver.ts'
 import { rendezvous } from '../../state/name-hashes.ts'
+import { announcedByMs } from '../../state/successors.ts'
 import { ApiClient, failureText } from './client.ts'
 import { Controller } from './controller.ts'
 import type { ServiceSource, SourceOptions, SourceParts } from './daemon-interface.ts'
@@ -183,7 +184,7 @@ export class KubernetesSource implements ServiceSource {
     const isOwner = (): boolean => this.#owners.hasSuccessor && parts.control.clusterState.announced.length > 0
     if (!isOwner()) return
     while (isOwner() && boottimeMs() < endMs) await sleep(POLL_MS)
-    await sleep(HANDOVER_SETTLE_MS)
+    await sleep(Math.max(HANDOVER_SETTLE_MS, announcedByMs(parts.control.clusterState) - boottimeMs()))
   }
 
   async close(isStop: boolean): Promise<void> {

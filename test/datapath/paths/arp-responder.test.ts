@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { ArpResponder } from '../../../datapath/paths/arp-responder.ts'
+import { Pacer } from '../../../datapath/paths/pacer.ts'
+import { ArpResponder, type ResponderLink } from '../../../datapath/paths/arp-responder.ts'
 import type { SnapshotRivals } from '../../../datapath/snapshot.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp } from '../../../datapath/packet/arp.ts'
 import { parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
@@ -11,7 +12,14 @@ const P = parseIpv4('10.1.0.101')
 const GATEWAY = parseIpv4('10.1.0.254')
 const SCHEDULE = { scheduleMs: [0, 200, 1_000, 3_000], everyMs: 5_000 }
 const OTHER = parseMac('02:00:00:00:00:02')
-const LINK = { mac: MAC, otherMacs: [OTHER], gateways: [GATEWAY] }
+const LINK: ResponderLink = { mac: MAC, otherMacs: [OTHER] }
+
+/** A pacer with its responder. */
+function speaker(link = LINK): Pacer & Pick<ArpResponder, 'receive'> {
+  const pacer = new Pacer(SCHEDULE, (vip, asks) => responder.announcement(vip, asks ? [GATEWAY] : []))
+  const responder: ArpResponder = new ArpResponder(link, pacer)
+  return Object.assign(pacer, { receive: responder.receive.bind(responder) })
+}
 
 function arp(operation: number, sender: string, senderMac: Uint8Array, target: string): Uint8Array {
   const frame = new Uint8Array(60)
@@ -34,30 +42,30 @@ describe('a VIP with rivals', () => {
   const rivals: SnapshotRivals = { addresses: [P], late: [], macs: [RIVAL, DEAD] }
 
   /** Returns the seconds at which the VIP is announced. */
-  function announcements(responder: ArpResponder, untilS: number, now = rivals): number[] {
+  function announcements(responder: Pacer, untilS: number, now = rivals): number[] {
     const times = []
     responder.update(new Set([P]), 0)
-    for (let ms = responder.nextMs(); ms < untilS * 1_000; ms = responder.nextMs())
+    for (let ms = responder.nextMs; ms < untilS * 1_000; ms = responder.nextMs)
       if (responder.due(ms, now).length > 0) times.push(ms / 1_000)
     return times
   }
 
   it('gets its initial announcements, then one a minute, and one when a rival returns', () => {
-    const responder = new ArpResponder(LINK, SCHEDULE)
+    const responder = speaker()
     expect(announcements(responder, 200)).toEqual([0, 0.2, 1, 3, 63, 123, 183])
     expect(announcements(responder, 250, { ...rivals, macs: [DEAD] })).toEqual([203])
     expect(announcements(responder, 260, { ...rivals, addresses: [] })).toEqual([253, 258])
   })
 
   it('gets one initial announcement if a rival may already announce it', () => {
-    expect(announcements(new ArpResponder(LINK, SCHEDULE), 100, { ...rivals, late: [P] })).toEqual([0, 63])
+    expect(announcements(speaker(), 100, { ...rivals, late: [P] })).toEqual([0, 63])
   })
 
   it.each([
     ['is not defended against a rival', parseMac(RIVAL), false, []],
     ['is defended against another host, and announced again', CLIENT, true, [13]],
   ])('%s', (_, mac, isDefended, times) => {
-    const responder = new ArpResponder(LINK, SCHEDULE)
+    const responder = speaker()
     announcements(responder, 10)
     const { answer } = responder.receive(arp(ARP_REQUEST, '10.1.0.101', mac, '10.1.0.101'), 10_000, rivals)
     expect([answer !== undefined, announcements(responder, 60)]).toEqual([isDefended, times])
@@ -66,7 +74,7 @@ describe('a VIP with rivals', () => {
 
 describe('ARP announcements', () => {
   it('sends a unicast ARP reply for announced VIPs only', () => {
-    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    const arpResponder = speaker()
     arpResponder.update(new Set([P]), 0)
     const { answer } = arpResponder.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0)
     const message = parseArp(answer!)!
@@ -78,12 +86,12 @@ describe('ARP announcements', () => {
   })
 
   it('announces at 0, 0.2, 1 and 3 s, then every 5 s; the initial announcements also query the gateways', () => {
-    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    const arpResponder = speaker()
     arpResponder.update(new Set([P]), 1_000)
     const times: number[] = []
     const asked: number[] = []
     for (let now = 1_000; now <= 20_000; now += 50) {
-      const dueMs = arpResponder.nextMs()
+      const dueMs = arpResponder.nextMs
       const frames = arpResponder.due(now).map((frame) => parseArp(frame)!)
       expect(dueMs <= now, 'the engine sleeps until then').toBe(frames.length > 0)
       if (frames.length === 0) continue
@@ -96,23 +104,23 @@ describe('ARP announcements', () => {
   })
 
   it('uses its own MAC as the target of a gratuitous reply, because Linux ignores others for a second', () => {
-    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    const arpResponder = speaker()
     arpResponder.update(new Set([P]), 0)
     const reply = arpResponder.due(0).find((frame) => parseArp(frame)!.operation === ARP_REPLY)!
     expect(reply.slice(32, 38)).toEqual(MAC)
   })
 
   it('does not answer for a VIP that it no longer announces', () => {
-    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    const arpResponder = speaker()
     arpResponder.update(new Set([P]), 0)
     arpResponder.update(new Set(), 10)
     expect(arpResponder.due(10_000)).toEqual([])
-    expect(arpResponder.nextMs()).toBe(Infinity)
+    expect(arpResponder.nextMs).toBe(Infinity)
     expect(arpResponder.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0).answer).toBeUndefined()
   })
 
   it('defends a VIP at most once per ten seconds (RFC 5227, 2.4), and reports every conflict', () => {
-    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    const arpResponder = speaker()
     arpResponder.update(new Set([P]), 0)
     const outsider = arp(ARP_REPLY, '10.1.0.101', CLIENT, '10.1.0.9')
     const defended: number[] = []
@@ -127,7 +135,7 @@ describe('ARP announcements', () => {
   })
 
   it('the defend interval does not delay failover announcements after a late frame from the previous owner', () => {
-    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    const arpResponder = speaker()
     arpResponder.update(new Set([P]), 0)
     const former = arp(ARP_REQUEST, '10.1.0.101', CLIENT, '10.1.0.101')
     const sent: number[] = []
@@ -139,7 +147,7 @@ describe('ARP announcements', () => {
   })
 
   it.each([MAC, OTHER])("does not treat this host's own frames as a conflict: %s", (mac) => {
-    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    const arpResponder = speaker()
     arpResponder.update(new Set([P]), 0)
     expect(arpResponder.receive(arp(ARP_REPLY, '10.1.0.101', mac, '10.1.0.9'), 0)).toEqual({})
   })
@@ -148,12 +156,12 @@ describe('ARP announcements', () => {
     ['too short', new Uint8Array(41)],
     ['no ARP', new Uint8Array(60)],
   ])('ignores a frame that is %s', (_name, frame) => {
-    expect(new ArpResponder(LINK, SCHEDULE).receive(frame, 0)).toEqual({})
+    expect(speaker().receive(frame, 0)).toEqual({})
   })
 })
 
 it("answers for another interface's VIP only until that interface is seen on the same segment", () => {
-  const responder = new ArpResponder({ ...LINK, isForeign: () => true }, SCHEDULE)
+  const responder = speaker({ ...LINK, isForeign: () => true })
   responder.update(new Set([parseIpv4('10.2.0.101')]), 0)
   const request = arp(1, '10.2.0.9', parseMac('02:00:00:00:00:99'), '10.2.0.101')
   expect(responder.receive(request, 0).answer).toBeDefined()

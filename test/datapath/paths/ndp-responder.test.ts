@@ -10,6 +10,7 @@ import {
   solicitation,
   unsolicitedAdvertisement,
 } from '../../../datapath/packet/nd.ts'
+import { Pacer } from '../../../datapath/paths/pacer.ts'
 import { groupsOf, NdpResponder } from '../../../datapath/paths/ndp-responder.ts'
 
 const MAC = parseMac('02:00:00:00:00:01')
@@ -22,10 +23,12 @@ const OF_CLIENT = bytes('2001:db8::9')
 const GATEWAY = bytes('fe80::1')
 const SCHEDULE = { scheduleMs: [0, 200, 1_000, 3_000], everyMs: 5_000 }
 
-function announcing(...addresses: Uint8Array[]): NdpResponder {
-  const responder = new NdpResponder({ mac: MAC, otherMacs: [OTHER], gateways: [GATEWAY] }, SCHEDULE)
-  responder.update(new Map(addresses.map((address) => [ipv6Number(address, 0), address])), 0)
-  return responder
+function announcing(...addresses: Uint8Array[]): Pacer & Pick<NdpResponder, 'receive'> {
+  const pacer = new Pacer(SCHEDULE, (vip, asks) => responder.announcement(vip, asks ? [GATEWAY] : []))
+  const responder: NdpResponder = new NdpResponder({ mac: MAC, otherMacs: [OTHER] }, pacer)
+  responder.addresses = new Map(addresses.map((address) => [ipv6Number(address, 0), address]))
+  pacer.update(new Set(responder.addresses.keys()), 0)
+  return Object.assign(pacer, { receive: responder.receive.bind(responder) })
 }
 
 /** Frame as "type target from source at MAC". */
@@ -40,7 +43,7 @@ describe('NDP announcements of IPv6 VIPs', () => {
     const times: number[] = []
     const asked: number[] = []
     for (let now = 0; now <= 20_000; now += 50) {
-      const dueMs = responder.nextMs()
+      const dueMs = responder.nextMs
       const frames = responder.due(now).map(told)
       expect(dueMs <= now, 'the engine sleeps until then').toBe(frames.length > 0)
       if (frames.length === 0) continue
@@ -92,8 +95,8 @@ describe('NDP announcements of IPv6 VIPs', () => {
   })
 
   it('compares full addresses, not only their numbers', () => {
-    const responder = announcing()
-    responder.update(new Map([[ipv6Number(Q, 0), P]]), 0)
+    const responder = new NdpResponder({ mac: MAC, otherMacs: [] }, announcing())
+    responder.addresses = new Map([[ipv6Number(Q, 0), P]])
     expect(responder.receive(asks(Q), 0).answer).toBeUndefined()
   })
 
@@ -103,9 +106,13 @@ describe('NDP announcements of IPv6 VIPs', () => {
     expect(responder.due(100)).toEqual([])
     responder.restart(100)
     expect(responder.due(100)).toHaveLength(4)
-    responder.update(new Map(), 200)
-    expect([responder.due(9_000), responder.nextMs()]).toEqual([[], Infinity])
-    expect(responder.receive(asks(P), 9_000)).toEqual({})
+    responder.update(new Set(), 200)
+    expect([responder.due(9_000), responder.nextMs]).toEqual([[], Infinity])
+  })
+
+  it('does not answer for a removed VIP', () => {
+    const responder = new NdpResponder({ mac: MAC, otherMacs: [] }, announcing(P))
+    expect(responder.receive(asks(P), 0)).toEqual({})
   })
 
   it('addresses with the same suffix share a multicast group', () => {

@@ -59,6 +59,8 @@ export interface DrainParts {
     returning(): string[]
     /** VIPs that this node still claims although a peer could take them over. */
     untaken(): string[]
+    /** See the function of this name in successors.ts. */
+    announcedByMs(): number
     /** Anycast VIPs. Routers may keep sending their traffic to this node briefly after the routes are withdrawn. */
     anycast(): ReadonlySet<number>
     services(): ServiceTable
@@ -180,9 +182,10 @@ export class Drain {
     return this.#parts.control.untaken()
   }
 
-  /** Whether routers still send this node anycast packets that belong to redirected flows. */
-  async isForwardingAnycast(): Promise<boolean> {
+  /** Whether routers may not know the new VIP owners yet, or still send anycast packets of redirected flows. */
+  async isForwarding(): Promise<boolean> {
     const { control, datapath, nowMs } = this.#parts
+    if (nowMs() < control.announcedByMs()) return true
     const anycast = control.anycast()
     if (anycast.size === 0) return false
     const { self } = control.announced()

@@ -136,7 +136,7 @@ export class ArpChecks {
 
   /** Records an ARP reply from the host with the address `target`. */
   answered(segment: string, target: string, nowMs: number): void {
-    this.#neighbour(segment).answered(nowMs)
+    this.#neighbour(segment).answered(target, nowMs)
     this.#hosts.get(target)?.answered()
   }
 
@@ -164,7 +164,8 @@ export class ArpChecks {
    * so entries from the neighbor table are used too.
    */
   askNeighbours(segment: string, nowMs: number): void {
-    if (!this.#neighbour(segment).due(nowMs)) return
+    const neighbours = this.#neighbour(segment)
+    if (!neighbours.due(nowMs)) return
     const links = this.#links.filter((link) => link.segment === segment)
     const targets = links.flatMap(({ gateways }) => gateways)
     const isRouted = targets.length > 0
@@ -173,7 +174,8 @@ export class ArpChecks {
       targets.push(...witnessesOn(segment, peers).map(neighbourAddress))
     }
     if (!isRouted) targets.push(...links.flatMap(({ acquaintances }) => acquaintances))
-    for (const target of new Set(targets)) this.#actions.add({ do: 'ask', purpose: 'witness', target, segment })
+    for (const target of neighbours.select(targets, nowMs))
+      this.#actions.add({ do: 'ask', purpose: 'witness', target, segment })
   }
 
   /**
@@ -455,6 +457,8 @@ class NeighbourWatch {
   #answeredMs = -Infinity
   /** Time of the first request since the last reply. */
   #unansweredSinceMs = Infinity
+  /** The neighbors that have replied to the latest requests. */
+  readonly #responsive = new Set<string>()
 
   get answeredMs(): number {
     return this.#answeredMs
@@ -471,7 +475,15 @@ class NeighbourWatch {
     return true
   }
 
-  answered(nowMs: number): void {
+  /** Returns the neighbors to ask. One suffices while it replies, and more could use up an ARP rate limit. */
+  select(targets: readonly string[], nowMs: number): Iterable<string> {
+    const target = this.isFresh(nowMs) ? targets.find((one) => this.#responsive.has(one)) : undefined
+    this.#responsive.clear()
+    return target === undefined ? new Set(targets) : [target]
+  }
+
+  answered(target: string, nowMs: number): void {
+    this.#responsive.add(target)
     this.#answeredMs = nowMs
     this.#unansweredSinceMs = Infinity
     this.#nextMs = Math.min(this.#nextMs, nowMs + NEIGHBOUR_EVERY_MS)

@@ -14,6 +14,7 @@
  * Candidates take turns (candidacy.ts). A turn lasts longer than gossip needs to converge. If two nodes still claim the
  * same VIP, the claim ranking decides.
  */
+import { FEW_VIPS } from '../../../../datapath/datapath.ts'
 import { VERSION_MAX } from '../../../../gossip/checks.ts'
 import type { GossipConfig } from '../../../../gossip/config.ts'
 import { CLAIMS_MAX } from '../../../../gossip/members/member-record.ts'
@@ -63,6 +64,8 @@ interface Attempt {
   /** Whether this node ignored a live peer's claim to the VIP in the last evaluation. A change restarts `vacantMs`. */
   isUnverified: boolean
   probes: AddressProbes | undefined
+  /** The suspect or dead owner. */
+  owner?: Member | undefined
   /** Key of the last reported reason for not claiming the VIP, to avoid duplicate events. */
   told: string | undefined
   transfer: VipTransfer | undefined
@@ -122,6 +125,19 @@ export class ClaimAttempts {
 
   get(address: string): Pick<Attempt, 'probes' | 'transfer'> | undefined {
     return this.#attempts.get(address)
+  }
+
+  /**
+   * Counts an owner's ARP reply for all its VIPs on the segment, if it has many. An ARP rate limit drops most of their
+   * probes, which would make them appear unused.
+   */
+  answeredForAll(address: string, mac: string, nowMs: number): void {
+    const { owner, segment } = this.#attempts.get(address) ?? {}
+    if (owner?.record.attachments.some((attachment) => attachment.mac === mac) !== true) return
+    const all = [...this.#attempts.values()].filter(
+      (other) => other.owner?.record.id === owner.record.id && other.segment === segment,
+    )
+    if (all.length > FEW_VIPS) for (const { probes } of all) probes?.answered(mac, nowMs)
   }
 
   /** Cancels the attempts for all other VIPs. */
@@ -236,6 +252,7 @@ export class ClaimAttempts {
     }
     const attempt = this.#attempt(address, segment)
     attempt.vacantMs = undefined
+    attempt.owner = owner
     attempt.probes ??= new AddressProbes(nowMs)
     const isFree = arp.isFree(address, segment, attempt.probes, !isPreferredOwner, nowMs)
     const timers = fastFailover
@@ -266,6 +283,7 @@ export class ClaimAttempts {
     }
     const attempt = this.#attempt(address, segment)
     attempt.transfer = undefined
+    attempt.owner = gone
     const isUnverified = claimants.unverified.length > 0
     if (attempt.vacantMs === undefined || attempt.isUnverified !== isUnverified) attempt.vacantMs = nowMs
     attempt.isUnverified = isUnverified

@@ -18,7 +18,9 @@
  * If a working node's claim is ignored by mistake, that node yields to the new owner's higher epoch. Its requests to
  * get the VIP back are refused until its claim is no longer ignored.
  */
+import { announcingMs, FEW_VIPS } from '../../../../datapath/datapath.ts'
 import type { Member } from '../../../../gossip/types.ts'
+import { GARP_SCHEDULE_MS } from '../../../base/constants.ts'
 import { someOf } from '../../../base/format.ts'
 import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import type { ArpChecks } from './arp-checks.ts'
@@ -356,7 +358,22 @@ export class ClaimVerifier {
     return has(claimant) || !this.#members.some(has)
   }
 
+  /**
+   * Leaves the other new claims of a node with many VIPs to the routine rechecks, after its announcements. Behind an ARP
+   * rate limit, its replies would displace those.
+   */
+  #confirmOthers({ record }: Member, nowMs: number): void {
+    const checks = this.#seen.flatMap(({ check }) => (check.claimant.record.id === record.id ? check : []))
+    if (checks.length <= FEW_VIPS) return
+    const nextMs = nowMs + announcingMs(checks.length, GARP_SCHEDULE_MS)
+    for (const check of checks) {
+      if (!check.isAnswered && check.unverifiedUntilMs === undefined)
+        Object.assign(check, { isAnswered: true, isSuspicious: false, silent: 0, nextMs })
+    }
+  }
+
   #confirm(address: string, check: Check, nowMs: number): void {
+    if (!check.isAnswered) this.#confirmOthers(check.claimant, nowMs)
     check.isAnswered = true
     check.isSuspicious = false
     check.silent = 0

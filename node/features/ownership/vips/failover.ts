@@ -177,6 +177,7 @@ export class Failover {
     if (outcome.is === 'answers') {
       this.#probesAnswered++
       probes?.answered(outcome.mac, nowMs)
+      this.#attempts.answeredForAll(address, outcome.mac, nowMs)
       verifier.replyObserved(address, outcome.mac, nowMs)
     } else if (outcome.is === 'silent') probes?.timedOut(nowMs)
     else probes?.failed(nowMs)

@@ -147,7 +147,7 @@ function waitFor(
       left,
       returning,
       untaken,
-      isForwardingAnycast: isPassingOn,
+      isForwarding: isPassingOn,
       countAtStop: cut,
       endStop: (last) => ends.push(last),
     },

@@ -106,6 +106,7 @@ function node(
       lastServices: () => (takers.length === 0 ? ['web', 'mail over IPv6'] : []),
       returning: () => [],
       untaken: () => [],
+      announcedByMs: () => -Infinity,
       anycast: () => new Set(options.anycast),
       services: () => options.services ?? SERVICES,
     },
@@ -132,7 +133,7 @@ describe('routers count as still sending anycast traffic', () => {
     ['not if the packets are for a floating VIP', { ...live, destination: 1, ageMs: 0 }, [P2], false],
   ]
   it.each(rows)('%s', async (_what, entry, anycast, isPassing) => {
-    expect(await node([entry], { anycast }).drain.isForwardingAnycast()).toBe(isPassing)
+    expect(await node([entry], { anycast }).drain.isForwarding()).toBe(isPassing)
   })
 })
 
