@@ -9,10 +9,10 @@
  */
 import { runBatch } from '../../system/linux/command.ts'
 import type { AddressedInterface } from '../../system/linux/ip.ts'
-import { writeSysctl } from '../../system/linux/sysctl.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { HostContext } from './host-context.ts'
 import { addressLine, ANYCAST_DEVICE, OUR_ALIAS } from './interfaces.ts'
+import { ownDevices } from '../linux/own-devices.ts'
 import type { HostPlan } from './plan.ts'
 
 type Interfaces = ReadonlyMap<string, AddressedInterface>
@@ -23,9 +23,8 @@ export async function acceptAnycast(
   { anycast = [] }: Pick<HostPlan, 'anycast'>,
   present: Interfaces,
 ): Promise<void> {
+  if (anycast.length === 0) return
   const device = present.get(ANYCAST_DEVICE)
-  const missing = anycast.filter((address) => device?.addresses.includes(address) !== true)
-  if (missing.length === 0) return
   const journal = await context.journal()
   if (!journal.entries.devices.includes(ANYCAST_DEVICE)) {
     await journal.record((draft) => {
@@ -33,16 +32,14 @@ export async function acceptAnycast(
     })
   }
   const { commands } = context
-  if (device === undefined) await commands.run('ip', ['tuntap', 'add', 'dev', ANYCAST_DEVICE, 'mode', 'tun'])
+  const name = ANYCAST_DEVICE
+  if (device === undefined)
+    await runBatch(commands, 'ip', [`tuntap add dev ${name} mode tun`, `link set dev ${name} alias ${OUR_ALIAS}`])
   // `addr_gen_mode` 1 stops the kernel from generating a link-local address for the device.
-  const settings = { addr_gen_mode: 1, disable_ipv6: missing.some(isIpv6Text) ? 0 : undefined }
-  for (const [name, value] of Object.entries(settings)) {
-    if (value !== undefined) await writeSysctl(`net/ipv6/conf/${ANYCAST_DEVICE}/${name}`, value)
-  }
-  const lines = [
-    `link set dev ${ANYCAST_DEVICE} alias ${OUR_ALIAS} up`,
-    ...missing.map((address) => addressLine('replace', address, ANYCAST_DEVICE)),
-  ]
+  const ipv6 = { addr_gen_mode: 1, ...(anycast.some(isIpv6Text) && { disable_ipv6: 0 }) }
+  await ownDevices.keep(commands, { name, ipv6 })
+  const missing = anycast.filter((address) => device?.addresses.includes(address) !== true)
+  const lines = missing.map((address) => addressLine('replace', address, name))
   await runBatch(commands, 'ip', lines)
 }
 
@@ -55,7 +52,8 @@ export async function releaseAnycast(
   const journal = await context.journal()
   if (!journal.entries.devices.includes(ANYCAST_DEVICE)) return
   const device = present.get(ANYCAST_DEVICE)
-  const stale = device?.addresses.filter((address) => !anycast.includes(address)) ?? []
+  // A network manager may have added link-local addresses.
+  const stale = device?.addresses.filter((one) => !anycast.includes(one) && !/^(?:fe80:|169\.254\.)/u.test(one)) ?? []
   const lines =
     anycast.length > 0
       ? stale.map((address) => addressLine('delete', address, ANYCAST_DEVICE))

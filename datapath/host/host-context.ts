@@ -23,9 +23,7 @@ export interface HostContext {
   readonly commands: Commands
   readonly tables: TableWriter
   readonly device: string
-  readonly classifier:
-    | Pick<Classifier, 'name' | 'drivers' | 'attach' | 'attachIpv6' | 'attachEgress' | 'leaveOut' | 'isOn' | 'forget'>
-    | undefined
+  readonly classifier: Omit<Classifier, 'use' | 'status'> | undefined
   /** Returns the journal. The first call takes the lock and opens it. @throws HostError E_HOST_BUSY */
   journal(): Promise<Journal>
 }

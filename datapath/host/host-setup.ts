@@ -16,19 +16,23 @@
  *
  * Each step records its changes in the journal first, is idempotent, and can resume after a crash. Steps are
  * serialized, and a lock excludes other daemons. This file defines the order; the changes themselves are in
- * interfaces.ts, tun-device.ts, steering.ts, nft.ts and port-filter.ts.
+ * interfaces.ts, tun-device.ts, steering.ts, nft.ts and port-filter.ts. While steering is on, host-watch.ts notices
+ * their loss.
  */
 import { join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import type { Delivery } from '../delivery/delivery.ts'
 import { hasFilter, isAttached, removeDeliveryFilters } from '../delivery/filters.ts'
 import { ReversePaths } from '../delivery/reverse-paths.ts'
-import { readDevice, readDevices, readInterfaces, type AddressedInterface } from '../../system/linux/ip.ts'
+import { readDevices, readInterfaces, type AddressedInterface } from '../../system/linux/ip.ts'
 import { addAliasGuard } from './alias-guard.ts'
 import { acceptAnycast, releaseAnycast } from './anycast-device.ts'
 import {
   addLoopbackAddresses,
+  ANYCAST_DEVICE,
   createKernelArpFallback,
   kernelArpLines,
+  loopbackAddresses,
   keepDevices,
   prepareInterfaces,
   releaseAddresses,
@@ -39,7 +43,10 @@ import { createCommands, runBatch } from '../../system/linux/command.ts'
 import { addFilters, releaseFilters } from './steering.ts'
 import { installArpSuppression, removeYieldTables, type Announced } from './arp-suppression.ts'
 import { createGuard, endForeignGuard } from './guard.ts'
+import type { Journal } from './journal.ts'
 import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './host-context.ts'
+import { HostWatch, type Wanted } from './host-watch.ts'
+import { ownDevices } from '../linux/own-devices.ts'
 import { removeLoopbackHook, setLoopbackHook, type LoopbackProgram } from './loopback-hook.ts'
 import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, setTables } from './nft.ts'
 import { withoutAliasClamps } from './nft.ts'
@@ -47,17 +54,18 @@ import { TableWriter } from './table-writer.ts'
 import { checkPlan, isMacText, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
 import { RelayZone } from './relay-zone.ts'
-import { addRoutes, leaseRoutes, releaseRoutes, routeLines, withdrawalLines } from './routes.ts'
+import { addRoutes, LEASE_ADDRESS, leaseRoutes, releaseRoutes, routeLines, withdrawalLines } from './routes.ts'
 import { RoutedClients } from './routed-clients.ts'
 import type { RoutedPlan } from './routed-rules.ts'
 import { RouteWatchdog } from './route-watchdog.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
-import { readSettings } from '../../system/linux/sysctl.ts'
+import { isIpv6Sysctl, readSettings, writeSysctl } from '../../system/linux/sysctl.ts'
 import { nftGeneration } from '../../system/linux/nft-generation.ts'
-import { readIpv6Addresses } from '../../system/linux/links.ts'
+import { addIpv6Addresses, LinkTable, readIpv6Addresses } from '../../system/linux/links.ts'
+import { interfaceIndex } from '../../system/linux/libc.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
-import { configureDevice, keepDeviceOpen, keepWgIngressesOpen, raiseDeviceMtu } from './tun-device.ts'
+import { keepTunDevice } from './tun-device.ts'
 
 /**
  * How long the kernel answers ARP for the VIPs after a daemon crash. If a supervisor restarts the daemon within this
@@ -104,8 +112,8 @@ export interface HostSetup {
   ownDevices(names: readonly string[]): Promise<void>
   /** Sets the sysctls, then adds the VIPs to `lo`. @throws E_INTERFACE_GONE. */
   prepare(plan: HostPlan): Promise<void>
-  /** Configures the TUN device. Call it after the device is up and before `steer`. */
-  deviceReady(): Promise<void>
+  /** Configures the TUN device. Call it after the device is up and before `steer`. @param mac the MAC it must keep */
+  deviceReady(mac?: string): Promise<void>
   /**
    * Runs `prepare`, starts the guard process and installs the steering filters. On failure, the filters are removed.
    */
@@ -124,11 +132,20 @@ export interface HostSetup {
   routeClients(plan: RoutedPlan | undefined): Promise<void>
   /** Makes the open connections follow these rules. With a large conntrack table, that takes seconds. */
   sweepClients(): Promise<void>
+  /** Sets the listener for notifications that may make `mayHaveLosses` true. It must not throw. */
+  onLoss(listener: () => void): void
+  /** Whether `takeLosses` may find something. Cheap. The ruleset has no notifications, so call it regularly. */
+  mayHaveLosses(): boolean
   /**
-   * Whether nftables rules, sysctls or IPv6 addresses may have changed since the last `update`. They must be polled,
-   * because the daemon gets no rtnetlink notifications for them. Runs no external command.
+   * Names what other programs have undone since the last call, and `update` restores. Runs no external command.
+   * @returns an empty list if an `update` is due for another reason, and undefined if none is due
    */
-  mayHaveChanged(): boolean
+  takeLosses(): Promise<string[] | undefined>
+  /**
+   * Whether the state on which DPR's changes depend may have changed since the last `update`. Runs no external command.
+   * @param part `links` for the interfaces and their addresses; `all` adds what has no notification, such as sysctls
+   */
+  mayHaveChanged(part: 'links' | 'all'): boolean
   /** Whether an `update` is urgent, because relayed replies may lack their conntrack zone. Cheap. */
   mayLackZone?(): boolean
   /**
@@ -162,7 +179,9 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   const guard = createGuard(commands.path, markerFile, () => void restoreGuard())
   const locked = new LockedJournal(runtimeDirectory, device, log)
   const tables = new TableWriter(commands)
-  const context: HostContext = { commands, tables, device, classifier, journal: () => locked.open() }
+  let opened: Journal | undefined
+  const openJournal = async () => (opened = await locked.open())
+  const context: HostContext = { commands, tables, device, classifier, journal: openJournal }
   const reversePaths = delivery && new ReversePaths(delivery, log)
   const routed = new RoutedClients(context)
   const relayZone = new RelayZone(commands, log)
@@ -185,13 +204,20 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   /** Interfaces of the current plan. The TUN device's MTU must be at least as large as theirs. */
   let interfaceNames: string[] = []
   let hasIpv6 = false
+  let deviceMac: string | undefined
   /** Whether this daemon's eBPF datapath is attached and knows the clamps. A previous daemon's programs may not clamp. */
   let clampsInEbpf = false
   /**
-   * The polled host state (`untold()`) at the start of the last update. An update can change that state itself, in
-   * which case `mayHaveChanged` returns true until one more update has run.
+   * The polled host state at the start of the last update. An update can change that state itself, in which case
+   * `mayHaveChanged` returns true until one more update has run.
    */
-  let seen = ''
+  let seen = { links: '', all: '' }
+  /** Both exist only while steering is on. `applied` is the plan of the last successful update. */
+  let watch: HostWatch | undefined
+  let applied: HostPlan | undefined
+  let onLoss = (): void => undefined
+  /** The ruleset generation at the last search for losses. */
+  let ruleset: number | undefined
   let latestRouted: RoutedPlan | undefined
 
   let lastStep: Promise<unknown> = Promise.resolve()
@@ -248,22 +274,76 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     )
   }
 
-  /** Reads the host state for which the kernel sends no change notifications. */
-  function untold(): string {
-    return `${nftGeneration()} ${readSettings([...interfaceNames, device])} ${readIpv6Addresses()} ${relayZone.legacyState()}`
+  /** Reads the addresses of other programs, and the interfaces if each needs an IPv6 sysctl. */
+  function readLinks(): string {
+    const countsAll = opened?.entries.sysctls.some(isIpv6Sysctl) === true
+    const links = addIpv6Addresses(new LinkTable().read(), readIpv6Addresses())
+    const rows = links.flatMap(({ name, addresses, ipv6Addresses = [] }) => {
+      const own = [...addresses, ...ipv6Addresses.filter(({ address }) => !address.startsWith('fe80:'))]
+      return name !== 'lo' && (countsAll || own.length > 0) ? [[name, own]] : []
+    })
+    return JSON.stringify(rows)
+  }
+
+  function readAll(links = readLinks()): string {
+    return `${links} ${readSettings([...interfaceNames, device, 'lo'])} ${relayZone.hostState()}`
+  }
+
+  function wantedBy(plan: HostPlan): Wanted {
+    const [onLoopback, announced] = [new Set(loopbackAddresses(plan)), plan.routes?.addresses ?? []]
+    return {
+      interfaces: plan.interfaces,
+      address(address, name) {
+        if (name === ANYCAST_DEVICE) return plan.anycast?.includes(address) ? 'now' : undefined
+        const isLease = address === LEASE_ADDRESS && !announced.every(isIpv6Text)
+        if (name !== 'lo' || !(isLease || onLoopback.has(address))) return undefined
+        // An announcement needs the route watchdog, and a VIP that was there before DPR needs a journal entry.
+        return !announced.includes(address) && opened?.entries.addresses.includes(address) ? 'now' : 'later'
+      },
+      route: (destination) => announced.includes(destination) || routed.needs(destination),
+    }
+  }
+
+  async function takeLosses(): Promise<string[] | undefined> {
+    if (watch === undefined) return undefined
+    const generation = nftGeneration()
+    const lost = generation === ruleset ? [] : tables.takeLosses().map((table) => `nftables table ${table}`)
+    ruleset = generation
+    if (!watch.mayHaveLosses) return lost.length > 0 ? lost : undefined
+    const notified = await watch.takeLosses()
+    lost.push(...(notified ?? []))
+    if (applied?.anycast?.length && interfaceIndex(ANYCAST_DEVICE) === 0) lost.push(`device ${ANYCAST_DEVICE}`)
+    for (const { name, ifindex } of applied?.interfaces ?? []) {
+      if (classifier?.lacksXdp(ifindex) && interfaceIndex(name) === ifindex) lost.push(`XDP program on ${name}`)
+    }
+    return lost.length > 0 ? lost : notified
   }
 
   async function goTo(plan: HostPlan): Promise<void> {
     checkPlan(plan, device)
-    const found = untold()
+    const links = readLinks()
+    const found = { links, all: readAll(links) }
+    const isRepair = isDeepStrictEqual(plan, applied)
+    if (steering) watch ??= new HostWatch(() => onLoss())
+    watch?.want(wantedBy(plan), !isRepair)
     try {
+      if (isRepair) await restoreUrgent(plan)
       await follow(plan, await presentLinks(plan))
       seen = found
+      if (steering) applied = plan
     } catch (error) {
       // If an interface has disappeared in the meantime, report that instead of the error it caused.
       await presentLinks(plan)
       throw error
+    } finally {
+      watch?.want(wantedBy(plan), false)
     }
+  }
+
+  /** Restores what keeps the kernel from resetting connections. After a failure, the rest of the update tries again. */
+  async function restoreUrgent(plan: HostPlan): Promise<void> {
+    await tables.restore().catch(() => undefined)
+    await setLoopbackHook(context, plan.hasLocalClients === true, options.loopbackProgram?.fd).catch(() => undefined)
   }
 
   /** @throws HostError E_INTERFACE_GONE */
@@ -297,10 +377,14 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
    */
   async function attachDeliveryToDevice(): Promise<void> {
     if (delivery === undefined) return
-    const link = await readDevice(commands, device)
+    const link = new LinkTable().read().find(({ name }) => name === device)
     if (link === undefined) throw interfaceGone(device)
     if (!hasFilter(link, 'first')) await commands.run('tc', ['qdisc', 'replace', 'dev', device, 'clsact'])
     delivery.attachDevice(link)
+  }
+
+  function keepTun(links: ReadonlyMap<string, AddressedInterface>): Promise<boolean> {
+    return keepTunDevice(context, { mac: deviceMac, interfaces: interfaceNames, hasIpv6 }, links)
   }
 
   function installTables(plan: HostPlan): Promise<void> {
@@ -315,8 +399,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (routes !== undefined || plan.routes !== undefined) await releaseRoutes(context, plan)
     const uplink = plan.interfaces.find(({ isWgIngress }) => isWgIngress !== true)?.name
     routes = plan.routes === undefined ? undefined : { ...plan.routes, device: uplink }
-    if (steering && (await keepDeviceOpen(device, hasIpv6))) await attachDeliveryToDevice()
-    await keepWgIngressesOpen(plan)
+    if (steering && (await keepTun(links))) await attachDeliveryToDevice()
+    if (steering) await ownDevices.restore(commands)
     const addresses = await prepareInterfaces(context, plan, links)
     const clampedInEbpf = clampsInEbpf
     await installTables(plan)
@@ -340,7 +424,6 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       addresses.filter((address) => !awaitsHook && plan.routes?.addresses.includes(address) !== true),
     )
     if (!awaitsHook) await acceptAnycast(context, plan, links)
-    if (steering) await raiseDeviceMtu(context, interfaceNames, links)
 
     // Remove the stale filters only if every interface still has the MAC in the plan. If an interface has changed back
     // to its previous MAC, the stale filters are the ones that match.
@@ -388,6 +471,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   }
 
   async function openSteering(hold: { holdResets: boolean; holdSeconds?: number }): Promise<void> {
+    watch?.close()
+    watch = applied = undefined
     reversePaths?.stop()
     const journal = await context.journal()
     for (const { interface: name } of [...journal.entries.filters, ...journal.entries.fallbacks])
@@ -441,7 +526,13 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
     prepare: (plan) => inTurn(() => goTo(plan)),
 
-    deviceReady: () => inTurn(() => configureDevice(context, interfaceNames, hasIpv6)),
+    deviceReady: (mac) =>
+      inTurn(async () => {
+        deviceMac = mac
+        // Disabling IPv6 removes the addresses that the kernel has autoconfigured on the device.
+        await writeSysctl(`net/ipv6/conf/${device}/disable_ipv6`, 1)
+        if (!(await keepTun(await readInterfaces(commands)))) throw interfaceGone(device)
+      }),
 
     steer: (plan) =>
       inTurn(async () => {
@@ -474,7 +565,17 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     },
     sweepClients: () => routed.sweep(),
 
-    mayHaveChanged: () => untold() !== seen,
+    onLoss: (listener) => void (onLoss = listener),
+    mayHaveLosses: () => watch !== undefined && (watch.mayHaveLosses || nftGeneration() !== ruleset),
+    takeLosses: () => inTurn(takeLosses),
+    mayHaveChanged(part) {
+      try {
+        return (part === 'links' ? readLinks() : readAll()) !== seen[part]
+      } catch {
+        // The follower of the interfaces reports that they cannot be read.
+        return false
+      }
+    },
     mayLackZone: () => relayZone.mayBeMissing(),
 
     announced: (announced) =>

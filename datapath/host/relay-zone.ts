@@ -72,9 +72,9 @@ export class RelayZone {
     this.#log = log
   }
 
-  /** Returns a text that changes when iptables-legacy begins to use conntrack. */
-  legacyState(): string {
-    return this.#isWanted ? JSON.stringify(FAMILIES.map(legacyTracking)) : ''
+  /** Returns a text that changes when the host's rules may have begun or ceased to use conntrack. */
+  hostState(): string {
+    return this.#isWanted ? `${nftGeneration()} ${JSON.stringify(FAMILIES.map(legacyTracking))}` : ''
   }
 
   /** Whether the ruleset has changed and lacks the zone, as after a firewall reload. Runs no external command. */
@@ -114,7 +114,7 @@ export class RelayZone {
   }
 
   async #readRules(): Promise<void> {
-    const version = `${nftGeneration()} ${this.legacyState()}`
+    const version = this.hostState()
     if (version === this.#version) return
     const { count, natTables } = await readChains(this.#commands)
     const rules = count > LISTED_CHAINS_MAX ? undefined : await this.#listRules()

@@ -67,6 +67,16 @@ export class RoutedClients {
     this.#seen = seen
   }
 
+  /** Whether the installed rules need this static neighbor, or a route to this block of placeholders. */
+  needs(address: string): boolean {
+    if (this.#installed === undefined || this.#installed.level === 'stateless') return false
+    const { plan, forwarded } = this.#installed
+    return forwarded.some(
+      ({ gateway, placeholder }) =>
+        address === gateway || plan.interfaces.some((_, at) => address === placeholder(at * BLOCK_SIZE)),
+    )
+  }
+
   /**
    * Restores the routes, which the kernel removes when their interface goes down. Never rejects, because clients from
    * outside need none of them. After an error, the next `follow` tries again and reports it.
@@ -179,7 +189,6 @@ export class RoutedClients {
         const hasMac = (await readDevice(commands, name))?.mac !== ''
         await runBatch(commands, 'ip', [
           ...(hasMac ? [`neighbour replace ${gateway} dev ${name} lladdr ${GATEWAY_MAC} nud permanent`] : []),
-          // Replacing a route with itself would notify this daemon, which would check the host again.
           ...(listed.includes(route) ? [] : [`route replace ${route}onlink table local`]),
         ]).catch((error: unknown) => {
           if (!/not up|is down|disabled|Cannot find device/iu.test(String(error))) throw error

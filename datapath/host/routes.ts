@@ -26,7 +26,7 @@ const ROUTE_METRIC = 4_000
  * Preferred source address of the IPv4 anycast routes, configured on `lo`. No packet uses it; it exists so that the
  * routes disappear when it expires. It must not be on any other interface, or the kernel would keep the routes.
  */
-const LEASE_ADDRESS = '169.254.77.79'
+export const LEASE_ADDRESS = '169.254.77.79'
 
 type Routes = NonNullable<HostPlan['routes']>
 

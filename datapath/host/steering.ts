@@ -124,7 +124,7 @@ export async function addFilters(
     const here = changes.classifiers.get(own.name)
     const isThere = here !== undefined && classifier?.isOn(own.ifindex) === true
     if (here === 'foreign') classifier?.leaveOut(own, `tc priority ${BYPASS_PREFERENCE} is in use by another filter`)
-    else if (!isThere) await classifier?.attach(own)
+    else if (!isThere || !classifier.isComplete(own.ifindex)) await classifier?.attach(own)
     // Do not replace a program with itself. That would send a netlink event to all tc watchers, including this daemon.
     const hasIpv6Program = isThere && changes.ipv6Programs.get(own.name)!.length > 0
     if (!hasIpv6Program && plan.vips.some(isIpv6Text)) classifier?.attachIpv6(own)

@@ -3,10 +3,10 @@
  * host's ruleset generation, which triggers the firewall watchers (node/host/firewall).
  *
  * The generation increases by one with every ruleset change. If another program has changed the ruleset, it may have
- * modified DPR's tables, so all of them are written again.
+ * modified DPR's tables, so all of them are written again. Fingerprints show whether it really has.
  */
 import type { Commands } from '../../system/linux/command.ts'
-import { nftGeneration } from '../../system/linux/nft-generation.ts'
+import { nftFingerprint, nftGeneration } from '../../system/linux/nft-generation.ts'
 
 export interface TableWrite {
   /** Commands to run before the script. They are not compared with the previous write. */
@@ -20,6 +20,10 @@ export class TableWriter {
   readonly #readGeneration: () => number | undefined
   /** Applied scripts, by purpose. */
   readonly #written = new Map<string, string>()
+  /** The last script of each purpose, and the fingerprint of each table that it defines. */
+  readonly #kept = new Map<string, { text: string; tables: Map<string, string | undefined> }>()
+  /** Tables that were found changed when they were written again. */
+  readonly #overwritten = new Set<string>()
   /** Ruleset generation after the last write. */
   #generation: number | undefined
 
@@ -38,12 +42,38 @@ export class TableWriter {
     if (generation !== this.#generation) this.#written.clear()
     if (this.#written.get(purpose) === text && !recreate) return
     this.#written.delete(purpose)
+    for (const table of this.#changed(purpose)) this.#overwritten.add(table)
+    this.#kept.delete(purpose)
     await this.#commands.run('nft', ['-f', '-'], before + text)
+    const tables = Array.from(text.matchAll(/table (\w+ \w+) \{/gu), ([, table]) => table!)
+    this.#kept.set(purpose, { text, tables: new Map(tables.map((table) => [table, nftFingerprint(table)])) })
     this.#generation = this.#readGeneration()
     // This write should have advanced the generation by exactly one. Otherwise another program also changed the
     // ruleset, so forget the cached scripts.
     if (generation === undefined || this.#generation !== next(generation)) this.#written.clear()
     else this.#written.set(purpose, text)
+  }
+
+  /** Returns the tables that another program has deleted or changed. Runs no external command. */
+  takeLosses(): string[] {
+    const lost = [...this.#overwritten, ...this.#kept.keys().flatMap((purpose) => this.#changed(purpose))]
+    this.#overwritten.clear()
+    return lost
+  }
+
+  /** Writes these tables again. @throws HostError E_HOST_COMMAND */
+  async restore(): Promise<void> {
+    for (const [purpose, { text, tables }] of Array.from(this.#kept)) {
+      if (this.#changed(purpose).length === 0) continue
+      this.#kept.delete(purpose)
+      const before = [...tables.keys()].map((table) => `add table ${table}\ndelete table ${table}\n`).join('')
+      await this.write(purpose, text, { before, recreate: true })
+    }
+  }
+
+  #changed(purpose: string): string[] {
+    const tables = [...(this.#kept.get(purpose)?.tables ?? [])]
+    return tables.flatMap(([table, written]) => (written && nftFingerprint(table) === written ? [] : table))
   }
 
   /**

@@ -20,9 +20,11 @@ import { formatMac, parseMac } from '../../system/ip/bytes.ts'
 import { WG_INGRESS_SETTINGS } from '../kernel/filters-layout.generated.ts'
 import { loadObject } from '../kernel/loader/libbpf.ts'
 import { interfacesWithoutQdisc } from './steering.ts'
-import { QUIET_IPV6, writeSysctl } from '../../system/linux/sysctl.ts'
+import { QUIET_IPV6 } from '../../system/linux/sysctl.ts'
 import { startInScope } from '../../system/linux/systemd-scope.ts'
 import { OUR_ALIAS } from './interfaces.ts'
+import { ownDevices } from '../linux/own-devices.ts'
+import { RP_FILTER_LOOSE } from './tun-device.ts'
 import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
 
 /** WireGuard overhead per packet. The usual value for an IPv6 outer header is used for IPv4 too. */
@@ -91,6 +93,7 @@ export async function openWireguard(
   name: string,
   { privateKey, publicKey, port, mtu }: WireguardOptions,
 ): Promise<OpenWireguard> {
+  ownDevices.forget(name)
   const { device, state } = (await findDevice(commands, name)) ?? (await makeDevice(commands, name))
   const settings = ['alias', OUR_ALIAS, 'mtu', `${mtu}`, 'txqueuelen', `${QUEUE_PACKETS}`, 'up']
   await commands.run('ip', ['link', 'set', 'dev', name, ...settings])
@@ -242,7 +245,6 @@ export async function readWireguard(commands: Commands, name: string): Promise<W
 /** Placeholder address that rp_filter requires on the ingress device; see `DEVICE_ADDRESS` in tun-device.ts. */
 const WG_INGRESS_ADDRESS = '169.254.77.78'
 const RP_FILTER_STRICT = 1
-const RP_FILTER_LOOSE = 2
 /** tc priority after the steering filters and the fallback decapsulator. */
 const LAST = 48_130
 const FILTER_NAME = 'dpr-inlet'
@@ -278,36 +280,39 @@ export async function openWgIngress(
   mtu: number,
 ): Promise<WgIngress> {
   const { ifindex, mac } = (await readDevice(commands, name)) ?? (await makeWgIngress(commands, name))
-  await writeSysctl(`net/ipv6/conf/${wireguard.name}/disable_ipv6`, 1)
-  for (const [key, value] of Object.entries(QUIET_IPV6)) await writeSysctl(`net/ipv6/conf/${name}/${key}`, value)
-  // Fail closed if the tc filters are ever removed: the WireGuard device has no address, so rp_filter drops all packets
-  // from it.
-  await writeSysctl(`net/ipv4/conf/${wireguard.name}/rp_filter`, RP_FILTER_STRICT)
-  await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
-  const lines = [
-    `address replace ${WG_INGRESS_ADDRESS}/32 dev ${name} scope link`,
-    // The kernel turns IPv6 off on a device with a smaller MTU.
-    `link set dev ${name} mtu ${Math.max(mtu, IPV6_MTU_MIN)} up`,
-  ]
-  await runBatch(commands, 'ip', lines)
   const wgIngress = { name, ifindex, mac }
   // Fill in the eBPF programs' constant `wg_ingress`: interface index, MAC and two bytes of padding.
   const constants = Buffer.alloc(WG_INGRESS_SETTINGS.bytes)
   constants.writeUInt32LE(ifindex, WG_INGRESS_SETTINGS.ifindex)
   constants.set(parseMac(mac), WG_INGRESS_SETTINGS.mac)
-  using object = loadObject({ path: 'wg-ingress.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
-  await attach(commands, wgIngress, LAST, object.programs.dpr_inlet_end)
-  await attach(commands, wireguard, WG_INGRESS_PRIORITY, object.programs.dpr_inlet)
+  const filter = (to: Omit<WgIngress, 'mac'>, priority: number, program: 'dpr_inlet' | 'dpr_inlet_end') => {
+    let isCurrent = false
+    return async (): Promise<void> => {
+      if (isCurrent && filterProgram({ ifindex: to.ifindex, priority }) !== undefined) return
+      using object = loadObject({ path: 'wg-ingress.bpf.o', programs: [program], maps: [], constants })
+      await attach(commands, to, priority, object.programs[program])
+      isCurrent = true
+    }
+  }
+  await ownDevices.keep(commands, {
+    name,
+    mac,
+    // The kernel turns IPv6 off on a device with a smaller MTU.
+    mtu: Math.max(mtu, IPV6_MTU_MIN),
+    address: { address: WG_INGRESS_ADDRESS, prefixLength: 32 },
+    ipv4: { rp_filter: RP_FILTER_LOOSE },
+    ipv6: QUIET_IPV6,
+    attach: filter(wgIngress, LAST, 'dpr_inlet_end'),
+  })
+  await ownDevices.keep(commands, {
+    name: wireguard.name,
+    mtu,
+    // Fail closed if the tc filters are ever removed: the device has no address, so rp_filter drops all packets from it.
+    ipv4: { rp_filter: RP_FILTER_STRICT },
+    ipv6: { disable_ipv6: 1 },
+    attach: filter(wireguard, WG_INGRESS_PRIORITY, 'dpr_inlet'),
+  })
   return wgIngress
-}
-
-/** Whether a filter that `openWgIngress` installed on the ingress device or the WireGuard device has been removed. */
-export function isWgIngressBroken(wgIngress: Pick<WgIngress, 'ifindex'>, wireguardIfindex: number): boolean {
-  const places = [
-    { ifindex: wireguardIfindex, priority: WG_INGRESS_PRIORITY },
-    { ifindex: wgIngress.ifindex, priority: LAST },
-  ]
-  return places.some((place) => filterProgram(place) === undefined)
 }
 
 /**

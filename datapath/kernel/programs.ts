@@ -216,6 +216,14 @@ export class Programs extends Classifier {
     if (errno !== 0) this.#options.log.warn({ event: 'hook', interface: name, reason }, harm)
   }
 
+  override lacksXdp(ifindex: number): boolean {
+    return this.#hooks.get(ifindex) === 'xdp' && xdpProgram(ifindex) === 0
+  }
+
+  override isComplete(ifindex: number): boolean {
+    return !this.lacksXdp(ifindex) && filterName(arpPosition(ifindex)) !== undefined
+  }
+
   override forget(ifindex: number): void {
     super.forget(ifindex)
     this.#hooks.delete(ifindex)

@@ -9,14 +9,14 @@
  * Each VIP gets its own virtual neighbor address, and one more address is the source of port probes (port-probe.ts).
  * The device disappears when this process exits.
  */
-import { writeFile } from 'node:fs/promises'
 import { formatIpv4, parseIpv4 } from '../../system/ip/ip-text.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
-import { createCommands, KilledCommandError, runBatch } from '../../system/linux/command.ts'
+import { createCommands, KilledCommandError } from '../../system/linux/command.ts'
 import { isTracking } from '../../system/sockets/conntrack.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { put32 } from '../../system/ip/bytes.ts'
 import { HAIRPIN_HOST, HAIRPIN_PREFIX_LENGTH } from '../../system/ip/hairpin-address.ts'
+import { ownDevices } from '../linux/own-devices.ts'
 import { IpView } from '../packet/ip-view.ts'
 import { readPortProbeReply, writePortProbe, writePortProbeReset } from '../packet/port-probe.ts'
 import { replaceDestination } from '../packet/nat.ts'
@@ -37,6 +37,8 @@ const PACKET_BYTES_MAX = 1_500
 const POLL_INTERVAL_MS = 5
 const LINGER_MS = 500
 const PACKETS_PER_POLL_MAX = 64
+/** The error of a descriptor whose device was deleted. */
+const EBADFD = 77
 
 /** Destination and source address for a connection through the device. */
 export interface HairpinAddresses {
@@ -118,7 +120,21 @@ export class HairpinDevice {
     })
   }
 
-  #open(): Promise<number | undefined> {
+  /** Creates the device if there is none, or if another program has deleted it. */
+  async #open(): Promise<number | undefined> {
+    const device = this.#create()
+    const fd = await device
+    if (fd === undefined) return undefined
+    if (this.#device === device) {
+      if (this.#poll(fd)) return fd
+      clearInterval(this.#timer)
+      this.#device = this.#timer = undefined
+      libc.close(fd)
+    }
+    return this.#create()
+  }
+
+  #create(): Promise<number | undefined> {
     this.#device ??= this.#make().catch((error: unknown) => {
       // A timeout does not show that the host cannot have the device, so the next check tries again.
       if (error instanceof KilledCommandError) this.#device = undefined
@@ -166,17 +182,20 @@ export class HairpinDevice {
     return neighbour
   }
 
-  #poll(fd: number): void {
+  /** @returns false if the device was deleted */
+  #poll(fd: number): boolean {
     const { address, bytes } = this.#packet
     for (let i = 0; i < PACKETS_PER_POLL_MAX; i++) {
       const length = libc.read(fd, address, PACKET_BYTES_MAX)
+      if (length < 0 && libc.errno() === EBADFD) return false
       if (length <= 0) break
       const answered = this.#turn(bytes, length)
       if (answered > 0) libc.write(fd, address, answered)
     }
-    if (this.#users > 0 || libc.boottimeMs() < this.#quietMs) return
+    if (this.#users > 0 || libc.boottimeMs() < this.#quietMs) return true
     clearInterval(this.#timer)
     this.#timer = undefined
+    return true
   }
 
   /** Rewrites a packet in place for reflection. @returns the length of the packet to send, or 0 to send nothing */
@@ -213,13 +232,8 @@ export class HairpinDevice {
 async function makeDevice(): Promise<number> {
   const { fd, name } = openTun('dprcheck%d')
   try {
-    // The file does not exist on a kernel without IPv6.
-    await writeFile(`/proc/sys/net/ipv6/conf/${name}/disable_ipv6`, '1').catch(() => undefined)
-    const lines = [
-      `address add ${formatIpv4(HAIRPIN_HOST)}/${HAIRPIN_PREFIX_LENGTH} dev ${name} scope link`,
-      `link set dev ${name} up`,
-    ]
-    await runBatch(createCommands(), 'ip', lines)
+    const address = { address: formatIpv4(HAIRPIN_HOST), prefixLength: HAIRPIN_PREFIX_LENGTH }
+    await ownDevices.keep(createCommands(), { name, address, ipv6: { disable_ipv6: 1 } })
     return fd
   } catch (error) {
     libc.close(fd)

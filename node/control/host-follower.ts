@@ -7,8 +7,7 @@
  *
  * The member record is updated last, because peers start sending to a new MAC as soon as they learn it.
  *
- * Configuration that other software removes is restored, for example after a script deletes a qdisc, a firewall runs
- * "flush ruleset", or a network manager removes addresses from `lo`.
+ * host-repair.ts calls `restore` when another program has undone a change. Periodic checks find the rest.
  */
 import type { Datapath, DatapathLink } from '../../datapath/datapath.ts'
 import { HostError } from '../../system/errors.ts'
@@ -37,13 +36,13 @@ const CHECK_INTERVAL_MS = 30_000
 /** Interval between full comparisons of the host with the plan, even if no external change was detected. */
 const COMPARE_MS = 600_000
 /**
- * Minimum interval between host configuration checks triggered by netlink notifications. The limit is needed because
- * unrelated containers also cause notifications.
+ * Minimum interval between checks whether other programs' interfaces and rules need an update. Containers change them
+ * all the time.
  */
 const NOTIFIED_CHECK_INTERVAL_MS = 5_000
 
 export interface HostFollowerOptions {
-  host: Pick<HostSetup, 'announced' | 'mayHaveChanged' | 'mayLackZone' | 'update'>
+  host: Pick<HostSetup, 'announced' | 'mayHaveChanged' | 'mayLackZone' | 'takeLosses' | 'update'>
   datapath: Pick<Datapath, 'setLinks'>
   control: Pick<ControlPlane, 'setAccepted'> & {
     readonly clusterState: Pick<ClusterState, 'plan' | 'wanted' | 'announced' | 'addresses'>
@@ -93,7 +92,7 @@ export class HostFollower {
   #fallbackAt: string
   /** Interfaces last given to the datapath. */
   #datapathHas: readonly HostAttachment[]
-  #changing: Promise<void> = Promise.resolve()
+  #changing: Promise<unknown> = Promise.resolve()
   /** The update that waits for the running one. A newer plan replaces it, so that no backlog builds up. */
   #next: { plan: HostPlan; attachments: readonly HostAttachment[]; isHostSame: boolean } | undefined
   #changeCount = 0
@@ -101,6 +100,7 @@ export class HostFollower {
   #announced: string | undefined
   #noted: { addresses: readonly string[]; attachments: readonly HostAttachment[] } | undefined
   #checkedMs = -Infinity
+  #polledMs = -Infinity
   #comparedMs = -Infinity
   #stopping = false
 
@@ -155,16 +155,20 @@ export class HostFollower {
     this.#noteAnnounced(attachments)
     if (!this.#stopping) void this.#routed?.follow()
     if (plan === this.#plan && attachments === this.#attachments) {
-      const isChanged = changeCount !== this.#changeCount || this.#host.mayLackZone?.() === true
-      if (nowMs - this.#checkedMs < (isChanged ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return
+      if (nowMs - this.#checkedMs < NOTIFIED_CHECK_INTERVAL_MS) return
+      const lacksZone = this.#host.mayLackZone?.() === true
+      const isPeriodic = nowMs - this.#polledMs >= CHECK_INTERVAL_MS
+      if (!lacksZone && !isPeriodic && changeCount === this.#changeCount) return
       // Skip the first check: the host has just been set up.
       const isFirst = this.#checkedMs === -Infinity
-      if (isFirst) this.#comparedMs = nowMs
       this.#changeCount = changeCount
       this.#checkedMs = nowMs
-      if (isFirst || !(isChanged || nowMs - this.#comparedMs >= COMPARE_MS || this.#host.mayHaveChanged())) return
+      if (isPeriodic) this.#polledMs = nowMs
+      if (isFirst) this.#comparedMs = nowMs
+      const isDue = lacksZone || nowMs - this.#comparedMs >= COMPARE_MS
+      if (isFirst || !(isDue || this.#host.mayHaveChanged(isPeriodic ? 'all' : 'links'))) return
       this.#comparedMs = nowMs
-      this.#changing = this.#restore(plan, this.#changing)
+      void this.restore()
       return
     }
     const isNothing = samePlan(plan, this.#plan) && attachments === this.#attachments
@@ -195,6 +199,17 @@ export class HostFollower {
       this.#announced = undefined
       this.#log.debug({ event: 'arp', error }, 'could not send the list of announced VIPs to the guard process')
     })
+  }
+
+  losses(): Promise<string[] | undefined> {
+    return this.#host.takeLosses()
+  }
+
+  /** Compares the host with the plan, and restores what is missing. @returns whether that has succeeded */
+  restore(): Promise<boolean> {
+    const restored = this.#restore(this.#changing)
+    this.#changing = restored
+    return restored
   }
 
   /** Waits for the running update and prevents further updates. */
@@ -241,29 +256,30 @@ export class HostFollower {
     }
   }
 
-  async #restore(plan: HostPlan, before: Promise<void>): Promise<void> {
+  async #restore(before: Promise<unknown>): Promise<boolean> {
     await before
-    if (this.#stopping || plan !== this.#plan) return
+    const plan = this.#plan
+    if (this.#stopping || plan === undefined) return false
     this.#log.debug(
       { event: 'host-compared' },
       "checking the host's network configuration and restoring anything that was removed",
     )
     try {
       await this.#host.update(plan)
-      // Attach the filters only if they are missing. Replacing an existing filter would cause a netlink notification,
-      // which would trigger this check again.
       const links = plan.interfaces.filter(({ isWgIngress }) => isWgIngress !== true)
       if (this.#decap.isMissing(plan.interfaces) || [this.#udp, this.#floating].some((one) => one?.isMissing(links))) {
         this.#isUnattached = true
         this.#fallback(plan)
       }
       this.#warnings.clear('host-update-failed')
+      return true
     } catch (error) {
       this.#failed(error)
+      return false
     }
   }
 
-  async #adoptNext(before: Promise<void>): Promise<void> {
+  async #adoptNext(before: Promise<unknown>): Promise<void> {
     await before
     const { plan, attachments, isHostSame } = this.#next!
     this.#next = undefined

@@ -148,7 +148,7 @@ class Daemon {
     await this.#lock()
     await this.#openSource()
     const joined = await joinCluster(this.#context, this.#owners, this.#supervised)
-    const { bringUp, parts, servers, clients } = await this.#assemble(joined)
+    const { bringUp, parts, servers, clients, setup } = await this.#assemble(joined)
     exits.asked.throwIfAborted()
     await parts.awaitDocument()
     await parts.hashKey.start()
@@ -156,7 +156,7 @@ class Daemon {
     this.#follower = await bringUp.run()
     parts.noteServing()
     this.#access = this.#createAccessFollower(parts.bans)
-    const followers = { follower: this.#follower, access: this.#access, owners: this.#owners }
+    const followers = { setup, follower: this.#follower, access: this.#access, owners: this.#owners }
     const datapathFailed = (error: unknown) => this.die('engine-failed', error)
     startTasks(this.#rounds, { ...this.#context, ...followers, ...servers, joined, parts, clients, datapathFailed })
     this.#followSource(joined, parts)
@@ -241,7 +241,7 @@ class Daemon {
     const steering = () => bringUp.steering
     const isHostUpdated = () => this.#follower?.isUpdated === true
     const servers = await startServers({ ...wiring, parts, steering, isHostUpdated, startedMs: this.#startedMs })
-    return { bringUp, parts, servers, clients }
+    return { bringUp, parts, servers, clients, setup }
   }
 
   #createAccessFollower(bans: AccessFollowerOptions['bans']): AccessFollower | undefined {

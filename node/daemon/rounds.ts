@@ -20,6 +20,7 @@ import type { Resets } from './wiring/resets.ts'
 import type { HealthWatch } from '../features/health/checks/health-watch.ts'
 import type { ClientEvidence } from '../features/health/evidence/client-evidence.ts'
 import type { HostFollower } from '../control/host-follower.ts'
+import type { HostRepair } from '../control/host-repair.ts'
 import type { Logger } from '../base/log.ts'
 import type { Metrics } from '../interfaces/api/metrics.ts'
 import { smallestMtu } from '../host/links/own-links.ts'
@@ -83,6 +84,7 @@ export interface RoundsParts {
   names: Pick<DnsUpdates, 'tick'>
   roles: Pick<RoleWatch, 'follow'>
   follower: Pick<HostFollower, 'follow' | 'isUpdated'>
+  repair: Pick<HostRepair, 'check'>
   access: Pick<AccessFollower, 'follow'> | undefined
   interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
   table: Pick<InterfaceTable, 'onChange'>
@@ -262,6 +264,7 @@ function fastLoop(parts: RoundsParts, follow: () => void): () => void {
       control.want(attachments)
       cluster.setAttachments(attachments)
     }
+    parts.repair.check()
     health.tick()
     parts.reloader.advance(isReady)
     gates.tick()

@@ -1,11 +1,12 @@
 /** Creates the watches of a serving daemon and schedules them. rounds.ts runs them. */
-import { DEVICE_ADDRESS } from '../../datapath/host/tun-device.ts'
+import type { HostSetup } from '../../datapath/host/host-setup.ts'
 import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import type { KernelLink } from '../../system/linux/links.ts'
 import type { AccessFollower } from '../features/access/access-follower.ts'
 import { AttachmentFollower } from '../host/links/attachment-follower.ts'
 import type { DaemonContext } from './context.ts'
 import type { HostFollower } from '../control/host-follower.ts'
+import { HostRepair } from '../control/host-repair.ts'
 import { redirectedFlows } from '../state/successors.ts'
 import type { Joined } from './start/join.ts'
 import { ResourceWatch } from './watches/resources.ts'
@@ -14,7 +15,7 @@ import type { Metrics } from '../interfaces/api/metrics.ts'
 import { HELLO_INTERVAL_MS, OtherClusters } from '../features/ownership/vips/other-clusters.ts'
 import { UNANNOUNCED } from '../host/links/routing-daemon.ts'
 import { CONDITION_TICK_MS, type ConditionWatch } from './watches/condition-watch.ts'
-import { DeviceWatch } from './watches/datapath-watch.ts'
+import { deviceDeleted } from './watches/datapath-watch.ts'
 import { type ClientResets, servedOf } from './graceful-stop.ts'
 import type { OwnersWatch } from './watches/owners-watch.ts'
 import type { DaemonParts } from './parts.ts'
@@ -34,6 +35,7 @@ interface TaskContext extends DaemonContext {
   metrics: Metrics
   conditionWatch: ConditionWatch
   clients: ClientResets
+  setup: HostSetup
   follower: HostFollower
   access: AccessFollower | undefined
   owners: OwnersWatch
@@ -57,19 +59,31 @@ export function startTasks(rounds: Rounds, context: TaskContext): void {
 
 /** Starts the periodic tasks that track changes in the cluster, the host and the configuration. */
 function startRounds(rounds: Rounds, context: TaskContext): void {
-  const { host, reloader, eventLog, warnings, log, parts, metrics, follower, access } = context
+  const { host, reloader, eventLog, warnings, log, parts, metrics, setup, follower, access } = context
   const { table, attachments, mesh, cluster } = context.joined
   const { config } = reloader
-  const made = { name: config.datapath.device, mac: () => parts.datapath.deviceMac(), address: DEVICE_ADDRESS }
-  const device = new DeviceWatch(made, context.datapathFailed)
-  const known = (interfaces: KernelLink[]) => mesh?.checkDevices(interfaces) ?? interfaces
-  const watched = { changed: () => table.changed(), read: () => known(device.check(table.read())) }
+  const read = (): KernelLink[] => {
+    const links = table.read()
+    const { device } = config.datapath
+    const isOpen = parts.datapath.deviceMac() !== undefined
+    if (isOpen && !links.some(({ name }) => name === device)) context.datapathFailed(deviceDeleted(device))
+    return mesh?.checkDevices(links) ?? links
+  }
+  const watched = { changed: () => table.changed(), read }
+  const repair = new HostRepair({
+    mayHaveLosses: () => setup.mayHaveLosses(),
+    parts: access ? [follower, access] : [follower],
+    nowMs: host.clock.boottimeMs,
+    log,
+    warnings,
+  })
+  setup.onLoss(repair.check)
   const hasLocalClients = () => parts.control.clusterState.self.member.record.localClients === true
   const interfaces = new AttachmentFollower({ config, hasLocalClients, table: watched, attachments, log, warnings })
   const directories = [config.stateDirectory, config.runtimeDirectory]
   const resources = new ResourceWatch(directories, warnings, eventLog, host.resources.read)
   const rest = { access, host, reloader, resources, warnings, eventLog, log }
-  rounds.start({ ...parts, cluster, metrics, follower, interfaces, table, ...rest })
+  rounds.start({ ...parts, cluster, metrics, follower, repair, interfaces, table, ...rest })
 }
 
 /** Periodically probes the anycast VIPs, to detect another cluster that uses the same addresses. */

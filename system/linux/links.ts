@@ -16,7 +16,6 @@
  *   tcmsg       0 family | 4 index | 8 handle | 12 parent | 16 info
  */
 import { readFileSync } from 'node:fs'
-import koffi from 'koffi'
 import { HostError } from '../errors.ts'
 import { formatMac, NO_MAC } from '../ip/bytes.ts'
 import { formatIpv4, formatIpv6 } from '../ip/ip-text.ts'
@@ -26,16 +25,13 @@ import {
   encodeRequest,
   fixedHeader,
   NLM_F_DUMP,
-  NLMSG_HEADER_BYTES,
-  openSocket,
   query,
   readMessages,
-  receive,
   u32Attribute,
   withSocket,
   type DumpProgress,
 } from './netlink.ts'
-import { attachFilter, type Instruction } from './socket-filter.ts'
+import { GROUPS, Notifications } from './notifications.ts'
 import { readTextOr } from '../files/optional-file.ts'
 
 /** Kernel ABI constants. */
@@ -64,36 +60,12 @@ const ARPHRD_ETHER = 1
 const ARPHRD_NONE = 0xfffe
 const IFF_UP = 0x1
 const IFF_RUNNING = 0x40
-/**
- * Multicast groups (RTNLGRP_* as a bit mask) for changes to links, qdiscs and filters, IPv4 addresses, and settings
- * such as rp_filter.
- */
-const CHANGE_GROUPS = 0x1 | 0x8 | 0x10 | 0x80_0000
-/** Multicast groups for IPv4 and IPv6 route changes. */
-const ROUTE_GROUPS = 0x40 | 0x400
 /** Route protocol number that identifies DPR's routes (datapath/host/routes.ts). */
 export const ROUTE_PROTOCOL = 205
-/**
- * Socket filter that drops route notifications except those for DPR's routes. A router with a full BGP table gets
- * hundreds of route changes per second. Operands are in network byte order.
- */
-const FILTER: readonly Instruction[] = [
-  [0x28, 0, 0, 4], // message type
-  [0x15, 1, 0, 0x1800], // RTM_NEWROUTE?
-  [0x15, 0, 2, 0x1900], // RTM_DELROUTE?
-  [0x30, 0, 0, NLMSG_HEADER_BYTES + 5], // rtm_protocol
-  [0x15, 0, 1, ROUTE_PROTOCOL],
-  [0x06, 0, 0, 0xffff_ffff],
-  [0x06, 0, 0, 0],
-]
-/** Size of struct sockaddr_nl: family, padding, port id, groups. */
-const SOCKADDR_BYTES = 12
 
 /** Other tunnel devices, such as GRE and xfrm, may show tc the remains of an outer header. */
 const VPN_KINDS: ReadonlySet<string> = new Set(['wireguard', 'tun'])
 
-/** Maximum number of notifications drained per call. */
-const NOTIFICATIONS_MAX = 256
 /** Maximum number of attempts, so that a constantly changing table is not read forever. */
 const ATTEMPTS = 3
 
@@ -126,6 +98,8 @@ export interface KernelLink extends InterfaceIdentity {
   mtu: number
   /** Whether the link is administratively up and has a carrier. */
   up: boolean
+  /** Whether the link is administratively down. */
+  isSetDown?: true
   /** IPv4 addresses, in the kernel's order. */
   addresses: KernelAddress[]
   /** IPv6 addresses, if `addIpv6Addresses` has added them. */
@@ -136,67 +110,38 @@ export interface KernelLink extends InterfaceIdentity {
   isVpn?: true
 }
 
-const sockaddr = new libc.NativeMemory(SOCKADDR_BYTES)
-
 export class LinkTable {
-  #fd = -1
-  #watch: { poll: ReturnType<typeof koffi.node.poll>; notify: () => void; isPaused: boolean } | undefined
+  #notifications: Notifications | undefined
 
   /** Subscribes to change notifications. @throws HostError E_LINK_TABLE */
   open(): void {
-    if (this.#fd >= 0) return
-    const fd = openSocket(libc.NETLINK_ROUTE, libc.SOCK_NONBLOCK)
-    if (fd < 0) throw failure(lastError())
-    sockaddr.view.setUint16(0, libc.AF_NETLINK, true)
-    const hasFilter = attachFilter(fd, FILTER)
-    sockaddr.view.setUint32(8, hasFilter ? CHANGE_GROUPS | ROUTE_GROUPS : CHANGE_GROUPS, true)
-    if (libc.bind(fd, sockaddr.address, SOCKADDR_BYTES) < 0) {
-      const why = lastError()
-      libc.close(fd)
-      throw failure(`cannot subscribe to change notifications: ${why}`)
-    }
-    this.#fd = fd
+    const { links, tc, ipv4Addresses } = GROUPS
+    this.#notifications ??= new Notifications(links | tc | ipv4Addresses, linkTableError)
   }
 
   /** Whether anything may have changed since the last call. Costs one system call if nothing has changed. */
   changed(): boolean {
-    let notifications = 0
-    while (notifications < NOTIFICATIONS_MAX) {
-      if (receive(this.#fd) < 0 && libc.errno() === libc.EAGAIN) break
-      notifications++
-    }
-    if (this.#watch?.isPaused === true) {
-      this.#watch.isPaused = false
-      this.#watch.poll.start(this.#watch.notify)
-    }
-    return notifications > 0
+    const isChanged = this.#notifications?.read() !== 0
+    this.#notifications?.resume()
+    return isChanged
   }
 
   /** Sets the listener of an open table. It is called at most once between two calls of `changed`, and must not throw. */
   onChange(listener: () => void): void {
-    const notify = (): void => {
-      watch.isPaused = true
-      watch.poll.stop()
-      listener()
-    }
-    const watch = { poll: koffi.node.poll(this.#fd, notify), notify, isPaused: false }
-    watch.poll.unref()
-    this.#watch = watch
+    this.#notifications!.listen(listener)
   }
 
   /** Reads every interface, with its IPv4 addresses. @throws HostError E_LINK_TABLE */
   read(): KernelLink[] {
     const links = withSocket(libc.NETLINK_ROUTE, [], readLinks)
-    if (links === undefined) throw failure(lastError())
+    if (links === undefined) throw linkTableError(lastError())
     return links
   }
 
   /** Unsubscribes from change notifications. Idempotent. */
   close(): void {
-    this.#watch?.poll.close()
-    this.#watch = undefined
-    if (this.#fd >= 0) libc.close(this.#fd)
-    this.#fd = -1
+    this.#notifications?.close()
+    this.#notifications = undefined
   }
 }
 
@@ -211,8 +156,8 @@ function readLinks(fd: number): KernelLink[] {
 /** Dumps one table into `links`. @returns false if the dump was interrupted and may be incomplete */
 function dumpTable(fd: number, make: (sequence: number) => Uint8Array, links: Map<number, KernelLink>): boolean {
   const result = query(fd, make, Infinity, (datagram, bytes, dump) => readLinkMessages(datagram, bytes, dump, links))
-  if (result === undefined) throw failure(lastError())
-  if (result.errno !== 0) throw failure(libc.describeErrno(result.errno))
+  if (result === undefined) throw linkTableError(lastError())
+  if (result.errno !== 0) throw linkTableError(libc.describeErrno(result.errno))
   return !result.interrupted
 }
 
@@ -230,7 +175,7 @@ function lastError(): string {
   return libc.describeErrno(libc.errno())
 }
 
-function failure(why: string): HostError {
+export function linkTableError(why: string): HostError {
   return new HostError(
     'E_LINK_TABLE',
     `reading the kernel's interfaces and addresses failed: ${why}`,
@@ -279,6 +224,7 @@ function readLink(datagram: DataView, body: number, end: number, links: Map<numb
   const flags = datagram.getUint32(body + 8, true)
   const up = (flags & IFF_UP) !== 0 && (flags & IFF_RUNNING) !== 0
   const link: KernelLink = { name: '', ifindex, mac: NO_MAC, mtu: 0, up, addresses: [] }
+  if ((flags & IFF_UP) === 0) link.isSetDown = true
   eachAttribute(datagram, body + LINK_BYTES, end, (type, from, bytes) => {
     if (type === IFLA_IFNAME) link.name = text(datagram, from, bytes)
     else if (type === IFLA_MTU && bytes >= 4) link.mtu = datagram.getUint32(from, true)

@@ -8,12 +8,14 @@ const DATAGRAMS_MAX = 512
 /**
  * @param header the fixed header, which has the same length in the responses
  * @param path the types of the enclosing attributes, then that of the wanted one
+ * @param socket a socket to use instead of a temporary one
  * @returns the attribute's values; none if the request fails
  */
 export function requestAttribute(
   { protocol, type, flags, header }: { protocol: number; type: number; flags: number; header: Uint8Array },
   attributes: readonly Uint8Array[],
   path: readonly number[],
+  socket?: number,
 ): Uint8Array[] {
   const values: Uint8Array[] = []
   const collect = ({ buffer, byteOffset }: DataView, start: number, end: number): void => {
@@ -21,10 +23,11 @@ export function requestAttribute(
     if (value !== undefined) values.push(Uint8Array.from(value))
   }
   const request = (sequence: number): Uint8Array => encodeRequest(type, flags, sequence, header, ...attributes)
-  withSocket(protocol, [NETLINK_GET_STRICT_CHK], (fd) =>
+  const ask = (fd: number) =>
     query(fd, request, DATAGRAMS_MAX, (view, bytes, dump) =>
       readMessages(view, bytes, dump, (_, body, end) => collect(view, body + header.length, end)),
-    ),
-  )
+    )
+  if (socket === undefined) withSocket(protocol, [NETLINK_GET_STRICT_CHK], ask)
+  else ask(socket)
   return values
 }

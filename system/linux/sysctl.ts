@@ -109,7 +109,7 @@ export async function checkIpv6(): Promise<void> {
 
 /** Sysctls that are polled to detect changes by other programs, by address family. */
 const WATCHED = {
-  ipv4: ['arp_ignore', 'arp_announce', 'rp_filter'],
+  ipv4: ['arp_ignore', 'arp_announce', 'rp_filter', 'accept_local'],
   ipv6: ['use_oif_addrs_only', 'disable_ipv6'],
 } as const
 

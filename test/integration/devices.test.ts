@@ -156,7 +156,7 @@ describe('the only interface, with open connections', () => {
       text.includes('mirred') && text.includes(`${p1}/32`) && text.includes('dpr0.rp_filter = 2')
     expect(await there()).toSatisfy(isWhole)
     const remove = `tc qdisc del dev eth0 clsact; ip address del ${p1}/32 dev lo; sysctl -qw net.ipv4.conf.dpr0.rp_filter=1`
-    expect(await sh(lab, 'h1', `${remove}; tc filter show dev eth0 ingress`)).toBe('')
+    await sh(lab, 'h1', remove)
     await eventually('all of it', there, isWhole)
     // The stack of h1 got packets meanwhile of connections that live on h2.
     await expectSurvival(flows)
@@ -172,13 +172,13 @@ describe('the only interface, with open connections', () => {
     ).toEqual([])
   })
 
-  it('udev does not change the MAC of the TUN device; if the device is modified, the daemon exits and fails open', async () => {
+  it('udev does not change the MAC of the TUN device; if the device is deleted, the daemon exits and fails open', async () => {
     const SET_BY_SOMEBODY = '3'
     expect((await sh(lab, 'h1', 'cat /sys/class/net/dpr0/addr_assign_type')).trim()).toBe(SET_BY_SOMEBODY)
-    await sh(lab, 'h1', 'ip link set dpr0 down')
+    await sh(lab, 'h1', 'ip link del dpr0')
     expect(await daemons[0]!.ended).toMatchObject({ signal: null })
     const fatal = logLines(lab, 'h1').find(({ level }) => level === 'fatal')
-    expect(JSON.stringify(fatal)).toContain('TUN device dpr0 is down')
+    expect(JSON.stringify(fatal)).toContain('TUN device dpr0 was deleted')
     await eventually(
       'open steering',
       () => filters(lab, 'h1', 'eth0'),

@@ -53,6 +53,12 @@ beforeAll(async () => {
 })
 afterAll(() => labDown(name))
 
+it('attaches a detached XDP program again', async () => {
+  await driverHas('dpr_xdp')
+  await sh(lab, 'h1', 'ip link set dev eth0 xdpdrv off')
+  await driverHas('dpr_xdp')
+})
+
 it('forwards with XDP, and reports it in status', async () => {
   await driverHas('dpr_xdp')
   expect(await lab.status('h1')).toMatchObject({ datapath: 'bpf', hook: 'xdp' })

@@ -127,6 +127,16 @@ export class Classifier {
     return this.#on.has(ifindex)
   }
 
+  /** Whether another program has detached the XDP program that `attach` added. */
+  lacksXdp(_ifindex: number): boolean {
+    return false
+  }
+
+  /** Whether an interface still has the programs that `attach` adds besides the classifier. */
+  isComplete(_ifindex: number): boolean {
+    return true
+  }
+
   /** Clears the state of an interface that is no longer steered. The program must already be detached. */
   forget(ifindex: number): void {
     this.#on.delete(ifindex)

@@ -86,6 +86,16 @@ export class SimulatedSetup implements HostSetup {
   }
 
   /** No other program changes a simulated host. */
+  onLoss(): void {}
+
+  mayHaveLosses(): boolean {
+    return false
+  }
+
+  takeLosses(): Promise<undefined> {
+    return Promise.resolve(undefined)
+  }
+
   mayHaveChanged(): boolean {
     return false
   }

@@ -153,7 +153,7 @@ export class BringUp {
     )
     if (!isEarly) datapath.onFailure(datapathFailed)
     asked.throwIfAborted()
-    await setup.deviceReady()
+    await setup.deviceReady(datapath.deviceMac())
   }
 
   async #steer(plan: HostPlan): Promise<void> {

@@ -82,7 +82,7 @@ export async function startEarly(host: EarlyHost, configured: ConfigFile): Promi
       await activeDatapath.close()
     })
     await Promise.all([setup.repair({ starting: true }), activeDatapath.open()])
-    await setup.deviceReady()
+    await setup.deviceReady(activeDatapath.deviceMac())
     const { addresses, services, self } = left.snapshot
     // Peers may take the VIPs when the previous daemon's lease expires, so the datapath must not answer ARP any longer.
     const leaseUntilMs = left.untilMs

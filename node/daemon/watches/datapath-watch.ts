@@ -1,9 +1,8 @@
 /**
- * Datapath watchdogs: check that the packet loop is running and that the TUN device is unchanged. If either check
+ * Datapath watchdogs: check that the packet loop is running and that the TUN device exists. If either check
  * fails, the daemon exits and the node fails open. The next daemon starts a new packet loop and re-creates the device.
  */
 import { HostError } from '../../../system/errors.ts'
-import type { KernelLink } from '../../../system/linux/links.ts'
 
 /** Time without a heartbeat after which the datapath counts as hung. Its longest regular sleep is 250 ms. */
 const HUNG_MS = 2_000
@@ -40,46 +39,8 @@ export class DatapathWatch {
   }
 }
 
-export interface WatchedDevice {
-  name: string
-  /** MAC address of the device at creation; undefined while the datapath is closed. */
-  mac: () => string | undefined
-  /** IP address that the device must have. */
-  address: string
-}
-
-/**
- * Detects outside changes to the TUN device, for example by a network manager. If the device is deleted or down, or its
- * MAC or IP address changes, all packets through it are lost without any other symptom.
- */
-export class DeviceWatch {
-  readonly #device: WatchedDevice
-  readonly #failed: (error: HostError) => void
-
-  /** @param failed called when the device has changed */
-  constructor(device: WatchedDevice, failed: (error: HostError) => void) {
-    this.#device = device
-    this.#failed = failed
-  }
-
-  /**
-   * Compares the device with its expected state.
-   * @param interfaces the host's current interfaces, which are returned unchanged
-   */
-  check(interfaces: KernelLink[]): KernelLink[] {
-    const { name, mac, address } = this.#device
-    const made = mac()
-    const now = interfaces.find((one) => one.name === name)
-    if (made === undefined) return interfaces
-    if (now === undefined) this.#fail('was deleted')
-    else if (!now.up) this.#fail('is down')
-    else if (now.mac !== made) this.#fail(`changed its MAC address from ${made} to ${now.mac}`)
-    else if (!now.addresses.some((one) => one.address === address)) this.#fail(`has lost its address ${address}`)
-    return interfaces
-  }
-
-  #fail(what: string): void {
-    const remedy = 'Configure network managers to ignore this device, then restart the daemon.'
-    this.#failed(new HostError('E_ENGINE', `TUN device ${this.#device.name} ${what}`, remedy))
-  }
+/** Returns the error for a TUN device that another program has deleted. Its packet threads cannot use a new one. */
+export function deviceDeleted(name: string): HostError {
+  const remedy = 'Configure network managers to ignore this device, then restart the daemon.'
+  return new HostError('E_ENGINE', `TUN device ${name} was deleted`, remedy)
 }

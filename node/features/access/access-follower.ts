@@ -12,8 +12,8 @@ import { isAnnouncedElsewhere } from '../../state/successors.ts'
 import { accessPlanOf, readAccessPlan, saveAccessPlan } from './access-file.ts'
 import type { Bans } from './bans.ts'
 
-/** Interval between checks that the table is unchanged, and the delay after a failed update. */
-const [CHECK_MS, RETRY_MS] = [1_000, 10_000]
+/** Delay after a failed update. */
+const RETRY_MS = 10_000
 /** Pause between two updates for changed bans, per ban. Each update rewrites the table, and other programs reread it. */
 const PAUSE_MS_PER_BAN = 0.5
 
@@ -37,6 +37,7 @@ export class AccessFollower {
   #installed: AccessPlan | undefined | null = null
   #updating = Promise.resolve()
   #dueMs = Infinity
+  #nowMs = 0
   #bans: Bans['enforced'] = []
   #bansDueMs = -Infinity
 
@@ -49,6 +50,7 @@ export class AccessFollower {
 
   follow(state: ClusterState): void {
     const { config, services, plan: hostPlan, addresses, version, nowMs } = state
+    this.#nowMs = nowMs
     const { enforced } = this.#options.bans
     if (enforced !== this.#bans && nowMs >= this.#bansDueMs) {
       this.#bans = enforced
@@ -72,7 +74,19 @@ export class AccessFollower {
     })
     if (nowMs < this.#dueMs) return
     this.#dueMs = Infinity
-    this.#updating = this.#updating.then(() => this.#update(nowMs))
+    this.#updating = this.#updating.then(() => this.#update())
+  }
+
+  async losses(): Promise<string[] | undefined> {
+    await this.#updating
+    const plan = this.#installed
+    const isLost = plan && (await this.#options.table.state(plan)) === 'lost'
+    return isLost && plan === this.#plan ? ['nftables table inet dpr_access'] : undefined
+  }
+
+  async restore(): Promise<boolean> {
+    await (this.#updating = this.#updating.then(() => this.#update()))
+    return this.#installed !== null
   }
 
   /** Brings the table and the file up to date for the last time, and leaves both in place. */
@@ -83,7 +97,7 @@ export class AccessFollower {
     await this.#saver.stop({ once: true })
   }
 
-  async #update(nowMs: number): Promise<void> {
+  async #update(): Promise<void> {
     const { table, log, warnings } = this.#options
     const plan = this.#plan
     try {
@@ -93,11 +107,10 @@ export class AccessFollower {
       if (!plan) await table.remove()
       else if (plan !== this.#installed || state === 'lost') await table.install(plan, false)
       this.#installed = plan
-      if (plan) this.#dueMs = nowMs + CHECK_MS
       warnings.clear('host-update-failed', { key: 'access' })
     } catch (error) {
       this.#installed = null
-      this.#dueMs = nowMs + RETRY_MS
+      this.#dueMs = this.#nowMs + RETRY_MS
       if (warnings.raise('host-update-failed', error, { key: 'access' }))
         log.warn({ event: 'host-update-failed', error }, 'failed to copy the access lists to nftables; retrying')
     }

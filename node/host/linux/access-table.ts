@@ -24,8 +24,8 @@ export const loadNftTools = () => (native ??= importNative())
 
 async function importNative() {
   const { createCommands } = await import('../../../system/linux/command.ts')
-  const { hasNftChain } = await import('../../../system/linux/nft-generation.ts')
-  return { createCommands, hasNftChain }
+  const { hasNftChain, nftFingerprint } = await import('../../../system/linux/nft-generation.ts')
+  return { createCommands, hasNftChain, nftFingerprint }
 }
 
 async function run(script: string): Promise<void> {
@@ -35,7 +35,9 @@ async function run(script: string): Promise<void> {
 /** False without CAP_NET_ADMIN. */
 async function hasTable(plan?: AccessPlan): Promise<boolean> {
   const chain = plan ? planChain(plan) : 'arriving'
-  return (await loadNftTools()).hasNftChain('inet', ACCESS_TABLE, chain)
+  const { hasNftChain, nftFingerprint } = await loadNftTools()
+  // `nft flush table` leaves the chains.
+  return hasNftChain('inet', ACCESS_TABLE, chain) && (!plan || nftFingerprint(`inet ${ACCESS_TABLE}`) !== undefined)
 }
 
 /** Switches the lists of an eBPF datapath whose daemon has died. @returns false if that is impossible */

@@ -273,17 +273,12 @@ describe('update', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('resets strict rp_filter on the TUN device and the WireGuard ingress device after a sysctl reload', async () => {
-    host.run('ip tuntap add dev inlet0 mode tap; ip address add 10.79.0.1/32 dev inlet0; ip link set inlet0 up')
-    const [link] = JSON.parse(host.run('ip -j link show inlet0')) as { ifindex: number; address: string }[]
-    const wgIngress = { name: 'inlet0', ifindex: link!.ifindex, mac: link!.address, address: '10.79.0.1' }
-    const withWgIngress: HostPlan = { ...plan, interfaces: [host.eth0, { ...wgIngress, isWgIngress: true }] }
-    const program = await steering(withWgIngress)
-    await program.must({ do: 'update', plan: withWgIngress })
-    host.run(`for name in eth0 inlet0 ${DEVICE}; do sysctl -qw net.ipv4.conf.$name.rp_filter=1; done`)
-    await program.must({ do: 'update', plan: withWgIngress })
-    const settings = ['eth0', 'inlet0', DEVICE].map((name) => sysctl(`${name}/rp_filter`))
-    expect(settings, 'that of an attachment is its owner’s').toEqual(['1', '2', '2'])
+  it('resets strict rp_filter on the TUN device after a sysctl reload', async () => {
+    const program = await steering()
+    host.run(`for name in eth0 ${DEVICE}; do sysctl -qw net.ipv4.conf.$name.rp_filter=1; done`)
+    await program.must({ do: 'update', plan })
+    const settings = ['eth0', DEVICE].map((name) => sysctl(`${name}/rp_filter`))
+    expect(settings, 'that of an attachment is its owner’s').toEqual(['1', '2'])
     await undoAndEnd(program)
   })
 })

@@ -29,6 +29,7 @@ let knownAs: string
 let updates = 0
 let isPlaceholderGone = false
 let isTouched = false
+let areLinksTouched = false
 let lacksZone = false
 let failure: Error | undefined
 let told: string[]
@@ -52,7 +53,8 @@ beforeEach(() => {
   follower = new HostFollower({
     host: {
       announced: async () => undefined,
-      mayHaveChanged: () => isTouched,
+      mayHaveChanged: (part) => (part === 'links' ? areLinksTouched : isTouched),
+      takeLosses: async () => undefined,
       mayLackZone: () => lacksZone,
       update: async ({ vips }) => tell('host', vips),
     },
@@ -161,20 +163,30 @@ test('a missing conntrack zone does not wait for the periodic check', async () =
   expect(updates).toEqual([['host: 10.1.0.101'], []])
 })
 
-test('removed configuration is restored after a rate-limited netlink notification or a periodic check', async () => {
+test("other programs' changes cause an update only if they matter, and at most every five seconds", async () => {
   await follow()
-  const everything = ['host: 10.1.0.101', ...PLACEHOLDER, ...ATTACHED]
   updates++
-  expect(await follow(), 'our own changes').toEqual([])
   await vi.advanceTimersByTimeAsync(5_000)
-  expect(await follow()).toEqual(['host: 10.1.0.101'])
+  expect(await follow(), 'a container has started').toEqual([])
   updates++
+  areLinksTouched = true
   await vi.advanceTimersByTimeAsync(4_999)
   expect(await follow()).toEqual([])
   await vi.advanceTimersByTimeAsync(1)
-  isPlaceholderGone = true
-  expect(await follow()).toEqual(everything)
-  isPlaceholderGone = false
+  expect(await follow()).toEqual(['host: 10.1.0.101'])
+  areLinksTouched = false
+})
+
+test('a repair attaches missing filters, and tells whether it has succeeded', async () => {
+  await follow()
+  ;[told, isPlaceholderGone] = [[], true]
+  expect([await follower.restore(), told]).toEqual([true, ['host: 10.1.0.101', ...PLACEHOLDER, ...ATTACHED]])
+  ;[failure, isPlaceholderGone] = [new Error('no such device'), false]
+  expect(await follower.restore()).toBe(false)
+})
+
+test('what has no notification is polled', async () => {
+  await follow()
   isTouched = true
   await vi.advanceTimersByTimeAsync(29_999)
   expect(await follow()).toEqual([])

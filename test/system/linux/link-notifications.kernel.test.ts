@@ -21,9 +21,6 @@ it.each([
   ['an address is added', 'ip address add 10.1.0.101/32 dev lo', true],
   ['a qdisc is added', 'tc qdisc add dev eth0 clsact', true],
   ['a filter is added', 'tc filter add dev eth0 ingress protocol ip pref 7 u32 match u32 0 0 classid 1:1', true],
-  ['a DPR route is added', 'ip route add blackhole 10.99.0.1/32 proto 205', true],
-  ['it is removed', 'ip route del blackhole 10.99.0.1/32 proto 205', true],
-  ['an IPv6 DPR route is added', 'ip -6 route add 2001:db8::1/128 dev eth0 proto 205', true],
   [
     'another program adds routes',
     'ip route add 10.5.0.0/16 via 10.1.0.9; ip -6 route add 2001:db8:5::/48 dev eth0',

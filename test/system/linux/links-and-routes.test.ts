@@ -137,7 +137,9 @@ describe('rtnetlink', () => {
       links: [ETH0],
     })
     expect(read(message(NEWLINK, link(3, 'eth0', { flags: 1 }))).links).toEqual([{ ...ETH0, up: false }])
-    expect(read(message(NEWLINK, link(3, 'eth0', { flags: 0x40 }))).links).toEqual([{ ...ETH0, up: false }])
+    expect(read(message(NEWLINK, link(3, 'eth0', { flags: 0x40 }))).links).toEqual([
+      { ...ETH0, up: false, isSetDown: true },
+    ])
   })
 
   it('reports no MAC for a non-Ethernet link', () => {

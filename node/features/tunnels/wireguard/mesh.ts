@@ -6,7 +6,6 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import {
-  isWgIngressBroken,
   openWgIngress,
   openWireguard,
   readWireguard,
@@ -251,16 +250,14 @@ export class WireguardMesh {
     this.#provenPeers = new Set([...listed, ...proven.map(({ id }) => id)])
   }
 
-  /** Detects a missing device. @param interfaces the host's interfaces as listed by the kernel; returned unchanged */
+  /** Detects a deleted device. @param interfaces the host's interfaces as listed by the kernel; returned unchanged */
   checkDevices(interfaces: KernelLink[]): KernelLink[] {
     const snapshot = this.#snapshot
     const wgIngress = this.#wgIngress
     if (snapshot === undefined || wgIngress === undefined || snapshot.ifindex === 0) return interfaces
-    const isThere = interfaces.some(({ ifindex, up }) => ifindex === snapshot.ifindex && up)
-    const isWgIngressThere = interfaces.some(
-      ({ ifindex, mac }) => ifindex === wgIngress.ifindex && mac === wgIngress.mac,
-    )
-    if (isThere && isWgIngressThere) return interfaces
+    const exists = (device: { ifindex: number }) => interfaces.some(({ ifindex }) => ifindex === device.ifindex)
+    const isThere = exists(snapshot)
+    if (isThere && exists(wgIngress)) return interfaces
     // If an operation is in progress, only mark the devices, so that a later `tick` call reopens them.
     if (this.#doing === undefined) this.#lost(isThere ? wgIngress.name : this.devices[0]!)
     else this.#needsReopen = true
@@ -361,7 +358,7 @@ export class WireguardMesh {
     if (name === this.devices[1]) this.#wgIngress = undefined
     this.#has.clear()
     const isEnded = name === this.devices[0] && this.#kind === 'wireguard-go'
-    const why = `${name} is missing or down${isEnded ? ': wireguard-go may have exited' : ''}`
+    const why = `${name} is missing${isEnded ? ': wireguard-go may have exited' : ''}`
     warnings.raise('wireguard-failed', `${why}: peers that require encryption are unreachable`)
     note({ type: 'wireguard', why })
   }
@@ -423,7 +420,6 @@ export class WireguardMesh {
     const { commands, warnings } = this.#options
     const peers = this.#peersOf(members)
     const [device] = this.devices as [string]
-    this.#needsReopen ||= isWgIngressBroken(this.#wgIngress!, this.#snapshot!.ifindex)
     const { peers: seen } = await readWireguard(commands, device)
     // WireGuard replies to the source of the latest packet, so one packet in flight can undo the move to a private address.
     const privateHosts = new Set(this.#privateAddresses?.values())

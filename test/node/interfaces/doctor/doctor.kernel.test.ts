@@ -158,12 +158,15 @@ it('detects outside changes while the daemon is steering traffic', async () => {
   const ofLoopback = () => examine().findings.filter((line) => line.startsWith('lo: '))
   expect(ofLoopback()).toEqual(['lo: ok: VIPs and ARP sysctls are as the daemon set them'])
 
+  // A running daemon would put the VIP back at once.
+  process.kill(program.pid, 'SIGSTOP')
   host.run(`ip address del ${VIPS[1]}/32 dev lo`)
   host.run('sysctl -qw net.ipv4.conf.all.arp_announce=0 net.ipv4.conf.eth0.arp_announce=0')
   expect(ofLoopback()).toEqual([
     expect.stringContaining(`problem: VIPs are missing from lo, so this host refuses connections to them: ${VIPS[1]}`),
     expect.stringContaining('problem: arp_announce on eth0 was lowered to 0'),
   ])
+  process.kill(program.pid, 'SIGCONT')
   await program.must({ do: 'undo' })
 })
 
