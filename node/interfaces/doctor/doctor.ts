@@ -69,6 +69,7 @@ import {
 import { evaluateVipInterfaces } from './vip-interfaces.ts'
 import { checkConditions } from './conditions.ts'
 import { checkContainers } from './containers.ts'
+import { evaluateManagers, readManagers } from './network-managers.ts'
 import { evaluateVpn } from './vpn.ts'
 
 const DEVICE_USUAL = 'dpr0'
@@ -167,6 +168,7 @@ async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void
   await check('reverse paths', async () => evaluateRpFilter(await readReversePaths(subject), subject.engine))
   await check('offloads', () => evaluateLro(attachments.map((own) => own.interface).filter(isLroEnabled)))
   await check('lo', async () => evaluateLoopback(await readLoopback(subject, listings)))
+  await check('network manager', async () => evaluateManagers(await readManagers(subject)))
   await check('tunnels', async () => {
     kinds = await readLinkKinds(commands)
     return evaluateTunnels(kinds, attachments, config)

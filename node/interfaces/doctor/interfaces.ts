@@ -236,7 +236,7 @@ export function evaluateLoopback({ steered, onLoopback, arp, networkManager }: L
   const missing = steered.filter((address) => !onLoopback.includes(address))
   if (missing.length > 0) {
     const what = `VIPs are missing from lo, so this host refuses connections to them: ${missing.join(', ')}`
-    found.push(problem(what, 'find out what removed them, then restart the daemon to restore them'))
+    found.push(problem(what, 'run dpr status to see why the daemon has not restored them'))
   }
   for (const { interface: name, setting, value } of arp) {
     const minimum = ARP_MINIMA[setting]
