@@ -187,6 +187,8 @@ export interface SnapshotService {
   ipv6Table?: number
   /** Index into `Snapshot.access`. Absent if all clients may connect. */
   access?: number
+  /** True for the port of a web server. Another node may then serve a peer's connection to this node's IP. */
+  isWeb?: true
 }
 
 /** The clients that may open flows, as IPv4 and IPv6 blocks in canonical CIDR form. `deny` overrides `allow`. */
@@ -299,6 +301,8 @@ export interface Snapshot {
   isStarting?: true
   /** True while a starting node may not know the healthy nodes yet. A SYN that no node can serve then gets no RST. */
   isLearning?: true
+  /** True from the drain of a deploy on this node to the end of its command. */
+  isDeploying?: true
   /** True with the key `localClients`: `sendsLocalClients` then also applies to the clients behind a peer. */
   placesAllLocalClients?: true
   rivals?: SnapshotRivals

@@ -449,7 +449,7 @@ export class ForwardingCore {
       const verdict = this.#own.decide(bytes, fromMember, nowMs)
       if (verdict !== UNDECIDED) return verdict
       // If the client is itself a cluster node, serve it locally if this node runs the service. Replication and ACME
-      // proxies must reach the node that they name.
+      // proxies must reach the node that they name. See peer-web-clients.ts for the exception.
       sentByMember ||=
         packet.own !== undefined &&
         (this.#decapsulation.isFromHost(nowMs) ||

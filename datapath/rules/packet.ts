@@ -113,6 +113,8 @@ export class Packet extends IpView {
   own: LocalAliasAddress | undefined
   /** Node-IP mode: the index of the peer that is the client, or −1. */
   clientMember = -1
+  /** True for a peer's SYN that is placed as if this node did not run the service (peer-web-clients.ts). */
+  mustLeave = false
   /** True if a peer's host has sent or routed the packet, but has not redirected it (loop-guard.ts). */
   isBehindPeer = false
   /** True if backend selection has used a slot of the table's fixed shares. */
@@ -201,6 +203,7 @@ export class Packet extends IpView {
     this.stripped = 0
     this.own = undefined
     this.clientMember = -1
+    this.mustLeave = false
     this.isBehindPeer = false
     this.hasFixedSlot = false
     this.isRestored = false

@@ -131,6 +131,8 @@ export class Routing {
   isPassive = false
   /** See `Snapshot.isLearning`. */
   isLearning = false
+  /** See `Snapshot.isDeploying`. */
+  isDeploying = false
   placesAllLocalClients = false
   rivals: Snapshot['rivals']
   /** `SnapshotAddress.announcedOn` by address. */
@@ -298,6 +300,7 @@ export class Routing {
     this.#anycast = new Set(snapshot.addresses.flatMap(({ address, isAnycast }) => (isAnycast ? [address] : [])))
     this.isPassive = snapshot.isPassive === true
     this.isLearning = snapshot.isLearning === true
+    this.isDeploying = snapshot.isDeploying === true
     this.placesAllLocalClients = snapshot.placesAllLocalClients === true
     this.rivals = snapshot.rivals
     this.announcedOn = new Map(snapshot.addresses.map(({ address, announcedOn }) => [address, announcedOn]))

@@ -24,6 +24,7 @@ import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelFlowEvent, LocalBypass } from './kernel-flow-table.ts'
 import type { FlowMisses } from './flow-misses.ts'
 import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
+import { asRemote, PeerWebClients } from './peer-web-clients.ts'
 import { isAddressProbe } from '../packet/address-probe.ts'
 import { transportValid } from '../packet/checksum.ts'
 import { answersBlindProbe } from '../packet/client-probe.ts'
@@ -89,6 +90,7 @@ export class TcpFlows {
   readonly #newFlows: NewFlowQueue
   readonly #kernel: KernelFlowTable | undefined
   readonly #handshakes: Handshakes
+  readonly #peerWebClients: PeerWebClients
   #pressureUntilMs = -Infinity
   /** The node that was given the SYN, if the current packet completes a recorded handshake. Otherwise −1. */
   #synMember = -1
@@ -107,6 +109,7 @@ export class TcpFlows {
     this.#newFlows = parts.newFlows
     this.#kernel = parts.kernel
     this.#handshakes = parts.handshakes
+    this.#peerWebClients = new PeerWebClients(this.#flows, parts.routing, parts.choice, parts.packet)
   }
 
   /** Until this time, flows without an entry are routed by Maglev hash. −Infinity if the flow table was never full. */
@@ -144,8 +147,10 @@ export class TcpFlows {
     if (packet.isAddressProbe) return this.#answerProbe(this.#routing.tables[tableIndex]!, hash)
     const known = this.#active.find(hash, source, destination, ports, PROTOCOL_TCP, nowMs)
     if (this.#isSuperseded(known)) return packet.hold(REASON['orphan-held'])
+    if (packet.isSyn && packet.clientMember >= 0 && service.isWeb)
+      packet.mustLeave = this.#peerWebClients.redirects(this.#table(tableIndex), known, nowMs)
     // A peer that connects to the node IP is a client like any other if its flow must be redirected, or has an entry.
-    const table = this.#routing.tables[tableIndex]!
+    const table = this.#table(tableIndex)
     const isClient = isToNodeIp && (table.isRemote || (known >= 0 && !packet.isSyn))
     const sentByMember = (isFromPeer || this.#choice.keepsClient(table, known, packet.isSyn)) && !isClient
     this.#synMember = -1
@@ -166,6 +171,12 @@ export class TcpFlows {
     }
     if (verdict === VERDICT_RESET) return packet.isRefused ? verdict : this.#dead.decide(entry, nowMs)
     return this.#learn(verdict, tableIndex, hash, entry, sentByMember, missPolicy, nowMs)
+  }
+
+  /** Returns the table that places the current packet's flow. */
+  #table(index: number): SnapshotTable {
+    const table = this.#routing.tables[index]!
+    return this.#packet.mustLeave ? asRemote(table) : table
   }
 
   /**
@@ -212,7 +223,7 @@ export class TcpFlows {
   #move(tableIndex: number, entry: number): boolean {
     if (entry < 0 || !this.#isRetransmittedSyn(entry)) return false
     const choice = this.#choice
-    const table = this.#routing.tables[tableIndex]!
+    const table = this.#table(tableIndex)
     const from = this.#flows.destination[entry]!
     // A lost SYN must not move a client that has affinity.
     const isRelayed = from !== flow.LOCAL && this.#routing.isRelayed(this.#packet.destination) && !table.affinity
@@ -228,7 +239,7 @@ export class TcpFlows {
    */
   #hasLostLastBackend(tableIndex: number, entry: number): boolean {
     if (entry < 0 || !this.#isRetransmittedSyn(entry)) return false
-    const table = this.#routing.tables[tableIndex]!
+    const table = this.#table(tableIndex)
     return this.#choice.isRefusing(table, this.#flows.destination[entry]!) && this.#choice.hasNoBackend(table)
   }
 
@@ -258,7 +269,7 @@ export class TcpFlows {
     const packet = this.#packet
     const flows = this.#flows
     const choice = this.#choice
-    const table = this.#routing.tables[tableIndex]!
+    const table = this.#table(tableIndex)
     const opens = packet.isSyn
     if (!sentByMember && this.#routing.isStateless(table, packet.destination))
       return this.#bySlot(table, entry, opens, nowMs)

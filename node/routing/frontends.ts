@@ -1,7 +1,8 @@
 /** Converts services to the datapath's lookup entries: VIP, protocol and ports. Pure. */
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { SnapshotAccess, SnapshotService } from '../../datapath/snapshot.ts'
-import { withoutPorts, type PortRange } from '../base/config/ports.ts'
+import { checkOf } from '../base/config/implied-check.ts'
+import { WEB_PORTS, withoutPorts, type PortRange } from '../base/config/ports.ts'
 import type { Service } from '../state/services/service.ts'
 import type { Slots } from './slots.ts'
 import type { ServiceTable } from '../state/services/table.ts'
@@ -37,6 +38,7 @@ export function frontendsOf(
         protocol: service.protocol === 'tcp' ? 6 : 17,
         port: first,
         ...(last > first && { lastPort: last }),
+        ...(last === first && isWebPort(service, first) && { isWeb: true }),
         ...(assigned && { slot: slotOf(first) }),
         ...fields,
         ...(listOf[place] !== undefined && { access: listOf[place] }),
@@ -60,6 +62,13 @@ export function frontendsOf(
     ]
   })
   return { services, ...(lists.length > 0 && { access: lists }) }
+}
+
+/** An `http` check proves no web server: clustered stores such as MinIO replicate through the port that it tests. */
+function isWebPort(service: Service, port: number): boolean {
+  const check = checkOf(service)
+  const isChecked = check?.type === 'web' && port === (check.port ?? service.port)
+  return service.protocol === 'tcp' && (WEB_PORTS.has(port) || isChecked)
 }
 
 interface Access {

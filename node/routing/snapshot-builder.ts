@@ -57,6 +57,7 @@ export function buildCluster(
       flowMisses: flowMissesOf(vip.address),
     })),
     ...(isStarting(clusterState) && { isStarting: true as const }),
+    ...(clusterState.own.isDeploying && { isDeploying: true as const }),
     ...(isStale && { isStale: true as const }),
     ...(claims.isPassive && { isPassive: true as const }),
     ...(clusterState.plan.placesAllLocalClients && { placesAllLocalClients: true as const }),

@@ -175,6 +175,7 @@ export class SnapshotPublisher {
       isAwaiting,
       wireguard,
       own.isLeaving,
+      own.isDeploying,
       concluded.isLearning,
       ...versions,
     ]

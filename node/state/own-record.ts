@@ -90,6 +90,7 @@ export interface OwnState {
 export interface DrainedServices {
   readonly paused: readonly string[]
   readonly withdrawn: readonly string[]
+  readonly isDeploying?: true
 }
 
 export const STARTING: OwnState = { stage: 'starting', drained: false, accepts: [] }
@@ -108,6 +109,8 @@ export interface AdvertisedState {
   readonly isHeldBack: boolean
   /** Set in the last stage of a stop, after the drain. */
   readonly isLeaving?: true
+  /** See `Snapshot.isDeploying`. */
+  readonly isDeploying?: true
   /** Configured VIPs that are omitted from the member record because of an address conflict. */
   readonly withheld: ReadonlySet<string>
 }

@@ -85,7 +85,7 @@ export class RecordPublisher {
   }
 
   get standing(): AdvertisedState {
-    const { stage, drained, accepts, withheld } = this.#own
+    const { stage, drained, accepts, withheld, drainedServices } = this.#own
     return this.#standing.get([this.#own, this.#config], () => ({
       accepts,
       drained,
@@ -93,6 +93,7 @@ export class RecordPublisher {
       serves: stage === 'serving' && !drained,
       isHeldBack: stage === 'serving' && drained,
       ...(stage === 'leaving' && { isLeaving: true }),
+      ...(drainedServices?.isDeploying && { isDeploying: true }),
       withheld: new Set(configuredVips(this.#config).filter((address) => withheld?.has(address))),
     }))
   }

@@ -266,7 +266,7 @@ export class BothDeciders {
       { ...service(TCP, random.one([70, 80, 81])), lastPort: random.one([81, 442]), address },
       { ...service(UDP, 50), lastPort: random.one([52, 53]), address },
     ])
-    return [service(TCP, 80), service(UDP, 53), ...ranges.filter(() => random.chance(0.4))]
+    return [{ ...service(TCP, 80), isWeb: true }, service(UDP, 53), ...ranges.filter(() => random.chance(0.4))]
   }
 
   #table(): SnapshotTable {

@@ -1,6 +1,8 @@
 /** Tests the rules for clients that run on a peer's host, or have it as their gateway (docs/design/packets.md). */
 import { describe, expect, it } from 'vitest'
-import type { SnapshotTable } from '../../../datapath/snapshot.ts'
+import { ADDRESS_PROBE_SEQUENCE, ARRIVAL_FIRST_PORT } from '../../../datapath/packet/probes-layout.generated.ts'
+import { COUNTED_MS, OPEN_MAX, PAUSE_MS } from '../../../datapath/rules/peer-web-clients.ts'
+import type { Snapshot, SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, type Harness, SELF, tableOf, vip } from '../../../lab/harness/core-harness.ts'
 import { familyInUse, ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { throughWireguard } from './client-filters.ts'
@@ -89,6 +91,69 @@ export function peerClientRules(Kind: typeof Harness): void {
       const h = throughWireguard(withNodeIps({ ...only(B), isRemote: true }))
       h.changeMember(B, { hasLoopbackHook: true, encrypted: true, mode: 'ipip' })
       expect(h.send(udpPacket(ends), BEHIND)).toMatch(/^ipip /u)
+    })
+  })
+
+  describe('a peer that names the node IP at a web port', () => {
+    const ends = { source: HOST_B, destination: OWN }
+    const DRAINED = { localLimit: 0, sendsLocalClients: true } as const
+    const DOWN = { ...DRAINED, refusing: Uint16Array.of(SELF) }
+    const BOTH = { ring: Uint16Array.of(B, C), hashTable: Uint16Array.of(B, C) }
+
+    function withWeb(table: Partial<SnapshotTable>, change: Partial<Snapshot> = {}): Harness {
+      const h = withNodeIps(table)
+      const services = [80, 6379].map((port) => ({ protocol: 6 as const, port, table: 0 }))
+      h.change({ services: [{ ...services[0]!, isWeb: true }, services[1]!], ...change })
+      h.changeMember(B, { hasLoopbackHook: true })
+      return h
+    }
+    const connect = (h: Harness, sourcePort: number) =>
+      [{}, ACK].map((segment) => h.send(tcpPacket({ ...ends, sourcePort, ...segment }), BEHIND)).join()
+
+    it.each<[string, Partial<SnapshotTable>, Partial<Snapshot>, string]>([
+      ['reaches a drained or unhealthy node', { ...only(C), ...DRAINED }, {}, 'local'],
+      ['leaves a node without a server', { ...only(C), ...DOWN }, {}, 'ipip c'],
+      ['leaves a node that deploys', { ...only(C), ...DRAINED }, { isDeploying: true }, 'ipip c'],
+      ['reaches a node that deploys another service', only(C), { isDeploying: true }, 'local'],
+      ['goes to a third node before its own', { ...BOTH, ...DOWN }, {}, 'ipip c'],
+      ['is redirected back if only its own node can serve', { ...only(B), ...DOWN }, {}, 'ipip b'],
+      ['stays if no node can serve', { ...only(SELF), ...DOWN }, {}, 'local'],
+    ])('%s, and keeps its node', (_title, table, change, verdict) => {
+      const h = withWeb(table, change)
+      for (const port of [1_024, 1_025]) expect(connect(h, port)).toBe(`${verdict},${verdict}`)
+      expect(h.send(tcpPacket({ ...ends, destinationPort: 6379 }), BEHIND)).toBe('local')
+      h.change({ tables: [tableOf(only(C))] })
+      expect(h.send(tcpPacket({ ...ends, sourcePort: 1_024, ...ACK }), BEHIND)).toBe(verdict)
+      expect(connect(h, 1_026)).toBe('local,local')
+    })
+
+    it('stays if its own node is the only other one, and cannot take the connection back', () => {
+      const h = withNodeIps({ ...only(B), ...DRAINED })
+      h.change({ services: [{ protocol: 6, port: 80, table: 0, isWeb: true }], isDeploying: true })
+      expect(connect(h, 1_024)).toBe('local,local')
+    })
+
+    it('stays if it is an address probe', () => {
+      const probe = { sourcePort: ARRIVAL_FIRST_PORT, sequence: ADDRESS_PROBE_SEQUENCE }
+      expect(withWeb({ ...only(C), ...DOWN }).send(tcpPacket({ ...ends, ...probe }), BEHIND)).toBe('local')
+    })
+
+    it('is subject to the access list', () => {
+      const services = [{ protocol: 6, port: 80, table: 0, isWeb: true, access: 0 } as const]
+      const h = withWeb({ ...only(C), ...DOWN }, { services, access: [{ allow: [] }] })
+      expect(h.send(tcpPacket(ends), BEHIND)).toBe('drop denied')
+    })
+
+    it('has a limit of open connections, which ends a proxy loop', () => {
+      const h = withWeb({ ...only(C), ...DOWN })
+      for (let i = 0; i < OPEN_MAX; i++) expect(connect(h, 2_000 + i)).toBe('ipip c,ipip c')
+      expect(connect(h, 3_000)).toBe('local,local')
+      h.send(tcpPacket({ ...ends, sourcePort: 2_000, ...ACK, flags: 'FA' }), BEHIND)
+      expect(connect(h, 3_001), 'a retry').toBe('local,local')
+      h.nowMs += PAUSE_MS
+      expect([3_002, 3_003].map((port) => connect(h, port))).toEqual(['ipip c,ipip c', 'local,local'])
+      h.nowMs += COUNTED_MS
+      expect(connect(h, 3_004), 'beside an idle pool').toBe('ipip c,ipip c')
     })
   })
 

@@ -101,6 +101,10 @@ inline_always enum verdict admit(const struct config *config, struct per_cpu *pe
 			return punt(per_cpu, PASS_ODD);
 		if (node != NO_NODE)
 			packet->client_member = node;
+		/* The worker redirects some connections of a peer while this node is not eligible (peer-web-clients.ts). */
+		if (packet->client_member != HERE && !is_udp(packet) && is_syn(packet) && !is_address_probe(packet) &&
+		    (table->options & (OPTION_SENDS_LOCAL_CLIENTS | OPTION_IS_REMOTE)) == OPTION_SENDS_LOCAL_CLIENTS)
+			return punt(per_cpu, PASS_DESTINATION);
 		/* A cluster node is served locally if possible, like a flow that a peer has redirected. */
 		packet->from_member = (packet->from_member || node != NO_NODE) && !is_remote(table);
 	}

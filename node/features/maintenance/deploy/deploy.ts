@@ -112,6 +112,7 @@ function scopeOf(record: DeployRecord): DeployScope {
   return {
     paused: [...new Set([...(failed ?? []), ...(own ?? [])])],
     released: phase === 'starting' || hasCommandRun(record) ? own : failed,
+    ...(DRAINED.includes(phase) && phase !== 'checking' && { isDeploying: true }),
   }
 }
 

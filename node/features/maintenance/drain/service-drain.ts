@@ -22,6 +22,8 @@ export interface DeployScope {
   readonly paused: readonly string[]
   /** The services whose UDP flows and sticky clients must leave now; undefined for all. */
   readonly released: readonly string[] | undefined
+  /** Set while the command may stop a server at any moment. */
+  readonly isDeploying?: true
 }
 
 export interface ServiceDrainParts {
@@ -85,7 +87,8 @@ export class ServiceDrain {
     const isDue = ({ name }: Service): boolean => this.#quiet.has(name) || this.isReleased(name)
     const withdrawn = drained.filter(isDue).map(({ name }) => name)
     this.#withdrawnMs = new Map(withdrawn.map((name) => [name, this.#withdrawnMs.get(name) ?? nowMs()]))
-    advertise({ paused: this.#scope.paused, withdrawn })
+    const { paused, isDeploying } = this.#scope
+    advertise({ paused, withdrawn, ...(isDeploying && { isDeploying }) })
     return drained.filter((service) => !isDue(service))
   }
 

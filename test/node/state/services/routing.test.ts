@@ -55,6 +55,21 @@ function backends(services: readonly Service[], members: Member[], vip: string, 
   return members.flatMap(({ record }, i) => (groups[entry.table]!.backends.has(i) ? record.name : [])).join(' ')
 }
 
+it.each([
+  ['tcp, ports: [80, 443, 9000]', [80, 443]],
+  ['tcp, port: 8443, check: none', [8443]],
+  ['tcp, port: 3000, check: { type: web }', [3000]],
+  ['tcp, port: 81, targetPort: 8080', [81]],
+  ['tcp, port: 9000, check: { type: http }', []],
+  ['tcp, port: 5432, check: { type: web, port: 8008 }', []],
+  ['tcp, ports: [8080-8090]', []],
+  ['udp, port: 443', []],
+])('the web ports of { protocol: %s } are %j', (keys, ports) => {
+  const tables = { table: { index: 0 }, ipv6Table: { index: 0 }, byVip: new Map() }
+  const { services } = frontendsOf(new ServiceTable(servicesFrom(`{ protocol: ${keys} }`)), () => tables)
+  expect(services.filter(({ isWeb }) => isWeb).map(({ port }) => port)).toEqual(ports)
+})
+
 describe('backend nodes', () => {
   it('are selected by name or label, per VIP and port', () => {
     const services = tcp(

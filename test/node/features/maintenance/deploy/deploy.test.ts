@@ -66,11 +66,21 @@ test.each(['hasReleased', 'isKnown'] as const)('the command waits for %s, but no
   expect(node.scope).toEqual(NO_SCOPE)
 })
 
+test("the peers' web clients leave from the drain to the end of the command", () => {
+  const runUntil = deploy()
+  const phases = ['draining', 'drained', 'running', 'checking', 'done'] as const
+  const leaving = phases.filter((phase) => {
+    runUntil(phase)
+    return node.scope.isDeploying
+  })
+  expect(leaving).toEqual(['draining', 'drained', 'running'])
+})
+
 describe('a deploy of single services', () => {
   test('drains and checks only those', () => {
     const runUntil = deploy(MAIL)
     runUntil('running')
-    expect([node.isDrained, node.scope]).toEqual([false, { paused: MAIL, released: MAIL }])
+    expect([node.isDrained, node.scope]).toEqual([false, { paused: MAIL, released: MAIL, isDeploying: true }])
     runUntil('done')
     expect([node.checked, node.scope]).toEqual([MAIL, NO_SCOPE])
   })
