@@ -346,6 +346,8 @@ int dpr_loopback(struct __sk_buff *skb)
 	const struct delivery *d;
 	struct packet *packet;
 
+	if (skb->tc_index == SEGMENTED_BY_LOOPBACK && (packet = this_packet()))
+		return send_segment(skb, select_config(packet));
 	if (skips_loopback_hook(skb) || !(d = delivery_state()) || !(packet = this_packet()))
 		return TC_ACT_UNSPEC;
 	return serve_local_client(skb, d, packet);

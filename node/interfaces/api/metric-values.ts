@@ -185,7 +185,9 @@ export const DATAPATH_EVENT_MEANINGS: Meanings = {
   passedDestination:
     'punted to user space: the backend node is gone or unresponsive, or its forwarding mode is not handled in ' +
     'the kernel',
-  passedSize: 'punted to user space: the packet exceeds the tunnel MTU, or may be fragmented in transit (DF not set)',
+  passedSize:
+    'punted to user space: the packet exceeds the tunnel MTU, may be fragmented in transit (DF not set), or is a UDP ' +
+    'GSO packet that must be segmented first',
   passedNews:
     'punted to user space: the packet thread first had to process pending flow events or free flow table entries',
   passedTunnel:

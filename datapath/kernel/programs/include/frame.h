@@ -232,6 +232,11 @@ inline_always int copy_inner(const struct __sk_buff *skb, void *to, __u32 bytes)
 	return bpf_skb_load_bytes(skb, ETH_HLEN + sizeof(struct iphdr), to, bytes);
 }
 
+#define LOOPBACK_IFINDEX 1
+
+/* The `tc_index` of a tunnel packet that passes `lo` to be segmented (tunnel.h). */
+#define SEGMENTED_BY_LOOPBACK 0xd4f4
+
 /* Values of `tc_index` on the egress hook of a VPN interface (vpn.h). */
 #define VPN_UNFRAMED 0xd4f0 /* plus 1 if the packet had JUDGED_MARK before */
 #define VPN_FRAMED 0xd4f2

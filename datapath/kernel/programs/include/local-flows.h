@@ -8,8 +8,6 @@
 #include "departure.h"
 #include "relay.h"
 
-#define LOOPBACK_IFINDEX 1
-
 /* By the number of a VIP or node IP. Each daemon creates its own map (delivery/local-routes.ts). */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);

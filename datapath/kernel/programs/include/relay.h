@@ -24,6 +24,22 @@ inline_always __u32 floating_entry_node(const struct config *config, const struc
 }
 
 /*
+ * True if the checksum of the UDP header at `at` is marked as partial (CHECKSUM_PARTIAL). No helper reports the mark, but
+ * the checksum helper then ignores changes outside the pseudo-header. The packet stays as it is.
+ */
+verified_once int is_checksum_offloaded(struct __sk_buff *skb, __u32 at)
+{
+	const __u32 flags = BPF_F_MARK_MANGLED_0 | sizeof(__sum16);
+	__sum16 changed, restored;
+
+	at += offsetof(struct udphdr, check);
+	if (bpf_l4_csum_replace(skb, at, 0, 1, flags) || bpf_skb_load_bytes(skb, at, &changed, sizeof(changed)) ||
+	    bpf_l4_csum_replace(skb, at, 1, 0, flags) || bpf_skb_load_bytes(skb, at, &restored, sizeof(restored)))
+		return 0;
+	return changed == restored;
+}
+
+/*
  * On the backend node: tunnels a packet whose source is a peer's alias address, or a floating IP that a peer receives,
  * to that peer. If the packet is punted, a later tc filter steers it to the worker.
  * @param source the entry of the source address, or NULL
@@ -44,6 +60,12 @@ inline_always int tunnel_reply(struct __sk_buff *skb, const struct config *confi
 	entry_node = member_at(config, node);
 	if (entry_node->mode != MODE_IPIP)
 		return to_worker(per_cpu, PASS_DESTINATION);
+	/*
+	 * When the kernel makes space for the outer header, it moves only the offset of a checksum that is marked as partial.
+	 * `__udp_gso_segment` would reject any other UDP GSO packet, so it is segmented on its way to the worker.
+	 */
+	if (is_udp(packet) && skb->gso_size > 0 && !is_checksum_offloaded(skb, packet->transport))
+		return to_worker(per_cpu, PASS_SIZE);
 	if (packet->oddity == HAS_OPTIONS || !(ip = header_at(skb, TC, packet, ETH_HLEN, sizeof(struct iphdr))))
 		return to_worker(per_cpu, PASS_OPTIONS);
 	/* A last fragment would overtake the larger ones, and a peer cannot hold it for its own client (local-replies.h). */

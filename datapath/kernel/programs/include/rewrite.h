@@ -38,9 +38,24 @@ inline_always __sum16 updated(__sum16 checksum, __u32 from, __u32 to)
 	return ~fold((__u16)~checksum + halves_of(~from) + halves_of(to));
 }
 
+/* Updates a checksum field that holds only the pseudo-header's sum, which is not complemented. */
+inline_always long update_partial_checksum(struct __sk_buff *skb, __u32 at, __u32 from, __u32 to)
+{
+	__u16 sum;
+
+	if (bpf_skb_load_bytes(skb, at, &sum, sizeof(sum)) != 0)
+		return -1;
+	if (sum != 0)
+		sum = ~updated(~sum, from, to);
+	return bpf_skb_store_bytes(skb, at, &sum, sizeof(sum), 0);
+}
+
 /*
- * Updates the frame's TCP, UDP or ICMP checksum for a changed field. The helper handles partial checksums, as in GSO
- * packets. `flags` is the field size, optionally with BPF_F_PSEUDO_HDR.
+ * Updates the frame's TCP, UDP or ICMP checksum for a changed field. `flags` is the field size, optionally with
+ * BPF_F_PSEUDO_HDR.
+ *
+ * The helper handles the checksums that are marked as partial. That of a local socket's UDP GSO packet is always partial,
+ * but lacks the mark if the interface has no checksum offload (since Linux 6.11, see `udp_send_skb`).
  */
 inline_always long update_checksum(struct __sk_buff *skb, const struct packet *packet, __u32 from, __u32 to, __u32 flags)
 {
@@ -49,6 +64,8 @@ inline_always long update_checksum(struct __sk_buff *skb, const struct packet *p
 	/* A UDP checksum of 0 means "no checksum" and must stay 0. */
 	if (is_udp(packet)) {
 		at = offsetof(struct udphdr, check);
+		if (skb->gso_size > 0 && skb->ingress_ifindex == 0)
+			return flags & BPF_F_PSEUDO_HDR ? update_partial_checksum(skb, packet->transport + at, from, to) : 0;
 		flags |= BPF_F_MARK_MANGLED_0;
 	}
 	return bpf_l4_csum_replace(skb, packet->transport + at, from, to, flags);

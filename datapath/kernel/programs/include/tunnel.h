@@ -186,7 +186,7 @@ inline_always int may_fit(const struct iphdr *ip)
 /*
  * True if the packet, or each segment of a GSO packet, fits in the tunnel to a peer.
  *
- * A UDP GSO packet (from UDP_SEGMENT or GRO) must be segmented in user space before it enters a UDP tunnel. A virtual
+ * A UDP GSO packet (from UDP_SEGMENT or GRO) must be segmented before it leaves in a UDP tunnel. A virtual
  * link would deliver the packet unsegmented, and eBPF decapsulation on the receiver leaves SKB_GSO_UDP_TUNNEL set.
  * `udp4_ufo_fragment` and `udp6_ufo_fragment` would then mistake the inner UDP header for the tunnel's header and drop
  * the packet.
@@ -223,6 +223,11 @@ inline_always int send_to(struct __sk_buff *skb, const struct member *member)
 {
 	skb->mark |= JUDGED_MARK;
 	return bpf_redirect(member->ifindex, 0);
+}
+
+inline_always int send_tunnel_packet(struct __sk_buff *skb, const struct member *member)
+{
+	return knows_next_hop(member) ? send_to(skb, member) : bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
 }
 
 /* What an outer header copies from the inner one (RFC 6040, normal mode). For IPv6, the ID is 0 (RFC 6864, 4.1). */
@@ -289,12 +294,25 @@ inline_always int encapsulate(struct __sk_buff *skb, enum access access, const s
 	/* Each segment of a GSO packet gets its own headers. */
 	per_cpu->counters[COUNT_TUNNEL_BYTES] +=
 		packet->bytes + sizeof(struct iphdr) + (skb->gso_segs > 1 ? (skb->gso_segs - 1) * SEGMENT_HEADERS : 0);
-	if (!knows_next_hop(member))
-		return bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
+	/* A local client's packet cannot be punted (see `fits_in_tunnel`). `lo` has no tunnel offload, so it segments the packet. */
+	if (is_in_udp && is_udp(packet) && skb->gso_size > 0) {
+		skb->tc_index = SEGMENTED_BY_LOOPBACK;
+		return bpf_redirect(LOOPBACK_IFINDEX, 0);
+	}
 	/* A reply that is leaving through the right interface just continues. For IPv6, `dpr_wrap` has been passed. */
-	if (packet->direction == REPLY && !packet->is_ipv6 && member->ifindex == skb->ifindex)
+	if (packet->direction == REPLY && !packet->is_ipv6 && member->ifindex == skb->ifindex && knows_next_hop(member))
 		return TC_ACT_UNSPEC;
-	return send_to(skb, member);
+	return send_tunnel_packet(skb, member);
+}
+
+/* Returns the tc action that sends on a tunnel packet which `lo` has segmented. */
+inline_always int send_segment(struct __sk_buff *skb, const struct config *config)
+{
+	const struct iphdr *outer = linear_at(skb, TC, ETH_HLEN, sizeof(*outer));
+	const struct address *peer = outer ? find_address(config, outer->daddr) : NULL;
+
+	skb->tc_index = 0;
+	return peer && peer->successor != HERE ? send_tunnel_packet(skb, member_at(config, peer->successor)) : TC_ACT_SHOT;
 }
 
 #endif
