@@ -86,7 +86,7 @@ const CI_KERNEL = [
   'test/docker/compose.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
   'test/lab/package/three-hosts.kernel.test.ts',
-  'test/integration/{bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,frozen-disk,handoff,node-ip,older-version,open-clients,port-ranges,primary,services,stored-state}.test.ts',
+  'test/integration/{bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,frozen-disk,gso,handoff,node-ip,older-version,open-clients,port-ranges,primary,services,stored-state}.test.ts',
 ]
 const NOT_IN_CI = [
   'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',

@@ -3,8 +3,7 @@
  * backend node.
  */
 import { rmSync } from 'node:fs'
-import { join } from 'node:path'
-import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually, untilPasses } from '../patience.ts'
@@ -12,12 +11,6 @@ import { countNames, GETS } from './nginx.ts'
 import { sh } from './hosts.ts'
 
 const NODE_IPS = ['10.1.0.1', '[2001:db8:0:1::1]']
-const GSO = [process.execPath, join(import.meta.dirname, 'udp-gso-main.ts')]
-const UDP_PORT = 5_300
-const services = [
-  { protocol: 'tcp', port: 80 },
-  { protocol: 'udp', port: UDP_PORT },
-]
 
 describe.each(['bpf', 'tun'] as const)('%s datapath', (datapath) => {
   const name = `nif${datapath}${process.pid}`
@@ -39,7 +32,6 @@ describe.each(['bpf', 'tun'] as const)('%s datapath', (datapath) => {
   }
 
   beforeAll(async () => {
-    const overrides = { h1: { services }, h2: { services } }
     const size = { segments: 1, hostsPerSegment: 2 }
     lab = await labUp({
       name,
@@ -49,24 +41,12 @@ describe.each(['bpf', 'tun'] as const)('%s datapath', (datapath) => {
       network: 'provider',
       family: 'both',
       encryption: 'none',
-      overrides,
     })
     // This provider forwards every source address and protocol.
     await sh(lab, 'router', 'nft flush chain inet provider arriving')
     await untilServedBy('h1,h2')
   })
   afterAll(() => labDown(name))
-
-  it('delivers UDP GSO trains in both directions', async () => {
-    for (const host of ['h1', 'h2']) {
-      const server = lab.spawn(host, [...GSO, 'serve', `${UDP_PORT}`, host])
-      onTestFinished(() => void server.kill())
-    }
-    for (const address of ['10.1.0.1', '2001:db8:0:1::1']) {
-      const ask = async () => (await lab.exec('client', [...GSO, 'ask', `${UDP_PORT}`, address])).stdout.trim()
-      await eventually(`a train from h2 at ${address}`, ask, (host) => host === 'h2')
-    }
-  })
 
   it('serves connections from a node’s other addresses on the entry node', async () => {
     const sources = ['10.1.0.22', '2001:db8:0:7::22']

@@ -18,6 +18,7 @@ import { Connection, enter, Kept } from './traffic.ts'
 
 const NUMBERS = { h1: 1, h2: 2, client: 9 } as const
 type Peer = keyof typeof NUMBERS
+type InLab = Pick<Stage, 'lab'>
 const PEERS = Object.keys(NUMBERS) as Peer[]
 const HOSTS = ['h1', 'h2'] as const
 const OTHER_PORT = 81
@@ -27,7 +28,7 @@ const DATAGRAM_BYTES = [100, 1_200, 1_232, 1_252, 5_000]
 const PATIENCE_MS = 30_000
 
 export const addressesOf = (peer: Peer) => [`100.64.0.${NUMBERS[peer]}`, `fd7a:115c:a1e0::${NUMBERS[peer]}`] as const
-const deviceOf = ({ lab }: Stage, peer: Peer): string => `${wireguardPrefix(lab.spec.name)}v${NUMBERS[peer]}`
+const deviceOf = ({ lab }: InLab, peer: Peer): string => `${wireguardPrefix(lab.spec.name)}v${NUMBERS[peer]}`
 const keyOf = (peer: Peer): string => Buffer.alloc(32, NUMBERS[peer]).toString('base64')
 const WAYS = HOSTS.flatMap((entry, i) => addressesOf(entry).map((address) => ({ address, backend: HOSTS[1 - i]! })))
 
@@ -116,7 +117,7 @@ export const VPN_CHECKS: readonly { name: string; run: (stage: Stage) => Promise
   },
 ]
 
-export function settings({ lab }: Stage, host: Peer): Record<string, unknown> {
+export function settings({ lab }: InLab, host: Peer): Record<string, unknown> {
   const [nodeAddress, nodeAddressIpv6] = addressesOf(host)
   return {
     nodeAddress,
@@ -134,7 +135,7 @@ export function settings({ lab }: Stage, host: Peer): Record<string, unknown> {
 }
 
 /** Creates a peer's VPN interface, with the kernel's WireGuard if there is one. */
-export async function connect(stage: Stage, peer: Peer): Promise<void> {
+export async function connect(stage: InLab, peer: Peer, mtu = 1_280): Promise<void> {
   const { lab } = stage
   const device = deviceOf(stage, peer)
   const [ipv4, ipv6] = addressesOf(peer)
@@ -157,7 +158,7 @@ export async function connect(stage: Stage, peer: Peer): Promise<void> {
       tc filter add dev ${device} egress pref $pref protocol ip u32 match ip sport ${OTHER_PORT} 0xffff action mirred egress mirror dev sink continue
     done
     sysctl -qw net.ipv4.conf.${device}.rp_filter=1
-    ip link set ${device} mtu 1280 up
+    ip link set ${device} mtu ${mtu} up
     ip route add 100.64.0.0/10 dev ${device} table 52
     ip route add fd7a:115c:a1e0::/48 dev ${device} table 52
     for family in 4 6; do ip -$family rule | grep -q ^5270 || ip -$family rule add pref 5270 table 52; done
