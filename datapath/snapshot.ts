@@ -84,10 +84,36 @@ export interface SnapshotProbe {
   refusesTunnel?: boolean
   /**
    * Destination of the probes: a VIP that both nodes steer, so that probes take the same path as redirected packets.
+   * It is 0 if they share no IPv4 VIP.
    */
   address: number
+  /** The same for IPv6. */
+  ipv6?: Uint8Array
+  /** Whether the peer answers probes that imitate a client. */
+  asClients?: true
   /** The peer's gossip status, unless it is alive. Probe replies then show whether the peer still forwards packets. */
   status?: 'suspect' | 'dead'
+}
+
+/**
+ * Whose packet a probe imitates. A redirected packet keeps its client's source address, which a switch port's source
+ * filter drops although it passes the node's own.
+ */
+export const AS_NODE = 0
+export const AS_IPV4_CLIENT = 1
+export const AS_IPV6_CLIENT = 2
+export type ProbeOrigin = typeof AS_NODE | typeof AS_IPV4_CLIENT | typeof AS_IPV6_CLIENT
+
+/**
+ * Returns the clients that the probes to a peer imitate. A tunnel hides the client's address. A standby tunnel has the
+ * same steps anyway, so that protocol 41 is tested, and so that it does not come up before the `mac` path.
+ */
+export function imitatedClients({ mac, nat, address, ipv6, asClients }: SnapshotProbe): ProbeOrigin[] {
+  const clients: ProbeOrigin[] = []
+  if (asClients !== true || !(mac || nat)) return clients
+  if (address !== 0) clients.push(AS_IPV4_CLIENT)
+  if (ipv6 !== undefined) clients.push(AS_IPV6_CLIENT)
+  return clients
 }
 
 /** The local WireGuard device, which carries the tunnels to `encrypted` peers. */

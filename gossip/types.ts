@@ -246,6 +246,11 @@ export interface MemberRecord {
    * flows are redirected to the member only if this is true.
    */
   routesIpv6?: boolean
+  /**
+   * Whether the network drops the frames that the member sends for clients, so that it uses tunnels within its L2
+   * segment. Absent if the member does not answer path probes that imitate a client, or IPv6 path probes.
+   */
+  hasSourceFilter?: boolean
   /** Whether the member accepts tunneled packets of its own local clients. */
   localClients?: boolean
   /**

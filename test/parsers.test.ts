@@ -25,7 +25,8 @@ import { addWords, fold, pseudoHeaderSum } from '../datapath/packet/checksum.ts'
 import { readIcmpLiveness, readTooBig } from '../datapath/packet/icmp.ts'
 import { IpView } from '../datapath/packet/ip-view.ts'
 import { parseNd, solicitation } from '../datapath/packet/nd.ts'
-import { PROBE_NAT, readPathProbe, writePathProbe } from '../datapath/packet/path-probe.ts'
+import { AS_IPV4_CLIENT } from '../datapath/snapshot.ts'
+import { PROBE_NAT, readPathProbe, writePathProbe, type PathProbe } from '../datapath/packet/path-probe.ts'
 import { sipKey } from '../system/siphash.ts'
 import { packValue } from '../gossip/members/bounded-msgpack.ts'
 import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
@@ -93,6 +94,7 @@ const SELF = parseIpv4('10.1.0.1')
 const PEER = parseIpv4('10.1.0.2')
 const VIP = parseIpv4('10.1.0.101')
 const CLIENT = parseIpv4('10.9.0.9')
+const PROBE = { flags: PROBE_NAT, nonce: 1, sequence: 2, wireBytes: 48, origin: AS_IPV4_CLIENT } as const
 const KEY = sipKey(new Uint8Array(16).fill(7))
 const FLOW = { client: CLIENT, clientPort: 40_000, servicePort: 80, state: 1 }
 const POLICY: PolicyValue = { name: 'ring', tolerance: 0.05, z: 2, minLoad: 0.1, slowStartMs: 10_000 }
@@ -260,14 +262,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     },
   },
   'a path probe': {
-    valid: [writePathProbe(KEY, { flags: PROBE_NAT, nonce: 1, sequence: 2, wireBytes: 0 }, PEER, SELF, VIP)],
+    valid: [writePathProbe(KEY, PROBE, PEER, SELF, VIP)],
     parse: (bytes) => {
       const view = new IpView()
       if (view.parse(bytes, 0, bytes.length) !== 0) return false
-      const probe = { flags: 0, nonce: 0, sequence: 0, wireBytes: 0 }
+      const probe: PathProbe = { flags: 0, nonce: 0, sequence: 0, wireBytes: 0, origin: 0 }
       const isTaken = readPathProbe(KEY, bytes, view, SELF, probe)
       // Somebody without the key changes nothing of what the probe says.
-      if (isTaken) expect(probe).toEqual({ flags: PROBE_NAT, nonce: 1, sequence: 2, wireBytes: 0 })
+      if (isTaken) expect(probe).toEqual(PROBE)
       return isTaken
     },
   },

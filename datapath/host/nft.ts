@@ -39,6 +39,7 @@
 import { readDevices, type Device } from '../../system/linux/ip.ts'
 import { isForwarding } from '../../system/linux/sysctl.ts'
 import { JUDGED_MARK } from '../kernel/filters-layout.generated.ts'
+import { PROBE_CLIENTS } from '../packet/path-probe.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import { MAY_BE_SYN, mayBeRejection, mayBeToAddress, mayBeToPort } from './nft-matches.ts'
@@ -328,6 +329,8 @@ function resetTable(
     ...zone.chains,
     'chain rejecting {',
     'meta l4proto udp accept;',
+    // Without the steering filters, path probes reach the stack or the host's firewall, which reject them.
+    `${name} daddr ${PROBE_CLIENTS[name]} drop;`,
     `${name} saddr @published jump refusals;`,
     ...(own === undefined ? [] : [`${name} saddr @own tcp sport @own_ports jump refusals;`]),
     '};',

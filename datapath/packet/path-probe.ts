@@ -1,29 +1,34 @@
 /**
  * Wire format of path probes and their replies, with which a node checks that redirected packets reach a peer. A probe
- * is an IPv4 packet from the node IP to a VIP (in NAT mode, to the peer's node IP), so it passes the same filters,
- * device and rules as a redirected packet. It uses the experimental IP protocol 253 (RFC 3692, 2.1).
+ * is addressed to a VIP (in NAT mode, to the peer's node IP), so it passes the same filters, device and rules as a
+ * redirected packet. It uses the experimental IP protocol 253 (RFC 3692, 2.1). After the IP header, with DF set:
  *
- *   0  IPv4 header, DF set                      20 bytes
- *  20  magic 0x6450 | version 1 | flags          4
- *  24  nonce of the probing datapath             4
- *  28  sequence number                           4
- *  32  size of the probe on the wire             2   includes the outer header if tunneled
- *  34  zero                                      2
- *  36  tag: SipHash of the previous 16 bytes and of the sender's and receiver's node IPs, with a cluster key
- *  44  padding (MTU probes and test probes only)
+ *   0  magic 0x6450 | version 1 | flags          4 bytes
+ *   4  nonce of the probing datapath             4
+ *   8  sequence number                           4
+ *  12  size of the probe on the wire             2   includes the outer header if tunneled
+ *  14  origin of the probe (`ProbeOrigin`) | 0   2
+ *  16  tag: SipHash of the previous 16 bytes and of the sender's and receiver's node IPs, with a cluster key
+ *  24  the sender's node IP                      4   only if that is not the packet's source address
+ *      padding (MTU probes and test probes only)
  *
- * A reply repeats the probe with `PROBE_REPLY` set. The tag authenticates both ends: probes and replies cannot be
- * forged without the key, and a probe that is replayed to a third node is rejected. Flag 64 marks a load push
- * (../kernel/programs/include/load-push.h).
+ * A reply repeats the probe with `PROBE_REPLY` set, and always comes from the node's own address. The tag authenticates
+ * both ends: probes and replies cannot be forged without the key, and a probe that is replayed to a third node is
+ * rejected. Flag 64 marks a load push (../kernel/programs/include/load-push.h).
  */
 import { PROTOCOL_PROBE } from '../../system/ip/protocols.ts'
-import { OUTER_HEADER_BYTES } from '../snapshot.ts'
+import { AS_IPV4_CLIENT, AS_IPV6_CLIENT, AS_NODE, OUTER_HEADER_BYTES, type ProbeOrigin } from '../snapshot.ts'
 import { sipHash4, sipHashHigh, type SipKey } from '../../system/siphash.ts'
 import { put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
+import { ipBytes, parseIpv4 } from '../../system/ip/ip-text.ts'
 import { setIpv4Checksum } from './checksum.ts'
-import type { IpView } from './ip-view.ts'
+import { IPV6_DESTINATION, IPV6_HEADER_BYTES, IPV6_SOURCE, type IpView } from './ip-view.ts'
 
-export const PROBE_BYTES = 44
+/** Source addresses of client probes. No host has them: the IPv4 dummy address, and a documentation address. */
+export const PROBE_CLIENTS = { ip: '192.0.0.8', ip6: '2001:db8:6450::253' } as const
+export const PROBE_CLIENT_IPV4 = parseIpv4(PROBE_CLIENTS.ip)
+const PROBE_CLIENT_IPV6 = ipBytes(PROBE_CLIENTS.ip6)
+
 export const PROBE_REPLY = 1
 /** Flag: the probe was tunneled. Its reply has the flag too. */
 export const PROBE_IPIP = 2
@@ -45,7 +50,9 @@ const FLAGS = PROBE_REPLY | PROBE_IPIP | PROBE_ALL_PATHS | PROBE_SIZE | PROBE_NA
 /** IP ID of test probes, by which ICMP errors about them are recognized. Any ID is valid with DF (RFC 6864, 4.1). */
 export const TEST_PROBE_ID = 0x6454
 
-const HEADER_BYTES = 20
+const IPV4_HEADER_BYTES = 20
+const FIELDS_BYTES = 24
+const SENDER_BYTES = 4
 const MAGIC = 0x6450
 const VERSION = 1
 const TTL = 64
@@ -55,44 +62,74 @@ export interface PathProbe {
   flags: number
   nonce: number
   sequence: number
-  /** Bytes on the wire, outer header included. */
+  /** Bytes on the wire, outer header included. A probe is padded to this size, and 0 selects the smallest size. */
   wireBytes: number
+  origin: ProbeOrigin
+}
+
+/** The addresses of an IPv6 probe. A node may have no other IPv6 address of its own than a link-local one. */
+export interface Ipv6Ends {
+  linkLocal: Uint8Array
+  vip: Uint8Array
 }
 
 /**
- * Builds a probe or reply as an IPv4 packet.
- * @param source node IP of the sender
+ * Builds a probe or reply as an IP packet.
+ * @param sender node IP of the sender
  * @param receiver node IP of the receiver
- * @param vip destination address: a VIP that the receiver steers, or its node IP
+ * @param to destination address: a VIP that the receiver steers, or its node IP
  */
 export function writePathProbe(
   key: SipKey,
-  { flags, nonce, sequence, wireBytes }: Readonly<PathProbe>,
-  source: number,
+  { flags, nonce, sequence, wireBytes, origin }: Readonly<PathProbe>,
+  sender: number,
   receiver: number,
-  vip: number,
+  to: number | Ipv6Ends,
 ): Uint8Array {
-  const isPadded = (flags & (PROBE_SIZE | PROBE_REPLY)) === PROBE_SIZE
+  const isReply = (flags & PROBE_REPLY) !== 0
+  const isAsClient = origin !== AS_NODE && !isReply
+  const isIpv4 = typeof to === 'number'
+  const namesSender = isAsClient || !isIpv4
+  const at = isIpv4 ? IPV4_HEADER_BYTES : IPV6_HEADER_BYTES
   const outerBytes = (flags & PROBE_IPIP) === 0 ? 0 : OUTER_HEADER_BYTES
-  const bytes = new Uint8Array(isPadded ? Math.max(PROBE_BYTES, wireBytes - outerBytes) : PROBE_BYTES)
-  bytes[0] = 0x45
-  put16(bytes, 2, bytes.length)
-  if ((flags & PROBE_TEST) !== 0) put16(bytes, 4, TEST_PROBE_ID)
-  put16(bytes, 6, 0x4000)
-  bytes[8] = TTL
-  bytes[9] = PROTOCOL_PROBE
-  put32(bytes, 12, source)
-  put32(bytes, 16, vip)
-  setIpv4Checksum(bytes, 0, HEADER_BYTES)
-  put16(bytes, 20, MAGIC)
-  bytes[22] = VERSION
-  bytes[23] = flags
-  put32(bytes, 24, nonce)
-  put32(bytes, 28, sequence)
-  put16(bytes, 32, wireBytes)
-  put32(bytes, 36, tagOf(key, bytes, HEADER_BYTES, source, receiver))
-  put32(bytes, 40, sipHashHigh())
+  const leastBytes = at + FIELDS_BYTES + (namesSender ? SENDER_BYTES : 0)
+  const bytes = new Uint8Array(isReply ? leastBytes : Math.max(leastBytes, wireBytes - outerBytes))
+  if (isIpv4) {
+    bytes[0] = 0x45
+    put16(bytes, 2, bytes.length)
+    if ((flags & PROBE_TEST) !== 0) put16(bytes, 4, TEST_PROBE_ID)
+    put16(bytes, 6, 0x4000)
+    bytes[8] = TTL
+    bytes[9] = PROTOCOL_PROBE
+    put32(bytes, 12, isAsClient ? PROBE_CLIENT_IPV4 : sender)
+    put32(bytes, 16, to)
+    setIpv4Checksum(bytes, 0, at)
+  } else {
+    bytes[0] = 0x60
+    put16(bytes, 4, bytes.length - at)
+    bytes[6] = PROTOCOL_PROBE
+    bytes[7] = TTL
+    bytes.set(isAsClient ? PROBE_CLIENT_IPV6 : to.linkLocal, IPV6_SOURCE)
+    bytes.set(to.vip, IPV6_DESTINATION)
+  }
+  put16(bytes, at, MAGIC)
+  bytes[at + 2] = VERSION
+  bytes[at + 3] = flags
+  put32(bytes, at + 4, nonce)
+  put32(bytes, at + 8, sequence)
+  put16(bytes, at + 12, isReply ? wireBytes : bytes.length + outerBytes)
+  bytes[at + 14] = origin
+  put32(bytes, at + 16, tagOf(key, bytes, at, sender, receiver))
+  put32(bytes, at + 20, sipHashHigh())
+  if (namesSender) put32(bytes, at + FIELDS_BYTES, sender)
   return bytes
+}
+
+/** Returns the node IP that a probe or reply claims to come from; 0 if the packet is too short. */
+export function probeSender(bytes: Uint8Array, view: IpView): number {
+  if (!view.isIpv6 && view.source !== PROBE_CLIENT_IPV4) return view.source
+  const isLongEnough = view.totalBytes - view.headerBytes >= FIELDS_BYTES + SENDER_BYTES
+  return isLongEnough ? u32(bytes, view.offset + view.headerBytes + FIELDS_BYTES) : 0
 }
 
 /**
@@ -108,15 +145,20 @@ export function readPathProbe(
   into: PathProbe,
 ): boolean {
   if (view.protocol !== PROTOCOL_PROBE || view.moreFragments || view.fragmentOffset > 0) return false
-  if (view.totalBytes - view.headerBytes < PROBE_BYTES - HEADER_BYTES) return false
+  if (view.totalBytes - view.headerBytes < FIELDS_BYTES) return false
   const at = view.offset + view.headerBytes
-  if (u16(bytes, at) !== MAGIC || bytes[at + 2] !== VERSION || (bytes[at + 3]! & ~FLAGS) !== 0) return false
-  if (tagOf(key, bytes, at, view.source, receiver) >>> 0 !== u32(bytes, at + 16)) return false
+  const [flags, origin] = [bytes[at + 3]!, bytes[at + 14]!]
+  if (u16(bytes, at) !== MAGIC || bytes[at + 2] !== VERSION || (flags & ~FLAGS) !== 0) return false
+  if (origin !== AS_NODE && origin !== AS_IPV4_CLIENT && origin !== AS_IPV6_CLIENT) return false
+  // SNAT on the path would change the clients' addresses too.
+  if (origin === AS_IPV4_CLIENT && (flags & PROBE_REPLY) === 0 && view.source !== PROBE_CLIENT_IPV4) return false
+  if (tagOf(key, bytes, at, probeSender(bytes, view), receiver) >>> 0 !== u32(bytes, at + 16)) return false
   if (sipHashHigh() >>> 0 !== u32(bytes, at + 20)) return false
-  into.flags = bytes[at + 3]!
+  into.flags = flags
   into.nonce = u32(bytes, at + 4)
   into.sequence = u32(bytes, at + 8)
   into.wireBytes = u16(bytes, at + 12)
+  into.origin = origin
   return true
 }
 

@@ -11,7 +11,10 @@
  * A healthy path is probed once per second, or less often if no flows are redirected. A timeout triggers the next probe
  * immediately. A failure of a path in use is therefore detected within 1.1 + 3 × 0.5 s, and a peer that stalls for less
  * than 1.5 s stays up.
+ *
+ * The probe of a suspect path can have several steps, one per origin. Only the reply to the last step counts.
  */
+import { AS_NODE, type ProbeOrigin } from '../snapshot.ts'
 import { PATH_DOWN, PATH_UNKNOWN, PATH_UP } from './path-states.ts'
 
 /** Probe timeout. Networks that are suitable for a cluster have shorter round-trip times. */
@@ -47,8 +50,17 @@ export class PathHealth {
   lostSinceMs = 0
   /** When the next probe is due. */
   nextMs: number
+  /** The origin at which the last two probes stopped although their first step had passed; else `AS_NODE`. */
+  filtered: ProbeOrigin = AS_NODE
 
+  /** The step that the last probe has reached, and the step at which the one before timed out. */
+  #step: ProbeOrigin = AS_NODE
+  #lostStep: ProbeOrigin = AS_NODE
+  /** Sequence number of the last probe that has reached each step. */
+  readonly #reached = [0, 0, 0]
+  /** When the latest step of each recent probe was sent, and when the last probe began. */
   readonly #sentMs = new Float64Array(OUTSTANDING)
+  #lastSentMs = 0
   #sequence = 0
   #answered = 0
   #isWaiting = false
@@ -82,6 +94,8 @@ export class PathHealth {
     if (!this.#isWaiting || nowMs - this.#lastSentMs < PROBE_TIMEOUT_MS) return
     this.#isWaiting = false
     this.#answersInRow = 0
+    this.filtered = this.#step === this.#lostStep ? this.#step : AS_NODE
+    this.#lostStep = this.#step
     if (this.#misses++ === 0) this.lostSinceMs = this.#lastSentMs
     if (this.#misses >= MISSES_MAX && this.state !== PATH_DOWN) {
       this.state = PATH_DOWN
@@ -94,16 +108,26 @@ export class PathHealth {
   /** Records a sent probe and schedules the next one after `intervalMs`. @returns its sequence number, starting at 1 */
   sent(nowMs: number, intervalMs: number): number {
     this.#sequence++
-    this.#sentMs[this.#sequence % OUTSTANDING] = nowMs
+    this.#sentMs[this.#sequence % OUTSTANDING] = this.#lastSentMs = nowMs
     this.#isWaiting = true
+    this.#step = AS_NODE
     this.nextMs = nowMs + intervalMs
     return this.#sequence
   }
 
-  /** Records a reply. @returns false if the reply is stale or replayed */
+  /** Records that a probe continues with a further step. @returns false if the reply was stale or replayed */
+  continued(sequence: number, step: ProbeOrigin, nowMs: number): boolean {
+    if (!this.#isOutstanding(sequence) || sequence <= this.#reached[step]!) return false
+    this.#reached[step] = sequence
+    this.#sentMs[sequence % OUTSTANDING] = nowMs
+    if (sequence === this.#sequence) this.#step = step
+    return true
+  }
+
+  /** Records the reply to a probe's last step. @returns false if the reply is stale or replayed */
   answered(sequence: number, nowMs: number): boolean {
-    if (sequence <= this.#answered || sequence > this.#sequence || sequence <= this.#sequence - OUTSTANDING)
-      return false
+    if (!this.#isOutstanding(sequence)) return false
+    this.filtered = this.#lostStep = AS_NODE
     const rttMs = nowMs - this.#sentMs[sequence % OUTSTANDING]!
     this.rttMs = this.rttMs === 0 ? rttMs : this.rttMs + RTT_WEIGHT * (rttMs - this.rttMs)
     const leastMs = this.leastRttMs || rttMs
@@ -134,7 +158,7 @@ export class PathHealth {
     this.nextMs = Math.min(this.nextMs, byMs)
   }
 
-  get #lastSentMs(): number {
-    return this.#sentMs[this.#sequence % OUTSTANDING]!
+  #isOutstanding(sequence: number): boolean {
+    return sequence > this.#answered && sequence <= this.#sequence && sequence > this.#sequence - OUTSTANDING
   }
 }

@@ -6,6 +6,9 @@
  * - A new peer, or a peer whose MAC or IP has changed, is probed immediately on all paths.
  * - The `mac` and `nat` paths are probed every second. The `ipip` path is probed every second if it is the only path or
  *   if `mac` is suspect (not up, or its last probe timed out), and every ten seconds otherwise.
+ * - Probes of a working path imitate an IPv4 and an IPv6 client in turn. A suspect path is probed first from the node's
+ *   own address, and each reply triggers the next origin. A path that passes only the first step is *filtered*, and
+ *   is probed every ten seconds while the tunnel works.
  * - In a cluster of more than six nodes, this node probes less often while it redirects no flows.
  * - An idle node probes working paths every two seconds, together with its peers. It is idle while it forwards nothing,
  *   could avoid any peer, and the cluster does not change. When that ends, it probes immediately.
@@ -24,16 +27,18 @@ import { COUNTER } from '../counters.ts'
 import type { IpView } from '../packet/ip-view.ts'
 import {
   PROBE_REPLY,
-  PROBE_BYTES,
   PROBE_ALL_PATHS,
   PROBE_IPIP,
   PROBE_NAT,
   PROBE_SIZE,
   PROBE_TEST,
+  probeSender,
   readPathProbe,
   writePathProbe,
+  type Ipv6Ends,
   type PathProbe,
 } from '../packet/path-probe.ts'
+import { linkLocalOf } from '../packet/nd.ts'
 import { PathHealth, PROBE_TIMEOUT_MS } from './path-health.ts'
 import {
   BY_IPIP,
@@ -41,6 +46,7 @@ import {
   BY_NAT,
   fence,
   DIRECT,
+  PATH_DOWN,
   PATH_UP,
   PATH_TYPE_COUNT,
   PATH_TYPES,
@@ -51,8 +57,12 @@ import {
 } from './path-states.ts'
 import type { SipKey } from '../../system/siphash.ts'
 import {
+  AS_IPV6_CLIENT,
+  AS_NODE,
+  imitatedClients,
   MEMBERS_MAX,
   tunnelMtuTo,
+  type ProbeOrigin,
   type Snapshot,
   type SnapshotMember,
   type SnapshotProbe,
@@ -86,8 +96,8 @@ const OVERDUE_MICROS = PROBE_TIMEOUT_MS * 1_000
 /** Time without replies after which a dead peer is probed rarely. It exceeds the longest wait for a reset (30 s). */
 const DEAD_QUIET_MS = 60_000
 /**
- * Per-peer rate limit for probe replies, which also limits replay attacks. The burst is large enough for the MTU probes
- * that a peer sends at once.
+ * Rate limit for probe replies per peer and origin, which also limits replay attacks. The burst is large enough for the
+ * MTU probes that a peer sends at once.
  */
 const ANSWERS_BURST = 16
 const ANSWERS_PER_SECOND = 8
@@ -99,7 +109,6 @@ const UNACKED_SYNS = 3
 const UNACKED_MS = 300
 /** Interval for checking whether an MTU probe is due. An idle node checks with each path probe. */
 const MTU_CHECK_MS = 500
-const TUNNELLED_BYTES = PROBE_BYTES + OUTER_HEADER_BYTES
 /** MTU value that means no limit. */
 const UNLIMITED = 0xffff
 /** Number of test runs per peer whose arrivals are kept. A peer's rate limit allows fewer while a run lasts. */
@@ -112,7 +121,7 @@ const FLAG_BY_PATH = [0, PROBE_IPIP, PROBE_NAT] as const
 export interface OutgoingProbe {
   member: number
   way: PathType | typeof DIRECT
-  /** An IPv4 packet; for `BY_IPIP` still without its outer header. */
+  /** An IP packet; for `BY_IPIP` still without its outer header. */
   packet: Uint8Array
   test?: { isProtocol41?: true }
 }
@@ -123,7 +132,11 @@ interface Peer {
   address: number
   ifindex: number
   mac: Uint8Array
+  /** Destinations of the probes. Without an IPv4 VIP, `vip` is 0. */
   vip: number
+  ipv6: Ipv6Ends | undefined
+  /** The clients that the probes imitate. */
+  clients: readonly ProbeOrigin[]
   /** The peer's UDP tunnel port, if its tunnels use UDP. */
   tunnelPort: number | undefined
   refusesTunnel: boolean
@@ -135,7 +148,7 @@ interface Peer {
   readonly mtu: TunnelMtu
   /** Sequence number of the latest MTU probe. */
   sizeSequence: number
-  readonly replyLimit: TokenBucket
+  readonly replyLimits: Map<ProbeOrigin, TokenBucket>
   hintedMs: number
   /** The test probes that have arrived from the peer, as a bitmap by run. */
   readonly arrivals: Map<number, number>
@@ -144,7 +157,7 @@ interface Peer {
 export interface PathProberOptions {
   /** Probe authentication keys. The first key signs and all keys are accepted, which allows key rotation. */
   keys: readonly SipKey[]
-  /** Provides this node's IP, the source address of all probes. */
+  /** Provides this node's IP. */
   routing: { readonly ownAddress: number }
   /** Random number that distinguishes this datapath's probes from those sent before a restart. */
   nonce: number
@@ -172,7 +185,7 @@ export class PathProber {
   readonly #values: Float64Array
   readonly #peers = new Map<number, Peer>()
   readonly #byAddress = new Map<number, Peer>()
-  readonly #read: PathProbe = { flags: 0, nonce: 0, sequence: 0, wireBytes: 0 }
+  readonly #read: PathProbe = { flags: 0, nonce: 0, sequence: 0, wireBytes: 0, origin: AS_NODE }
   #dueMs = Infinity
   /** Whether this node currently redirects any flows. */
   #isUsed = false
@@ -204,11 +217,12 @@ export class PathProber {
     }
     this.#byAddress.clear()
     this.#relaysReplies = snapshot.addresses.some(({ own }) => own !== undefined)
+    const linkLocal = linkLocalOf(snapshot.members[snapshot.self]?.macs[0] ?? new Uint8Array(6))
     for (const [index, member] of snapshot.members.entries()) {
       if (member?.probe === undefined || index === snapshot.self || index >= MEMBERS_MAX) continue
       const linkMtu = tunnelMtuTo(member, snapshot)
       const peer = this.#peers.get(index) ?? this.#addPeer(index, member, linkMtu, nowMs)
-      this.#follow(peer, member, linkMtu, nowMs)
+      this.#follow(peer, member, linkMtu, linkLocal, nowMs)
       this.#byAddress.set(peer.address, peer)
     }
     this.#noteActivity('change', nowMs)
@@ -223,13 +237,13 @@ export class PathProber {
     // Probes that are sent together share one jitter value, so that they stay batched.
     const jitter = 1 + JITTER * (2 * this.#options.random() - 1)
     for (const peer of this.#peers.values()) {
-      const mac = peer.paths[BY_MAC]
       for (const pathType of PATH_TYPES) {
         const health = peer.paths[pathType]
         if (health === undefined) continue
         health.giveUp(nowMs)
         // Probe the standby path as soon as the primary path is suspect.
-        if (pathType === BY_IPIP && mac?.isSuspect === true && !this.#isFresh(health, nowMs)) health.hurry(nowMs)
+        const isNeeded = pathType === BY_IPIP && peer.paths[BY_MAC]?.isSuspect && !this.#isSpare(peer.paths, BY_MAC)
+        if (isNeeded && !this.#isFresh(health, nowMs)) health.hurry(nowMs)
         const mayJoin = !health.isSuspect && departures.length < TOGETHER_MAX
         if (nowMs >= health.nextMs - (mayJoin ? TOGETHER_MS : 0)) {
           departures.push(this.#ask(peer, pathType, health, jitter, nowMs))
@@ -250,11 +264,11 @@ export class PathProber {
   /**
    * Handles a received probe or probe reply (IP protocol 253).
    * @param came path on which the packet arrived; a probe must arrive on the path that it tests
-   * @returns replies to send
+   * @returns replies to send, or a probe's next step
    */
   receive(bytes: Uint8Array, view: IpView, came: OutgoingProbe['way'], nowMs: number): readonly OutgoingProbe[] {
     const read = this.#read
-    const peer = this.#byAddress.get(view.source)
+    const peer = this.#byAddress.get(probeSender(bytes, view))
     const { routing, nonce } = this.#options
     const isGenuine = this.#keys.some((key) => readPathProbe(key, bytes, view, routing.ownAddress, read))
     if (peer === undefined || !isGenuine) return this.#refuse()
@@ -264,7 +278,7 @@ export class PathProber {
       if (came !== asked || read.wireBytes !== wireBytes) return this.#refuse()
       if (came === BY_IPIP && peer.refusesTunnel) return this.#refuse()
       if ((read.flags & PROBE_TEST) !== 0) return this.#recordArrival(peer)
-      return this.#answer(peer, view.destination, nowMs)
+      return this.#answer(peer, view.isIpv6 ? destinationOf(peer, AS_NODE) : view.destination, nowMs)
     }
     if (read.nonce !== nonce) return this.#refuse()
     const pathType = pathTypeOf(read.flags)
@@ -276,7 +290,15 @@ export class PathProber {
       this.#noteMtu(peer)
     } else {
       if (pathType === BY_IPIP && came !== BY_IPIP && this.#relaysReplies) return NOTHING
-      if (health === undefined || !health.answered(read.sequence, nowMs)) return this.#refuse()
+      if (health === undefined) return this.#refuse()
+      const hasSteps = (read.flags & PROBE_ALL_PATHS) !== 0
+      const origin = hasSteps ? peer.clients.find((one) => one > read.origin) : undefined
+      if (origin !== undefined) {
+        if (!health.continued(read.sequence, origin, nowMs)) return this.#refuse()
+        this.#values[COUNTER.pathAnswersReceived]!++
+        return [this.#probe(peer, pathType, { flags: PROBE_ALL_PATHS, sequence: read.sequence, origin })]
+      }
+      if (!health.answered(read.sequence, nowMs)) return this.#refuse()
       peer.activeMs = nowMs
       this.#note(peer, pathType, health)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
@@ -357,9 +379,10 @@ export class PathProber {
   test(run: number, { address, probes }: TestTarget): readonly OutgoingProbe[] {
     const peer = this.#byAddress.get(address)
     if (peer === undefined || probes.some(({ pathType }) => peer.paths[pathType] === undefined)) return NOTHING
-    return probes.map((test, position) => {
-      const flags = FLAG_BY_PATH[test.pathType] | PROBE_SIZE | PROBE_TEST
-      return { ...this.#probe(peer, test.pathType, flags, position, test.bytes, run), test }
+    return probes.map((test, sequence) => {
+      const { pathType, bytes: wireBytes, origin = AS_NODE } = test
+      const fields = { flags: PROBE_SIZE | PROBE_TEST, nonce: run, sequence, wireBytes, origin }
+      return { ...this.#probe(peer, pathType, fields), test }
     })
   }
 
@@ -379,6 +402,8 @@ export class PathProber {
       ifindex: 0,
       mac: new Uint8Array(6),
       vip: 0,
+      ipv6: undefined,
+      clients: [],
       tunnelPort: undefined,
       refusesTunnel: false,
       status: undefined,
@@ -386,7 +411,7 @@ export class PathProber {
       paths: [undefined, undefined, undefined],
       mtu: new TunnelMtu(linkMtu),
       sizeSequence: 0,
-      replyLimit: new TokenBucket(ANSWERS_PER_SECOND, ANSWERS_BURST),
+      replyLimits: new Map(),
       hintedMs: -Infinity,
       arrivals: new Map(),
     }
@@ -397,8 +422,8 @@ export class PathProber {
   }
 
   /** Applies a peer's snapshot entry. A path whose MAC, interface or IP has changed returns to the unknown state. */
-  #follow(peer: Peer, member: SnapshotMember, linkMtu: number, nowMs: number): void {
-    const { mac: byMac, ipip: byIpip, nat: byNat, address: vip, status } = member.probe!
+  #follow(peer: Peer, member: SnapshotMember, linkMtu: number, linkLocal: Uint8Array, nowMs: number): void {
+    const { mac: byMac, ipip: byIpip, nat: byNat, address: vip, ipv6, status } = member.probe!
     if (status !== peer.status) this.#changeStatus(peer, status, nowMs)
     const moved = member.address !== peer.address
     const sameMac = !moved && member.ifindex === peer.ifindex && sameBytes(member.mac, peer.mac)
@@ -406,6 +431,8 @@ export class PathProber {
     peer.ifindex = member.ifindex
     peer.mac = member.mac
     peer.vip = vip
+    peer.ipv6 = ipv6 && { linkLocal, vip: ipv6 }
+    peer.clients = imitatedClients(member.probe!)
     peer.tunnelPort = member.tunnelPort
     peer.refusesTunnel = member.probe!.refusesTunnel === true
     peer.paths[BY_MAC] = byMac ? ((sameMac ? peer.paths[BY_MAC] : undefined) ?? new PathHealth(nowMs)) : undefined
@@ -438,21 +465,25 @@ export class PathProber {
   #ask(peer: Peer, pathType: PathType, health: PathHealth, jitter: number, nowMs: number): OutgoingProbe {
     const isSpare = this.#isSpare(peer.paths, pathType)
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
-    const flags = FLAG_BY_PATH[pathType] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
     const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#intervalMs(peer, nowMs)
     const isJoint = intervalMs === IDLE_INTERVAL_MS && this.#isSlowed(nowMs)
     const sequence = health.sent(nowMs, isJoint ? intervalMs : intervalMs * crowd * jitter)
-    return this.#probe(peer, pathType, flags, sequence, pathType === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
+    // The first step shows that a daemon listens. Another host's stack would answer a client probe with an ICMP error.
+    if (health.isSuspect) return this.#probe(peer, pathType, { flags: PROBE_ALL_PATHS, sequence })
+    return this.#probe(peer, pathType, { sequence, origin: peer.clients[sequence % peer.clients.length] ?? AS_NODE })
   }
 
   #isSpare(paths: Peer['paths'], pathType: PathType): boolean {
-    return pathType === BY_IPIP && paths[BY_MAC]?.isSuspect === false && paths[BY_IPIP]?.isSuspect === false
+    const mac = paths[BY_MAC]
+    if (mac === undefined || paths[BY_IPIP]?.isSuspect !== false) return false
+    return pathType === BY_IPIP ? !mac.isSuspect : filterOf(mac) !== AS_NODE
   }
 
   #intervalMs({ status, activeMs, paths }: Peer, nowMs: number): number {
     if (status === 'dead' && nowMs - activeMs >= DEAD_QUIET_MS) return UNUSED_INTERVAL_MAX_MS
     if (this.#isUsed || status !== undefined) return INTERVAL_MS
-    const isIdle = nowMs >= this.#idleFromMs && !paths.some((health) => health?.isSuspect)
+    const hasSuspectPath = PATH_TYPES.some((pathType) => paths[pathType]?.isSuspect && !this.#isSpare(paths, pathType))
+    const isIdle = nowMs >= this.#idleFromMs && !hasSuspectPath
     return Math.max(this.#unusedIntervalMs, isIdle ? IDLE_INTERVAL_MS : 0)
   }
 
@@ -474,7 +505,7 @@ export class PathProber {
     if (peer.paths[pathType]?.state !== PATH_UP || (pathType === BY_NAT && peer.ifindex !== 0)) return
     const inUse = this.#hasFlows(peer) && peer.paths[BY_MAC]?.state !== PATH_UP
     for (const wireBytes of peer.mtu.due(nowMs, inUse)) {
-      departures.push(this.#probe(peer, pathType, FLAG_BY_PATH[pathType] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
+      departures.push(this.#probe(peer, pathType, { flags: PROBE_SIZE, sequence: ++peer.sizeSequence, wireBytes }))
     }
     this.#noteMtu(peer)
     if (nowMs < this.#idleFromMs || peer.mtu.isSearching) this.#dueMs = Math.min(this.#dueMs, nowMs + MTU_CHECK_MS)
@@ -483,16 +514,13 @@ export class PathProber {
   #probe(
     peer: Peer,
     pathType: PathType,
-    flags: number,
-    sequence: number,
-    wireBytes: number,
-    nonce = this.#options.nonce,
+    { flags = 0, nonce = this.#options.nonce, sequence = 0, wireBytes = 0, origin = AS_NODE }: Partial<PathProbe>,
   ): OutgoingProbe {
     const { routing } = this.#options
     const key = this.#keys[0]!
     this.#values[COUNTER.pathProbesSent]!++
-    const fields = { flags, nonce, sequence, wireBytes }
-    const target = pathType === BY_NAT ? peer.address : peer.vip
+    const fields = { flags: flags | FLAG_BY_PATH[pathType], nonce, sequence, wireBytes, origin }
+    const target = pathType === BY_NAT ? peer.address : destinationOf(peer, origin)
     return {
       member: peer.index,
       way: pathType,
@@ -500,12 +528,13 @@ export class PathProber {
     }
   }
 
-  #answer(peer: Peer, vip: number, nowMs: number): readonly OutgoingProbe[] {
-    if (!peer.replyLimit.take(nowMs)) return this.#refuse()
-    const { flags, nonce, sequence, wireBytes } = this.#read
+  #answer(peer: Peer, vip: number | Ipv6Ends, nowMs: number): readonly OutgoingProbe[] {
+    const { flags, origin } = this.#read
+    const limit = peer.replyLimits.getOrInsertComputed(origin, () => new TokenBucket(ANSWERS_PER_SECOND, ANSWERS_BURST))
+    if (!limit.take(nowMs)) return this.#refuse()
     const { routing } = this.#options
     const key = this.#keys[0]!
-    const fields = { flags: flags | PROBE_REPLY, nonce, sequence, wireBytes }
+    const fields = { ...this.#read, flags: flags | PROBE_REPLY }
     const direct = writePathProbe(key, fields, routing.ownAddress, peer.address, peer.address)
     const replyByPath = (pathType: PathType): OutgoingProbe => ({
       member: peer.index,
@@ -514,7 +543,7 @@ export class PathProber {
     })
     // The peer has just reached us, so probe again any path to it that is not up.
     for (const health of peer.paths) {
-      if (health === undefined || health.state === PATH_UP) continue
+      if (health === undefined || health.state === PATH_UP || filterOf(health) !== AS_NODE) continue
       health.hurry(nowMs)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
@@ -568,7 +597,9 @@ export class PathProber {
     const leastMicros = health?.isOverdue === true ? OVERDUE_MICROS : (health?.leastRttMs ?? 0) * 1_000
     this.#shared.leastRttMicros[slot] = leastMicros
     if (wasOverdue !== (leastMicros === OVERDUE_MICROS)) Atomics.add(this.#shared.version, 0, 1)
-    if (this.#shared.state[slot] === state) return
+    const filtered = filterOf(health)
+    if (this.#shared.state[slot] === state && this.#shared.filtered[slot] === filtered) return
+    this.#shared.filtered[slot] = filtered
     Atomics.store(this.#shared.state, slot, state)
     this.#values[COUNTER.pathChanges]!++
     Atomics.add(this.#shared.version, 0, 1)
@@ -586,6 +617,7 @@ export class PathProber {
     for (const pathType of PATH_TYPES) {
       const slot = PATH_TYPE_COUNT * index + pathType
       this.#shared.state[slot] = 0
+      this.#shared.filtered[slot] = 0
       this.#shared.lastAnswerMs[slot] = 0
       this.#shared.answeringSinceMs[slot] = 0
       this.#shared.lostSinceMs[slot] = 0
@@ -596,6 +628,14 @@ export class PathProber {
     Atomics.store(this.#shared.generation, index, generation)
     Atomics.add(this.#shared.version, 0, 1)
   }
+}
+
+function destinationOf({ vip, ipv6 }: Peer, origin: ProbeOrigin): number | Ipv6Ends {
+  return origin === AS_IPV6_CLIENT || vip === 0 ? (ipv6 ?? vip) : vip
+}
+
+function filterOf(health: PathHealth | undefined): ProbeOrigin {
+  return health?.state === PATH_DOWN ? health.filtered : AS_NODE
 }
 
 function pathTypeOf(flags: number): PathType {

@@ -3,7 +3,7 @@
  * message passing. Entries are indexed by member index. An index can be reused for another node, so readers must also
  * check the index's generation number.
  */
-import { MEMBERS_MAX } from '../snapshot.ts'
+import { MEMBERS_MAX, type ProbeOrigin } from '../snapshot.ts'
 
 /** State of a path. It is `unknown` until the first probe result. */
 export type PathState = 'unknown' | 'up' | 'down'
@@ -12,6 +12,9 @@ export const PATH_UNKNOWN = 0
 export const PATH_UP = 1
 export const PATH_DOWN = 2
 const NAMES: readonly PathState[] = ['unknown', 'up', 'down']
+
+/** Indexed by `ProbeOrigin`. */
+export const CLIENT_FAMILIES = [undefined, 'IPv4', 'IPv6'] as const
 
 /** Path types, used as array offsets. */
 export const BY_MAC = 0
@@ -35,6 +38,8 @@ export interface TestProbe {
   bytes: number
   /** Whether the outer header has IP protocol 41, like tunneled IPv6 packets. */
   isProtocol41?: true
+  /** Default: the node itself. */
+  origin?: ProbeOrigin
 }
 
 /** The test probes for the peer with this node IP. */
@@ -43,12 +48,14 @@ export interface TestTarget {
   probes: readonly TestProbe[]
 }
 
-/** Maximum number of test probes in a `TestTarget`: four sizes on two paths, and one probe with protocol 41. */
-export const TEST_PROBES_MAX = 9
+/** Maximum number of test probes in a `TestTarget`: seven sizes on two paths, protocol 41, and two client probes. */
+export const TEST_PROBES_MAX = 10
 
 /** State and RTT of one path to one peer. */
 export interface PathFigures {
   state: PathState
+  /** Set if the path is down because it drops packets of this family's clients, although it passes others. */
+  filtered?: 'IPv4' | 'IPv6' | undefined
   /** Time of the last reply (CLOCK_BOOTTIME, ms); 0 if there has been none. */
   lastAnswerMs: number
   /** Time of the first reply since the last probe timeout; 0 if there has been no reply. */
@@ -74,7 +81,7 @@ export interface MemberPaths {
 
 /** Reads the path states directly from shared memory. */
 export interface DatapathPaths {
-  /** Incremented whenever a path state or tunnel MTU changes, or a path starts or stops being overdue. */
+  /** Incremented whenever a path state, filter or tunnel MTU changes, or a path starts or stops being overdue. */
   readonly version: number
   /** The paths to a peer; undefined if the datapath has not yet received a snapshot with this index and generation. */
   member(index: number, generation: number): MemberPaths | undefined
@@ -85,6 +92,7 @@ export interface SharedPaths {
   readonly version: Uint32Array
   readonly generation: Uint32Array
   readonly state: Uint8Array
+  readonly filtered: Uint8Array
   readonly lastAnswerMs: Float64Array
   readonly answeringSinceMs: Float64Array
   readonly lostSinceMs: Float64Array
@@ -94,7 +102,7 @@ export interface SharedPaths {
 }
 
 const VERSION_BYTES = 8
-const BYTES_PER_MEMBER = PATH_TYPE_COUNT * (5 * 8 + 1) + 4 + 4
+const BYTES_PER_MEMBER = PATH_TYPE_COUNT * (5 * 8 + 2) + 4 + 4
 
 export function sharedPathsBuffer(): SharedArrayBuffer {
   return new SharedArrayBuffer(VERSION_BYTES + MEMBERS_MAX * BYTES_PER_MEMBER)
@@ -117,6 +125,7 @@ export function sharedPaths(buffer: SharedArrayBuffer): SharedPaths {
     generation: new Uint32Array(buffer, next(4), MEMBERS_MAX),
     tunnelMtu: new Int32Array(buffer, next(4), MEMBERS_MAX),
     state: new Uint8Array(buffer, next(PATH_TYPE_COUNT), PATH_TYPE_COUNT * MEMBERS_MAX),
+    filtered: new Uint8Array(buffer, next(PATH_TYPE_COUNT), PATH_TYPE_COUNT * MEMBERS_MAX),
   }
 }
 
@@ -132,6 +141,7 @@ export function readPaths(shared: SharedPaths): DatapathPaths {
     fence(shared)
     return {
       state,
+      filtered: CLIENT_FAMILIES[shared.filtered[slot]!],
       lastAnswerMs,
       answeringSinceMs: shared.answeringSinceMs[slot]!,
       lostSinceMs: shared.lostSinceMs[slot]!,

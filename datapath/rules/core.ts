@@ -41,6 +41,7 @@ import { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { FlowMisses } from './flow-misses.ts'
 import { extensionBytes } from '../packet/ip-view.ts'
+import { probeSender } from '../packet/path-probe.ts'
 import { FLOW_MISSES_LOCAL, Routing } from './routing.ts'
 import { Shedding } from './shedding.ts'
 import type { SipKey } from '../../system/siphash.ts'
@@ -440,6 +441,8 @@ export class ForwardingCore {
     } else if (!packet.isOfClient) {
       // Neighbor advertisements that answer solicitations sent from a VIP must reach the local stack (RFC 4861).
       if (packet.protocol === PROTOCOL_ICMPV6) return packet.local(REASON['no-flow'])
+      // IPv6 path probes may come from a link-local address.
+      if (packet.protocol === PROTOCOL_PROBE && packet.isIpv6) return this.#probe(fromMember)
       return packet.drop(DROP['ip-source'], REASON['no-client'])
     } else if (fromMember && isBehindPeer(packet)) {
       packet.isBehindPeer = true
@@ -506,7 +509,9 @@ export class ForwardingCore {
     if (packet.protocol === PROTOCOL_PROBE) {
       // Accept the probe only if a redirected packet with the same source MAC would be accepted as coming from a peer.
       // Probes for MAC forwarding follow the same rule.
-      return this.#probe(routing.isMemberAddress(packet.source, nowMs) && (fromMember || routing.hasRoutedMember))
+      return this.#probe(
+        routing.isMemberAddress(probeSender(bytes, packet), nowMs) && (fromMember || routing.hasRoutedMember),
+      )
     }
     if (packet.fragmentOffset > 0) return this.#fragments.later(false, nowMs)
     const nodeAddress = packet.destination

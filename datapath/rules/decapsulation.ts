@@ -69,7 +69,7 @@ export class Decapsulation {
     packet.sender = packet.source
     const reason = packet.parse(bytes, innerOffset, packet.totalBytes - outerBytes) || this.#innerDropReason(bytes)
     if (reason !== 0) return reason
-    // Path probes are IPv4 packets, even when they test whether the network passes protocol 41.
+    // The test probe for protocol 41 may be an IPv4 packet.
     const isProbe = packet.protocol === PROTOCOL_PROBE && !packet.isIpv6
     if (packet.isIpv6 !== isIpv6Inside && !isProbe) return DROP['not-ipv4']
     if (!propagateEcn(bytes, outerTos, innerOffset)) return DROP['ipip-ecn']

@@ -17,10 +17,12 @@ import { type ArpIo, ResponderLinks } from './responder-links.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { VNET_HEADER_BYTES } from '../linux/vnet-header.ts'
 import { put16, put32 } from '../../system/ip/bytes.ts'
+import { isIpv6Packet } from '../packet/checksum.ts'
 import { writeOuterHeader } from '../packet/ipip.ts'
 import { TEST_PROBE_ID } from '../packet/path-probe.ts'
 import type { Routing } from '../rules/routing.ts'
 import { SendBatch } from './send-batch.ts'
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from './slot.ts'
 import type { CommonMemory } from './workers.ts'
 import type { WorkerSetup } from './worker-link.ts'
 
@@ -150,7 +152,10 @@ export class Lead {
     const prober = this.#prober
     if (ready(0))
       for (const { destination, mtu, port } of this.#icmp.receive()) prober.tooBig(destination, mtu, nowMs, port)
-    if (ready(1)) this.#answers.receive((bytes, view) => prober.receive(bytes, view, DIRECT, nowMs))
+    if (ready(1))
+      this.#answers.receive((bytes, view) => {
+        for (const step of prober.receive(bytes, view, DIRECT, nowMs)) this.#probes.send(step)
+      })
     for (let i = 0; i < this.#links.count; i++) {
       if (ready(LEAD_FDS + i)) this.#links.answer(i, this.mayAnnounce, nowMs)
     }
@@ -242,11 +247,13 @@ class ProbeSender {
     if (packet.length > PACKET_BYTES_MAX - OUTER_HEADER_BYTES) return
     this.#memory.bytes.set(packet, HEADROOM_BYTES)
     const isLinked = this.#options.routing.ifindex[member] !== 0
-    if (way === BY_MAC || (way === BY_NAT && isLinked)) this.#frame(member, packet.length)
-    else this.#raw(member, packet.length, way === BY_IPIP, test)
+    const isIpv6 = isIpv6Packet(packet, 0)
+    if (way === BY_MAC || (way === BY_NAT && isLinked))
+      this.#frame(member, packet.length, isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
+    else this.#raw(member, packet.length, way === BY_IPIP, isIpv6, test)
   }
 
-  #frame(member: number, bytes: number): void {
+  #frame(member: number, bytes: number, etherType: number): void {
     const { routing, macOfInterface, packetFd } = this.#options
     const ifindex = routing.ifindex[member]!
     const ownMac = macOfInterface.get(ifindex)
@@ -256,10 +263,10 @@ class ProbeSender {
     memory.fill(0, frameAt - VNET_HEADER_BYTES, frameAt)
     memory.set(routing.mac.subarray(member * 6, member * 6 + 6), frameAt)
     memory.set(ownMac, frameAt + 6)
-    put16(memory, frameAt + 12, 0x0800)
+    put16(memory, frameAt + 12, etherType)
     const { addresses } = this.#frames
     addresses[0] = libc.AF_PACKET
-    put16(addresses, 2, 0x0800)
+    put16(addresses, 2, etherType)
     new DataView(addresses.buffer, addresses.byteOffset).setInt32(4, ifindex, true)
     addresses[11] = 6
     const at = this.#memory.address + frameAt - VNET_HEADER_BYTES
@@ -268,7 +275,7 @@ class ProbeSender {
   }
 
   /** Sends the packet to the peer's node IP, with or without IPIP encapsulation. */
-  #raw(member: number, bytes: number, tunnelled: boolean, test: OutgoingProbe['test']): void {
+  #raw(member: number, bytes: number, tunnelled: boolean, isIpv6: boolean, test: OutgoingProbe['test']): void {
     const { routing, rawFd, wireguard } = this.#options
     const to = routing.address[member]!
     const outerBytes = tunnelled ? OUTER_HEADER_BYTES : 0
@@ -276,7 +283,7 @@ class ProbeSender {
     if (tunnelled) {
       this.#outerId = (this.#outerId % 0xffff) + 1
       const id = test === undefined ? this.#outerId : TEST_PROBE_ID
-      writeOuterHeader(this.#memory.bytes, at, bytes, 0, true, id, routing.ownAddress, to, test?.isProtocol41)
+      writeOuterHeader(this.#memory.bytes, at, bytes, 0, true, id, routing.ownAddress, to, isIpv6 || test?.isProtocol41)
     }
     put16(this.#packets.addresses, 0, libc.AF_INET << 8)
     put32(this.#packets.addresses, 4, to)

@@ -482,6 +482,7 @@ export class ControlPlane {
       slots: this.#slots.update(clusterState.stored, clusterState.config, nowMs),
     })
     if (this.published.routing.isBehind) this.#continueSoon()
+    this.record.setSourceFilter(clusterState.known.some(({ path }) => path?.open && path.probed?.mac.filtered))
     this.#endpointVerifier.verifyNext(clusterState.unmet, nowMs)
   }
 

@@ -33,7 +33,12 @@ const member = fields(
     address: number,
     mtu: z.number().max(MTU_MAX),
   },
-  { firstGeneration: number, sourceAddresses: numbers, tunnelPort: number, probe: fields({ address: number }) },
+  {
+    firstGeneration: number,
+    sourceAddresses: numbers,
+    tunnelPort: number,
+    probe: fields({ address: number }, { ipv6 }),
+  },
 )
 const address = fields(
   { address: number },

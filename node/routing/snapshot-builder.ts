@@ -233,9 +233,7 @@ function snapshotMember(
     ...(hasAddressMismatch(member) && { isElsewhere: true as const }),
     mtu: link === undefined ? links.mtu : Math.min(link.ours.mtu, link.theirs.mtu),
     ...(isEncrypted ? { encrypted: true as const } : tunnelPortOf(config, record)),
-    ...(probe === undefined || !isProbed
-      ? {}
-      : { probe: snapshotProbe(allowedPaths, parseIpv4(probe), member.status) }),
+    ...(probe === undefined || !isProbed ? {} : { probe: snapshotProbe(allowedPaths, probe, member.status) }),
   }
 }
 

@@ -48,6 +48,7 @@ import {
   lastPathReplyMs,
   workedUntilMs,
   probeOf,
+  type ProbeTargets,
   allowedPathsTo,
   type PathChoice,
   type AllowedPaths,
@@ -193,6 +194,8 @@ export interface MembershipState {
   readonly conditions: readonly Condition[]
   readonly serviceContext: ServiceContext
   readonly mtus: SegmentMtus
+  /** Set if a source filter makes some peer use tunnels within its L2 segment. */
+  readonly hasFilteredPeer?: boolean
 }
 
 interface MemberBasis extends ServingNode {
@@ -204,8 +207,8 @@ interface MemberBasis extends ServingNode {
    */
   readonly firstGeneration: number
   readonly allowedPaths: AllowedPaths
-  /** Destination address of path probes; undefined if the node is not probed. */
-  readonly probe: string | undefined
+  /** Undefined if the node is not probed. */
+  readonly probe: ProbeTargets | undefined
   /** Whether the node accepts an address that this node steers, so that the path can carry clients. */
   readonly sharesAddress: boolean
   /** Whether the node accepts the IPv4 addresses that all its services need. Always true for an IPv6-only host. */
@@ -302,6 +305,7 @@ export function makeMembershipState(
       ],
       serviceContext,
       mtus: segmentMtus(members),
+      hasFilteredPeer: members.some(({ self, record }) => !self && record.hasSourceFilter),
     },
   }
 }
@@ -353,7 +357,7 @@ function basisOf(
   const refused = missing.filter((vip) => !isPerVip(vip))
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
   // Dead peers are probed too, because their paths may work although gossip does not (../features/flows/resets/host-watch.ts).
-  const probe = isPeer ? probeOf(record, allowedPaths, probeTargets) : undefined
+  const probe = isPeer ? probeOf(record, allowedPaths, probeTargets, config.nodeAddress) : undefined
   const given = { index, generation }
   const path = isPeer ? choosePath(allowedPaths, datapath.paths, probe !== undefined, given, undefined) : undefined
   const isNarrow = path !== undefined && !carriesIpv6(path, record)
@@ -419,7 +423,7 @@ function conclude(
   const last = indices.workingMode(record.id)
   let path = isPeer ? choosePath(allowedPaths, datapath.paths, probe !== undefined, basis, last) : undefined
   if (path?.probed !== undefined && path.open && path.mode !== undefined) indices.setWorkingMode(record.id, path.mode)
-  // IPv6 VIPs need no probes. When the first IPv4 VIP starts them, the path stays open until they have a result.
+  // When probes begin on a path that is in use, it stays open until they have a result.
   if (!isUnmet(status, path)) history.noteUnprobed(record.id, path?.open === true && !probe && basis.sharesAddress)
   else if (history.wasUnprobed(record.id) && !isBarred(allowedPaths, path?.mode)) path = { ...path!, open: true }
   const mode = self ? 'self' : path?.mode

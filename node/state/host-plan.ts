@@ -41,8 +41,8 @@ export function restoredAddress({ addressing, publishedRanges }: Pick<Config, 'a
 /**
  * Builds the host plan. The host accepts and steers every service address in the cluster, whichever node announces it.
  *
- * Flows for a VIP whose preferred owner is on another L2 segment arrive through a tunnel, so the MSS for that VIP is
- * clamped to leave space for the outer header. The MSS is also clamped to the smallest MTU of any possible VIP owner.
+ * Flows for a VIP whose preferred owner is on another L2 segment arrive through a tunnel, as do those from a peer behind
+ * a source filter, so the MSS is clamped to leave space for the outer header. It also fits any possible owner's MTU.
  * NAT mode adds no header, and also steers the service ports of the node IPs.
  * @param wgIngress WireGuard ingress device, if this node encrypts
  * @param kept service addresses left by the previous daemon that no peer has advertised yet
@@ -50,7 +50,7 @@ export function restoredAddress({ addressing, publishedRanges }: Pick<Config, 'a
  * @param routes routes for the anycast addresses that this node announces
  */
 export function hostPlan(
-  view: Pick<MembershipState, 'addresses' | 'mtus'>,
+  view: Pick<MembershipState, 'addresses' | 'mtus' | 'hasFilteredPeer'>,
   attachments: readonly HostAttachment[],
   config: PoolConfig &
     LocalClientKeys &
@@ -162,7 +162,7 @@ export function leavesIpipToKernel({ kubernetes, tunnels }: Pick<Config, 'kubern
 }
 
 function clamps(
-  { addresses, mtus }: Pick<MembershipState, 'addresses' | 'mtus'>,
+  { addresses, mtus, hasFilteredPeer = false }: Pick<MembershipState, 'addresses' | 'mtus' | 'hasFilteredPeer'>,
   attachments: readonly HostAttachment[],
   config: EncryptionKeys & Pick<Config, 'addressing' | 'tunnels'>,
   kept: readonly string[],
@@ -190,7 +190,11 @@ function clamps(
     ...addresses.map((one) => {
       const arriving = Math.min(smallest, arrivingMtu(one, mtus))
       const isRelayed = one.own !== undefined || one.isFloatingIp === true
-      const size = isRelayed ? aliasSize(arriving) : isTunnelled(one) ? arriving - addedBytes : arriving
+      const size = isRelayed
+        ? aliasSize(arriving)
+        : hasFilteredPeer || isTunnelled(one)
+          ? arriving - addedBytes
+          : arriving
       return { address: one.address, size, isBothWays: isRelayed }
     }),
     // The preferred owners and segments of the addresses left by the previous daemon are not known yet.

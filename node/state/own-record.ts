@@ -56,6 +56,7 @@ export interface OwnState {
   withheld?: ReadonlySet<string>
   /** Whether this host has a route to IPv6 clients. */
   routesIpv6?: boolean
+  hasSourceFilter?: boolean
   /** Whether the eBPF datapath's programs are attached, by this daemon or the previous one. */
   hasPrograms?: boolean
   /** Public key of this node's WireGuard device, if it has one. */
@@ -173,6 +174,7 @@ export function ownRecord(
     ...advertise(services.all, config, own, shares, withdrawn),
     ...(own.hasPrograms === true && hasLocalClients(config, services) && { localClients: true }),
     ...(routesIpv6 === true && { routesIpv6 }),
+    hasSourceFilter: own.hasSourceFilter === true,
     ...(config.addressing === 'nat' && { restores: true }),
     ...encryptionFields(config, own),
     ...(config.tunnels === 'udp' && { tunnelPort: config.gossip.port }),

@@ -12,7 +12,7 @@
  * A path is not used until a probe over it has been answered. If the datapath sends no probes,
  * the path is chosen from its member record alone.
  */
-import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { ipBytes, isIpv6Text, parseIpv4 } from '../../system/ip/ip-text.ts'
 import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
 import { type SnapshotProbe, OUTER_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import type { AdvertisedAddresses } from '../../gossip/endpoint.ts'
@@ -191,28 +191,45 @@ export function lacksIpv6Tunnel(
   return nodeAddressIpv6 === undefined || gossipIpv6 === undefined || encryption === 'none' || theirs === undefined
 }
 
-/**
- * Returns the destination address for path probes to a peer; undefined if there is no path or the peer would not reply.
- * @param candidates service addresses steered on this host, in order of preference; probes are IPv4 only
- */
-export function probeOf(
-  record: MemberRecord,
-  allowedPaths: AllowedPaths,
-  candidates: readonly string[],
-): string | undefined {
-  if (allowedPaths.modes.length === 0) return undefined
-  const accepted = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
-  // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
-  return accepted ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
+/** The destinations of the path probes to a peer: at least one. */
+export interface ProbeTargets {
+  readonly ipv4: string | undefined
+  readonly ipv6: string | undefined
+  /** Whether the peer answers probes that imitate a client. */
+  readonly asClients: boolean
 }
 
-export function snapshotProbe({ modes, barred }: AllowedPaths, address: number, status: MemberStatus): SnapshotProbe {
+/**
+ * Returns the destinations of the path probes to a peer; undefined if there is no path or the peer would not reply.
+ * @param candidates service addresses steered on this host, in order of preference
+ */
+export function probeOf(
+  { accepts, gossipAddress, hasSourceFilter }: MemberRecord,
+  allowedPaths: AllowedPaths,
+  candidates: readonly string[],
+  nodeAddress: string,
+): ProbeTargets | undefined {
+  if (allowedPaths.modes.length === 0) return undefined
+  const shared = (isIpv6: boolean) => candidates.find((one) => isIpv6Text(one) === isIpv6 && accepts.includes(one))
+  // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
+  const ipv4 = shared(false) ?? (isPlaceholder(gossipAddress) ? gossipAddress : undefined)
+  const asClients = hasSourceFilter !== undefined && ![gossipAddress, nodeAddress].some(isPlaceholder)
+  return ipv4 === undefined ? undefined : { ipv4, ipv6: undefined, asClients }
+}
+
+export function snapshotProbe(
+  { modes, barred }: AllowedPaths,
+  { ipv4, ipv6, asClients }: ProbeTargets,
+  status: MemberStatus,
+): SnapshotProbe {
   return {
     mac: modes.includes('mac'),
     ipip: modes.includes('ipip'),
     ...(modes.includes('nat') && { nat: true }),
     ...(barred !== undefined && { refusesTunnel: true }),
-    address,
+    address: ipv4 === undefined ? 0 : parseIpv4(ipv4),
+    ...(ipv6 !== undefined && { ipv6: ipBytes(ipv6) }),
+    ...(asClients && { asClients }),
     ...((status === 'suspect' || status === 'dead') && { status }),
   }
 }

@@ -3,7 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { SteadyClient } from '../../lab/load/clients.ts'
-import { anycastOf, SERVICE_PORT } from '../../lab/spec.ts'
+import { anycastOf, SERVICE_PORT, serviceAddressesOf } from '../../lab/spec.ts'
 import { bareLab } from '../lab/labs.ts'
 import { olderDaemon } from '../older-version.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -21,9 +21,13 @@ const configWith = (service: object) => ({
   exits: { restartLeaseMs: 120_000 },
 })
 
-it('connections survive the upgrade of a node, and both versions redirect to each other', async () => {
-  const lab = await bareLab({ ...SHAPE, policy: 'ring' })
-  const vips = lab.hosts.map(({ published }) => published[0]!)
+const UPGRADE = 'connections survive the upgrade of a node, and both versions redirect to each other'
+it(UPGRADE, () => upgradeOneNode('4'))
+it(`${UPGRADE}, with only IPv6 VIPs`, { tags: 'long' }, () => upgradeOneNode('6'))
+
+async function upgradeOneNode(family: '4' | '6'): Promise<void> {
+  const lab = await bareLab({ ...SHAPE, family, policy: 'ring' })
+  const vips = lab.hosts.flatMap(serviceAddressesOf)
   for (const host of HOSTS) {
     writeConfig(lab, host, lab.paths(host).config, configWith({ check: { type: 'tcp' } }))
     await lab.startDaemon(host, previous())
@@ -41,7 +45,8 @@ it('connections survive the upgrade of a node, and both versions redirect to eac
   await expectSurvival(held)
   const { conditions } = await lab.status('h1')
   expect(conditions.map(({ code }) => code)).not.toContain('peer-too-old')
-})
+  for (const host of HOSTS) expect((await lab.status(host)).paths).toMatchObject([{ mode: 'mac', open: true }])
+}
 
 it('both versions announce an anycast VIP', { tags: 'long' }, async () => {
   const lab = await bareLab({ ...SHAPE, arrivals: 'anycast' })

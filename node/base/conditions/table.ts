@@ -447,6 +447,11 @@ export const RAISED_CONDITIONS = {
     hasEvent: true,
     category: 'paths',
   }),
+  'path-filtered': info(
+    'node',
+    "The network drops frames with a client's source address, so the node uses tunnels within its L2 segment",
+    'to avoid the tunnel overhead, turn off anti-spoofing on its switch port',
+  ),
   'path-unencrypted': warning(
     'node',
     'A peer is not used, because only one of the two nodes encrypts',

@@ -292,6 +292,8 @@ export interface PathJson {
  */
 export interface PathModeJson {
   state: 'up' | 'down' | 'unknown'
+  /** Present if the path is down because it drops the packets of this family's clients, but passes the node's own. */
+  filtered?: 'IPv4' | 'IPv6'
   /** Time since the last probe response, in ms; null if there was none. */
   answerAgeMs: number | null
   /** Smoothed round-trip time between the two datapaths, in µs; null before the first response. */

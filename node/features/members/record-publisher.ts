@@ -165,6 +165,10 @@ export class RecordPublisher {
     this.#options.changed()
   }
 
+  setSourceFilter(hasSourceFilter: boolean): void {
+    if (hasSourceFilter !== (this.#own.hasSourceFilter ?? false)) this.#publishChange({ hasSourceFilter })
+  }
+
   setDns(dns: AdvertisedDns): void {
     if (JSON.stringify(dns) !== JSON.stringify(this.#own.dns)) this.#publishChange({ dns })
   }

@@ -46,8 +46,7 @@ const PATHS: Readonly<Record<TestedPath, { label: string; traffic: (port: number
   'wireguard-ipv6': { label: 'WireGuard over IPv6', traffic: (port) => `UDP port ${port} over IPv6` },
 }
 
-const CLIENTS_PATH =
-  "not tested: the clients' own networks, and filters on their addresses or ports (all probes come from nodes)"
+const CLIENTS_PATH = "not tested: the clients' own networks, and filters on particular client addresses or on ports"
 
 export function pathFindings({ nodes, leftOut, directions, untested }: PathTestResult): PathFinding[] {
   const sorted = directions.toSorted((a, b) => a.from.localeCompare(b.from) || a.to.localeCompare(b.to))
@@ -105,12 +104,15 @@ function limited(results: readonly CheckResult[]): readonly CheckResult[] {
 /** Judges each path of a direction. A failure is a problem if redirected packets would be lost, else a warning. */
 function judge({ from, to, probes, port, arrivals }: Direction): { result: PathResult; failure?: CheckResult }[] {
   const outcomes = probes.map((probe, position) => ({ ...probe, hasArrived: (arrivals & (1 << position)) !== 0 }))
-  const used = outcomes.find(({ path, hasArrived }) => hasArrived && path !== 'protocol-41')?.path
+  const lostClients = outcomes.filter(({ client, hasArrived }) => client !== undefined && !hasArrived)
+  const isFiltered = (path: TestedPath): boolean => lostClients.some((one) => one.path === path)
+  const used = outcomes.find(({ path, hasArrived }) => hasArrived && path !== 'protocol-41' && !isFiltered(path))?.path
   const isUsedFailing = outcomes.some(({ path, hasArrived, isUnused }) => path === used && !hasArrived && !isUnused)
   const instead = isUsedFailing ? 'is used instead, but also loses probes' : 'is usable instead'
   return [...Map.groupBy(outcomes, ({ path }) => path)].map(([path, some]) => {
     const lost = some.filter(({ hasArrived }) => !hasArrived)
-    const sizes = (list: typeof some): number[] => list.map(({ bytes }) => bytes).toSorted((a, b) => a - b)
+    const sizes = (list: typeof some): number[] =>
+      [...new Set(list.map(({ bytes }) => bytes))].toSorted((a, b) => a - b)
     const [lostBytes, arrivedBytes] = [sizes(lost), sizes(some.filter(({ hasArrived }) => hasArrived))]
     const result = { from, to, path, arrivedBytes, lostBytes }
     if (lost.length === 0) return { result }
@@ -120,10 +122,15 @@ function judge({ from, to, probes, port, arrivals }: Direction): { result: PathR
     const [found, remedy] =
       arrivedBytes.length === 0
         ? ['no probe arrives', `allow ${PATHS[path].traffic(port)} on the network and in the firewalls of both nodes`]
-        : [
-            `probes of ${lostBytes.join(', ')} bytes are lost, but probes of ${arrivedBytes.join(', ')} bytes arrive`,
-            "raise the MTU of the network between the nodes, or lower the MTU of the nodes' interfaces",
-          ]
+        : isFiltered(path)
+          ? [
+              `a source filter drops probes from ${lostClients.map(({ client }) => client).join(' and ')} client addresses`,
+              `let the nodes send from any source address (turn off anti-spoofing), also with IP protocol 253`,
+            ]
+          : [
+              `probes of ${lostBytes.join(', ')} bytes are lost, but probes of ${arrivedBytes.join(', ')} bytes arrive`,
+              "raise the MTU of the network between the nodes, or lower the MTU of the nodes' interfaces",
+            ]
     return { result, failure: { status: relief === '' ? 'problem' : 'warning', found: found + relief, remedy } }
   })
 }

@@ -27,9 +27,12 @@ const uint16 = z.int().min(0).max(65_535)
 const path = z.enum(['mac', 'nat', 'ipip', 'protocol-41', 'udp', 'wireguard', 'wireguard-ipv6'])
 export type TestedPath = z.output<typeof path>
 
+/** Set if a probe has a client's source address instead of the node's. */
+const client = z.enum(['IPv4', 'IPv6']).optional()
+
 const sentProbes = z.object({
   /** The preferred path comes first. `isUnused` marks a size above the MTU that the sender currently uses. */
-  probes: z.array(z.object({ path, bytes: uint16, isUnused: z.boolean() })).max(TEST_PROBES_MAX),
+  probes: z.array(z.object({ path, bytes: uint16, isUnused: z.boolean(), client })).max(TEST_PROBES_MAX),
   /** The receiver's UDP port for WireGuard or UDP tunnels. */
   port: uint16.optional(),
 })

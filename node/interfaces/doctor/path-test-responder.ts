@@ -6,12 +6,13 @@ import {
   BY_IPIP,
   BY_MAC,
   BY_NAT,
+  CLIENT_FAMILIES,
   type DatapathPaths,
   type PathType,
   type TestProbe,
   type TestTarget,
 } from '../../../datapath/paths/path-states.ts'
-import { tunnelMtuTo, type Snapshot } from '../../../datapath/snapshot.ts'
+import { imitatedClients, tunnelMtuTo, type Snapshot } from '../../../datapath/snapshot.ts'
 import type { MemberRecord, Membership } from '../../../gossip/types.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { IPV6_MTU_MIN } from '../../../system/ip/protocols.ts'
@@ -33,7 +34,7 @@ const COPY_INTERVAL_MS = 500
 /** Time that the last copy may take to arrive. */
 const ARRIVAL_MS = 500
 /**
- * Limit on runs, shared by all requesters. It admits runs that follow one another, and at most 18 probes per second to
+ * Limit on runs, shared by all requesters. It admits runs that follow one another, and at most 20 probes per second to
  * one peer.
  */
 const RUNS_PER_SECOND = 0.4
@@ -94,7 +95,7 @@ export class PathTestResponder {
       plans = plans.map((plan, i) => (counts[i] === 0 ? NO_PLAN : plan))
     }
     return plans.map(({ probes, port }) => ({
-      probes: probes.map(({ path, bytes, isUnused }) => ({ path, bytes, isUnused })),
+      probes: probes.map(({ path, bytes, isUnused, client }) => ({ path, bytes, isUnused, client })),
       port,
     }))
   }
@@ -129,6 +130,9 @@ export class PathTestResponder {
     if (probe.mac) add('mac', BY_MAC, member.mtu)
     if (probe.ipip) add(tunnel, BY_IPIP, tunnelMtu, learnedMtu)
     else if (probe.nat) add('nat', BY_NAT, member.mtu, member.ifindex === 0 ? learnedMtu : member.mtu)
+    const bare = probe.mac ? ({ path: 'mac', pathType: BY_MAC } as const) : ({ path: 'nat', pathType: BY_NAT } as const)
+    for (const origin of imitatedClients(probe))
+      probes.push({ ...bare, bytes: SMALL_BYTES, isUnused: false, origin, client: CLIENT_FAMILIES[origin] })
     // Inside UDP or WireGuard, the network cannot tell IPv6 packets from IPv4 packets.
     if (probe.ipip && tunnel === 'ipip' && [ours, theirs].every(({ accepts }) => accepts.some(isIpv6Text))) {
       probes.push({ path: 'protocol-41', pathType: BY_IPIP, bytes: SMALL_BYTES, isUnused: false, isProtocol41: true })

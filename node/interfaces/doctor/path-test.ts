@@ -88,7 +88,7 @@ async function testPaths({ membership, peers, newRun }: PathTestSources): Promis
       const [sent, arrivals = null] = [response.sent[pairs.get(from)!.indexOf(to)], received.arrivals[i]]
       if (sent?.probes.length && arrivals !== null)
         result.directions.push({ from: from.name, to: to.name, ...sent, arrivals })
-      else skip(`${from.name} → ${to.name}`, 'the nodes have no common forwarding mode or IPv4 service address')
+      else skip(`${from.name} → ${to.name}`, 'the nodes have no common forwarding mode or service address')
     }
   }
   return result

@@ -39,7 +39,7 @@ export function pathText(path: PathJson, paint: Paint): string {
     mode !== 'mac' && tunnelMtu !== null && `MTU ${tunnelMtu}`,
   ]
   const text = `${facts.filter(Boolean).join(', ')} (${why})`
-  return mode === 'ipip' && results.mac !== null ? paint('warning', text) : text
+  return mode === 'ipip' && results.mac !== null && !results.mac.filtered ? paint('warning', text) : text
 }
 
 /** Returns the paths to the live peers. */
@@ -66,9 +66,10 @@ function pathJson({ member, path, allowedPaths }: KnownMember, nowMs: number): P
   }
 }
 
-function modeJson({ state, lastAnswerMs, rttMicros }: PathFigures, nowMs: number): PathModeJson {
+function modeJson({ state, filtered, lastAnswerMs, rttMicros }: PathFigures, nowMs: number): PathModeJson {
   return {
     state,
+    ...(filtered !== undefined && { filtered }),
     answerAgeMs: lastAnswerMs === 0 ? null : Math.max(0, Math.round(nowMs - lastAnswerMs)),
     rttMicros: rttMicros === 0 ? null : Math.round(rttMicros),
   }
@@ -116,7 +117,9 @@ function barredText({ barred }: AllowedPaths): string {
     : 'the peer requires encryption, and this node does not encrypt'
 }
 
-function noAnswer(pathMode: string, { answerAgeMs }: PathModeJson): string {
+function noAnswer(pathMode: string, { answerAgeMs, filtered }: PathModeJson): string {
+  if (filtered !== undefined)
+    return `a filter drops ${filtered} packets with a client's source address over ${pathMode}`
   return answerAgeMs === null
     ? `no probe reply over ${pathMode} yet`
     : `no probe reply over ${pathMode} for ${Math.round(answerAgeMs / 1_000)} s`
@@ -125,14 +128,23 @@ function noAnswer(pathMode: string, { answerAgeMs }: PathModeJson): string {
 /** Maximum number of unreachable peers that get individual warnings. More are combined into one warning. */
 const CLOSED_MAX = 4
 
-/** Warns about live peers to which every path has failed its probes. */
 export function pathConditions(paths: readonly PathJson[]): Condition[] {
+  const isFiltered = paths.some(({ open, mac }) => open && mac?.filtered)
+  const text = 'a source filter drops the frames that this node forwards for clients, so it uses tunnels'
+  return [...closedConditions(paths), ...(isFiltered ? [{ code: 'path-filtered', text } as const] : [])]
+}
+
+/** Warns about live peers to which every path has failed its probes. */
+function closedConditions(paths: readonly PathJson[]): Condition[] {
   const closed = paths.filter(
     ({ open, mac, ipip, nat }) => !open && (mac ?? ipip ?? nat) !== null && ![mac, ipip, nat].some(isUnknown),
   )
   if (closed.length > CLOSED_MAX) {
     const names = closed.map(({ name }) => name)
-    const text = `packets do not reach ${someOf(names)} from this node: no new flows are redirected to them`
+    const cause = closed.some(({ mac, nat }) => (mac ?? nat)?.filtered)
+      ? " (a filter drops clients' source addresses)"
+      : ''
+    const text = `packets do not reach ${someOf(names)} from this node${cause}: no new flows are redirected to them`
     return [{ code: 'path-down', related: { node: names }, text }]
   }
   return closed.map(({ name, why: reason, encrypted, tunnelPort }) => {

@@ -4,7 +4,7 @@ import { put16, put32, u32 } from '../../../system/ip/bytes.ts'
 import { COUNTER } from '../../../datapath/counters.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
-import { PROBE_REPLY, PROBE_BYTES, PROBE_SIZE } from '../../../datapath/packet/path-probe.ts'
+import { PROBE_REPLY, PROBE_SIZE } from '../../../datapath/packet/path-probe.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, readPaths } from '../../../datapath/paths/path-states.ts'
 import { choosePath } from '../../../node/state/path-choice.ts'
 import { sipKey } from '../../../system/siphash.ts'
@@ -658,6 +658,6 @@ describe('tunnel MTU', () => {
     const n = net()
     n.loses = blackHole(1_400)
     n.run(200_000)
-    expect(Math.max(...n.sent.filter(isAnswer).map(({ packet }) => packet.length))).toBe(PROBE_BYTES)
+    expect(Math.max(...n.sent.filter(isAnswer).map(({ packet }) => packet.length))).toBe(44)
   })
 })

@@ -37,6 +37,7 @@ const RECORD: Required<MemberRecord> = {
   restartLoop: 3,
   routesIpv6: true,
   localClients: true,
+  hasSourceFilter: true,
   restores: true,
   encryption: { scope: 'all', publicKey: Buffer.alloc(32, 7).toString('base64'), port: 51_820 },
   encryptionStage: 'ready',

@@ -15,7 +15,7 @@ import type { DrainedServices } from '../../../state/own-record.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import { REREAD_MS, type ClientLink, type ClientRoutes } from '../../health/evidence/client-routes.ts'
 import { witnessesOn, type Prober } from '../../health/evidence/prober.ts'
-import { BackendReach } from './backend-reach.ts'
+import { BackendReach, lacksBackendNow } from './backend-reach.ts'
 import { ReturnRoutes, type ReturnRoutesOptions } from './return-routes.ts'
 import { YieldedServices } from './yielded-services.ts'
 import { Uplink, type UplinkFacts } from './uplink.ts'
@@ -109,7 +109,8 @@ export class FitnessWatch {
   isProven(address: string): boolean {
     const isWaiting = this.#failback.isWaiting(address, this.#options.nowMs())
     const isPlanned = this.#movable.length > 0
-    return isPlanned && !isWaiting && this.#uplinks.get(address)?.isProven !== false
+    const isReached = this.#uplinks.get(address)?.isProven !== false
+    return isPlanned && !isWaiting && isReached && !lacksBackendNow(this.#options.clusterState(), address)
   }
 
   get conditions(): Condition[] {

@@ -1,7 +1,7 @@
 /** The path test from the route to its findings, with real responders on a simulated network. */
 import { describe, expect, it } from 'vitest'
 import { BY_IPIP, BY_MAC, type MemberPaths, type TestProbe } from '../../../../datapath/paths/path-states.ts'
-import type { Snapshot, SnapshotMember } from '../../../../datapath/snapshot.ts'
+import { AS_IPV6_CLIENT, type Snapshot, type SnapshotMember } from '../../../../datapath/snapshot.ts'
 import { NO_CPU_ACCOUNT } from '../../../../gossip/topic.ts'
 import type { Membership, MemberStatus, RpcHandler } from '../../../../gossip/types.ts'
 import { member } from '../../../../lab/harness/core-harness.ts'
@@ -115,6 +115,21 @@ describe('failures', () => {
       MAC_AND_IPIP,
       { loses: (flight) => toH2(flight) && flight.pathType === BY_MAC },
       [`warning h1 → h2: MAC rewriting: no probe arrives (IPIP is usable instead)${ONE_WAY}`],
+    ],
+    [
+      'a source filter on IPv6',
+      { probe: { ...MAC_AND_IPIP.probe, asClients: true, ipv6: new Uint8Array(16) } },
+      { loses: ({ origin }) => origin === AS_IPV6_CLIENT },
+      [
+        'warning h1 → h2, h2 → h1: MAC rewriting: a source filter drops probes from IPv6 client addresses ' +
+          '(IPIP is usable instead)',
+      ],
+    ],
+    [
+      'a source filter without a tunnel',
+      { probe: { mac: false, ipip: false, nat: true, address: 1, asClients: true } },
+      { loses: (flight) => toH2(flight) && flight.origin !== undefined },
+      [`problem h1 → h2: NAT mode: a source filter drops probes from IPv4 client addresses${ONE_WAY}`],
     ],
     [
       'large packets on the path in use, which causes no fallback',
