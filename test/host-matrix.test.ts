@@ -21,6 +21,8 @@ const DIMENSIONS = {
   ownServer: ({ ownServer }) => [ownServer],
   client: ({ location, ownServer }) => [`${location}, ${ownServer}`],
   bind: ({ bind }) => [bind],
+  sourceFilter: ({ sourceFilter }) => [sourceFilter],
+  offload: ({ offload }) => [offload],
 } satisfies Record<string, (one: Combination) => string[]>
 type Dimension = keyof typeof DIMENSIONS
 
@@ -40,8 +42,16 @@ it.each<[Dimension, Dimension[]]>([
   ['client', ['mode', 'datapath', 'family', 'protocol', 'bind']],
   ['bind', ['mode', 'datapath', 'family', 'protocol']],
   ['setUp', ['kind', 'location', 'ownServer', 'bind']],
+  ['sourceFilter', ['mode', 'datapath', 'family', 'protocol', 'kind', 'client', 'bind', 'setUp', 'offload']],
+  ['offload', ['mode', 'datapath', 'family', 'protocol', 'kind', 'client', 'bind', 'setUp']],
 ])('every supported pair of %s and %j has a row', (one, others) => {
   expect(others.flatMap((other) => [...pairs(SUPPORTED, one, other).difference(pairs(ROWS, one, other))])).toEqual([])
+})
+
+it.each<Dimension>(['client', 'bind', 'setUp', 'offload'])('a source filter on a MAC path meets every %s', (other) => {
+  const filtered = (all: readonly Combination[]) =>
+    all.filter(({ cluster, sourceFilter }) => cluster.mode.endsWith('MAC') && sourceFilter === 'source filter')
+  expect(pairs(filtered(ROWS), 'mode', other)).toEqual(pairs(filtered(SUPPORTED), 'mode', other))
 })
 
 it('every client meets every bind address and every kind of interface', () => {

@@ -42,3 +42,4 @@ export const CLUSTERS: readonly Cluster[] = [
 
 export const isNodeIp = ({ mode }: Cluster): boolean => mode.startsWith('node-IP')
 export const isFloatingIp = ({ mode }: Cluster): boolean => mode === 'floating IP'
+export const isRented = (cluster: Cluster): boolean => isNodeIp(cluster) || isFloatingIp(cluster)

@@ -1,8 +1,8 @@
 /**
- * Chooses the rows that cover the client location and the bind address pairwise with all other dimensions, by the greedy
- * method. A row tries every address family of its cluster. Pure.
+ * Chooses the rows that cover the client location, the bind address, the source filter and checksum offload pairwise with
+ * all other dimensions, by the greedy method. A row tries every address family of its cluster. Pure.
  */
-import { CLUSTERS, isFloatingIp, isNodeIp, type Cluster } from './clusters.ts'
+import { CLUSTERS, isFloatingIp, isNodeIp, isRented, type Cluster } from './clusters.ts'
 import { SET_UPS, type SetUp } from './set-ups.ts'
 
 /** All but the first are on or behind the entry node. */
@@ -10,6 +10,9 @@ export const LOCATIONS = ['outside client', 'program', 'container', 'routed clie
 /** The state of the entry node's server. */
 export const OWN_SERVERS = ['up', 'stopped'] as const
 export const BINDS = ['wildcard', 'VIP', 'node IP', 'anchor'] as const
+/** Whether the hosts may send only from their own addresses and the VIPs. */
+export const SOURCE_FILTERS = ['no source filter', 'source filter'] as const
+export const OFFLOADS = ['checksum offload', 'no checksum offload'] as const
 
 export interface Combination {
   cluster: Cluster
@@ -17,6 +20,8 @@ export interface Combination {
   location: (typeof LOCATIONS)[number]
   ownServer: (typeof OWN_SERVERS)[number]
   bind: (typeof BINDS)[number]
+  sourceFilter: (typeof SOURCE_FILTERS)[number]
+  offload: (typeof OFFLOADS)[number]
 }
 
 export interface Row extends Combination {
@@ -27,7 +32,9 @@ export interface Row extends Combination {
 const FIRST_PORT = 9_000
 const TARGET_OFFSET = 1_000
 
-function isSupported({ cluster, setUp, location, ownServer, bind }: Combination): boolean {
+function isSupported({ cluster, setUp, location, ownServer, bind, sourceFilter }: Combination): boolean {
+  // A provider always filters.
+  if (isRented(cluster) && sourceFilter === 'no source filter') return false
   const needsBpf =
     bind === 'node IP' || (location !== 'outside client' && (ownServer === 'stopped' || bind === 'anchor'))
   if (needsBpf && cluster.datapath !== 'bpf') return false
@@ -44,17 +51,26 @@ export function combinationsIn(clusters: readonly Cluster[]): Combination[] {
     .flatMap((one) => LOCATIONS.map((location) => ({ ...one, location })))
     .flatMap((one) => OWN_SERVERS.map((ownServer) => ({ ...one, ownServer })))
     .flatMap((one) => BINDS.map((bind) => ({ ...one, bind })))
+    .flatMap((one) => SOURCE_FILTERS.map((sourceFilter) => ({ ...one, sourceFilter })))
+    .flatMap((one) => OFFLOADS.map((offload) => ({ ...one, offload })))
     .filter(isSupported)
 }
 
 /** The location and the server's state count as one dimension, except against the many set-ups. */
-function pairsOf({ cluster: { mode, kind, datapath }, setUp, location, ownServer, bind }: Combination): string[] {
+function pairsOf({ cluster, setUp, location, ownServer, bind, sourceFilter, offload }: Combination): string[] {
+  const { mode, kind, datapath } = cluster
+  // Only here does a source filter change the path, so the other modes cannot stand in for this one.
+  const filter = mode === 'floating VIP, by MAC' && sourceFilter === 'source filter' ? 'filtered MAC' : sourceFilter
   const others = [mode, kind, datapath, setUp.protocol]
   return [
     ...[...others, bind].map((other) => `${location} ${ownServer} + ${other}`),
     ...others.map((other) => `${bind} + ${other}`),
     ...[location, ownServer, bind, kind].map((other) => `${setUp.name} + ${other}`),
     `${mode} + ${kind} + ${bind}`,
+    ...[filter, offload].flatMap((one) =>
+      [...others, `${mode} ${kind}`, `${location} ${ownServer}`, bind, setUp.name].map((other) => `${one} + ${other}`),
+    ),
+    `${filter} + ${offload}`,
   ]
 }
 

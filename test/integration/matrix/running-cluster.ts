@@ -7,8 +7,9 @@ import { serviceAddressesOf } from '../../../lab/spec.ts'
 import { labDown, labUp } from '../../../lab/up.ts'
 import { uniqueName } from '../../lab/labs.ts'
 import { FLOATING_IP, untilSettled } from '../cloud-cluster.ts'
-import { untilConverged } from '../hosts.ts'
-import { isFloatingIp, MODES, type Cluster } from './clusters.ts'
+import { sh, untilConverged, untilPath } from '../hosts.ts'
+import { filterSources } from '../source-filter.ts'
+import { isFloatingIp, isRented, MODES, type Cluster } from './clusters.ts'
 import { addInterfaces, nodeIpsOf } from './interfaces.ts'
 import { addLocations } from './locations.ts'
 import type { Row } from './rows.ts'
@@ -45,6 +46,20 @@ export class RunningCluster {
     }
     await untilConverged(lab, HOSTS)
     if (this.#cloud !== undefined) await untilSettled(lab, this.#cloud, FLOATING_IP, HOSTS)
+  }
+
+  /** Sets the network for the following tests. */
+  async setNetwork({ sourceFilter, offload }: Pick<Row, 'sourceFilter' | 'offload'>): Promise<void> {
+    const { lab } = this
+    const state = offload === 'checksum offload' ? 'on' : 'off'
+    const nics = this.#cluster.kind === 'second NIC' ? ['eth0', 'eth1'] : ['eth0']
+    for (const host of HOSTS) for (const nic of nics) await sh(lab, host, `ethtool -K ${nic} tx ${state}`)
+    if (isRented(this.#cluster)) return
+    const isFiltered = sourceFilter === 'source filter'
+    await filterSources(lab, isFiltered ? ['ip', 'ip6'] : [])
+    const mode = isFiltered || this.#cluster.mode === 'floating VIP, by tunnel' ? 'ipip' : 'mac'
+    await untilPath(lab, ENTRY, BACKEND, { mode, open: true })
+    await untilPath(lab, BACKEND, ENTRY, { mode, open: true })
   }
 
   async stop(): Promise<void> {

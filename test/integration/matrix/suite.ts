@@ -16,7 +16,7 @@ import { repeatAfterStall, unlessStalled } from '../repeat-after-stall.ts'
 import { clientAddress } from './clients.ts'
 import { CLUSTERS, isNodeIp, type Cluster, type Mode } from './clusters.ts'
 import { preferNodeIp } from './locations.ts'
-import { chooseRows, type Row } from './rows.ts'
+import { chooseRows, OFFLOADS, type Row } from './rows.ts'
 import { RunningCluster } from './running-cluster.ts'
 import { nginxCommand, nginxSite, UDP_SERVER } from './servers.ts'
 import { PEER_PORT, PLAIN_PORT, SET_UPS, type SetUp, type Surroundings } from './set-ups.ts'
@@ -43,21 +43,27 @@ function describeCluster(cluster: Cluster, rows: readonly Row[]): void {
   })
   afterAll(() => running.stop())
 
-  for (const row of rows) {
-    const { setUp, location, ownServer, bind, port } = row
-    it(`row ${port}: ${location}, own server ${ownServer}, bound to ${bind}: ${setUp.combinedName ?? setUp.name}`, async () => {
+  // The paths take seconds to follow a source filter, so its rows run together.
+  for (const row of rows.toSorted((a, b) => b.sourceFilter.localeCompare(a.sourceFilter))) {
+    const { setUp, location, ownServer, bind, sourceFilter, offload, port } = row
+    it(`row ${port}: ${location}, own server ${ownServer}, bound to ${bind}, ${sourceFilter}, ${offload}: ${setUp.combinedName ?? setUp.name}`, async () => {
+      await running.setNetwork(row)
       if (setUp.protocol === 'udp' && bind === 'wildcard' && ownServer === 'up') await preferNodeIp(running.lab)
       await setUp.apply?.(running.lab, row.targetPort ?? port, surroundingsOf(running, row))
       await repeatAfterStall(running.lab, () => expectServed(running, row))
     })
   }
 
+  // UDP servers differ in how they send, for example with GSO, and the pairwise rows have only one of them.
   for (const setUp of setUps) {
-    it(setUp.name, async ({ skip }) => {
-      skip(setUp.unavailable !== undefined, setUp.unavailable)
-      await setUp.apply?.(running.lab, setUp.port, surroundingsOf(running))
-      await repeatAfterStall(running.lab, () => compareClients(running.lab, setUp))
-    })
+    for (const offload of OFFLOADS.slice(0, setUp.protocol === 'udp' && !setUp.isCombined ? 2 : 1)) {
+      it(`${setUp.name}, ${offload}`, async ({ skip }) => {
+        skip(setUp.unavailable !== undefined, setUp.unavailable)
+        await running.setNetwork({ sourceFilter: 'no source filter', offload })
+        await setUp.apply?.(running.lab, setUp.port, surroundingsOf(running))
+        await repeatAfterStall(running.lab, () => compareClients(running.lab, setUp))
+      })
+    }
   }
 }
 
@@ -72,14 +78,14 @@ function surroundingsOf(running: RunningCluster, row?: Row): Surroundings {
 
 async function expectServed(
   running: RunningCluster,
-  { cluster, setUp, location, ownServer, port }: Row,
+  { cluster, setUp, location, ownServer, sourceFilter, port }: Row,
 ): Promise<void> {
   const { lab } = running
   const { origin, sources } = running.locations[location]
   await untilEligible(lab, { protocol: setUp.protocol, port }, ownServer)
   await untilConverged(lab, [ENTRY, BACKEND])
-  // A provider drops the packets of a routed client to another node's IP, with or without DPR.
-  const hosts = isNodeIp(cluster) && location === 'routed client' ? [ENTRY] : [ENTRY, BACKEND]
+  // A source filter drops the packets of a routed client to another node's address, with or without DPR.
+  const hosts = sourceFilter === 'source filter' && location === 'routed client' ? [ENTRY] : [ENTRY, BACKEND]
   const addresses = hosts.flatMap((host) => running.arrivingAt(host))
   const answers = await Promise.all(addresses.map((address) => setUp.client(lab, address, port, origin)))
   const servers = ownServer === 'up' ? [ENTRY, BACKEND] : [BACKEND]
