@@ -55,6 +55,7 @@ export const FLOW_ANSWERED = 256
 export const FLOW_HTTP2 = 512
 export const FLOW_RESTARTED = 1024
 export const FLOW_AWAITING = 2048
+export const FLOW_HALF_OPEN = 8192
 export const OPENED_LONG_LIVED = 2
 export const METERED = {
   since: 0,
@@ -195,7 +196,9 @@ export const METER = {
   refuseAbove: 16,
   hasRedirected: 20,
   isFlooded: 24,
-  unused: 28,
+  forged: 28,
+  forgedAt: 32,
+  unused: 36,
   jiffy: 64,
   now: 68,
   timings: 72,

@@ -5,8 +5,8 @@
  * connections.
  */
 import {
+  FLOW_HALF_OPEN,
   FLOW_REDIRECTED,
-  FLOW_SILENT,
   FLOW_UDP,
   LARGE_BYTES,
   METER,
@@ -23,6 +23,7 @@ import {
   PHASE_PARKED,
   PHASE_WAITING,
   SCORE_SETS,
+  STAGE_NEW,
 } from './layout.generated.ts'
 import { meterMs, meterTime } from './clock.ts'
 import { LiveChoice } from './live-choice.ts'
@@ -54,11 +55,15 @@ const FIRST_REQUEST_GRACE_MS = 500
  */
 const REDIRECTED_MS = 1_000
 const REDIRECTED_UDP_MS = 100
+/** A TCP handshake is overdue after this time, which exceeds the round trip of nearly all clients. */
+const HANDSHAKE_MS = 500
 /**
- * With more local half-open connections than this, a SYN flood is assumed. New TCP connections are then left out of the
- * in-flight counts, which the flood would otherwise distort.
+ * With more handshakes than this that became overdue within a second, a SYN flood is assumed. A new connection then
+ * counts only from the end of its handshake.
  */
-const HALF_OPEN_MAX = 256
+const OVERDUE_MAX = 256
+/** The same with this many half-open flows of any age, because a faster flood evicts them before they are overdue. */
+const HALF_OPEN_MAX = 4_096
 /** Times after which the entries of an idle flow and of a stalled request are removed. */
 const IDLE_MS = 12_000
 const STALLED_MS = 30_000
@@ -87,6 +92,7 @@ export class RequestMeter {
   #members = 1
   /** Entries counted in the current pass. */
   #halfOpen = 0
+  #overdue = 0
   #redirected = 0
   /** When the last scan began, if it found the table empty. */
   #emptyMs = -Infinity
@@ -169,6 +175,8 @@ export class RequestMeter {
       hasResponses ||= read.responses > 0
     }
     if (hasResponses || nowMs - this.#emptyMs >= EMPTY_SCAN_MS || this.#hasActivity()) this.#scan(scan)
+    const forged = Atomics.exchange(this.#words, METER.forged / 4, 0)
+    for (const read of scan.reading.values()) read.forged = forged
     return scan.reading
   }
 
@@ -182,8 +190,7 @@ export class RequestMeter {
     const words = this.#words
     this.#emptyMs = scan.nowMs
     this.#clock = words[METER.now / 4]!
-    this.#halfOpen = 0
-    this.#redirected = 0
+    this.#halfOpen = this.#overdue = this.#redirected = 0
     for (let set = 0; set < SCORE_SETS; set++) {
       for (let member = 0; member < this.#members; member++) {
         this.#before[set * METER_MEMBERS + member] = this.sets[set]!.live(member)
@@ -205,7 +212,7 @@ export class RequestMeter {
       }
     }
     words[METER.hasRedirected / 4] = Number(this.#redirected > 0)
-    words[METER.isFlooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
+    words[METER.isFlooded / 4] = Number(this.#overdue > OVERDUE_MAX || this.#halfOpen > HALF_OPEN_MAX)
     for (let set = 0; set < SCORE_SETS; set++) {
       for (let member = 0; member < this.#members; member++) this.#correct(set, member)
     }
@@ -237,11 +244,12 @@ export class RequestMeter {
     if ((flags & FLOW_REDIRECTED) !== 0) {
       if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false
       if (phase === PHASE_OPENING) this.#counted[view.getUint16(at + METERED.terms, true)]!++
+      if ((flags & FLOW_UDP) === 0 && view.getUint8(at + METERED.stage) === STAGE_NEW) this.#countHalfOpen(ageMs)
       this.#redirected++
       read.redirected++
       return true
     }
-    if ((flags & FLOW_SILENT) !== 0 && phase < PHASE_WAITING && ageMs <= REDIRECTED_MS) this.#halfOpen++
+    if ((flags & FLOW_HALF_OPEN) !== 0) this.#countHalfOpen(ageMs)
     // The service may have been given another score set since the entry was created.
     const terms = this.#bytes[METER.slotSets + number]! * METER_MEMBERS + this.#words[METER.self / 4]!
     if (view.getUint16(at + METERED.terms, true) !== terms) view.setUint16(at + METERED.terms, terms, true)
@@ -267,6 +275,12 @@ export class RequestMeter {
     else read.waiting++
     this.#counted[terms]!++
     return true
+  }
+
+  #countHalfOpen(ageMs: number): void {
+    if (ageMs > HANDSHAKE_MS + 1_000) return
+    this.#halfOpen++
+    if (ageMs > HANDSHAKE_MS) this.#overdue++
   }
 
   /** Counts a running large transfer. @returns whether the entry is needed to follow one */

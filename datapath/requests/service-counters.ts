@@ -17,6 +17,8 @@ export interface ServiceReading {
   redirected: number
 
   opened: number
+  /** ACKs to any service that completed no handshake. The flow table takes each for a connection. */
+  forged: number
   /** Connections that were seen to close, and those of them that had not lasted. */
   closed: number
   brief: number
@@ -55,6 +57,7 @@ export function emptyReading(): ServiceReading {
     connections: 0,
     redirected: 0,
     opened: 0,
+    forged: 0,
     closed: 0,
     brief: 0,
     longLived: 0,

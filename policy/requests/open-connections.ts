@@ -8,6 +8,7 @@
 import type { PolicySettings } from '../types.ts'
 import type { LearnedCluster, ReportingNode } from './learned-capacity.ts'
 import { DISTANT_MS, type LiveTerms, type OwnFacts } from './live-terms.ts'
+import { smooth } from './request-load.ts'
 
 /** How much the open connections of a service say about its future load. The numbers are from 0 to 1. */
 export interface ConnectionOutlook {
@@ -17,6 +18,8 @@ export interface ConnectionOutlook {
   quiet: number
   /** Whether connections last and are kept busy, like gRPC channels. Their number then decides a node's load. */
   isHeavy?: boolean
+  /** Added to `openMax` during a connection storm. */
+  stormMargin?: number
 }
 
 /** From this many requests in flight per node on, a service is not quiet. */
@@ -35,6 +38,43 @@ const IDLE_TERM_MAX = 0.9
 /** A node's term reaches `openMax` at the latest with this many more connections, plus a share of the average. */
 const SPAN = 3
 const SPAN_SHARE = 0.1
+/** In a storm, idle connections per node exceed their mean over this time by this many, plus some standard deviations. */
+const STORM_MS = 2_000
+const STORM_GROWTH = 32
+const STORM_DEVIATIONS = 4
+
+/**
+ * Detects a connection storm: a fast growth of idle connections, as when the clients of a broker reconnect. Its
+ * handshakes and greetings would outweigh the connection term, although they say nothing about the load that follows.
+ */
+export class StormWatch {
+  #usual = Infinity
+
+  /**
+   * @param opening this node's connections that have sent no request yet
+   * @returns the outlook during a storm
+   */
+  follow(
+    reporting: readonly ReportingNode[],
+    connections: readonly (number | undefined)[],
+    opening: number,
+    elapsedMs: number,
+  ): ConnectionOutlook | undefined {
+    let [sum, count] = [0, 0]
+    for (const [i, { inService, requests }] of reporting.entries()) {
+      if (!inService || connections[i] === undefined) continue
+      // Requests in flight are smoothed, so they lag behind the connections of a growing queue.
+      sum += Math.max(0, connections[i] - 2 * (requests?.inFlight ?? 0))
+      count++
+    }
+    const idle = sum / Math.max(1, count)
+    this.#usual = idle < this.#usual ? idle : smooth(this.#usual, idle, elapsedMs, STORM_MS)
+    const growth = idle - this.#usual
+    if (growth <= STORM_GROWTH + STORM_DEVIATIONS * Math.sqrt(this.#usual)) return undefined
+    // A redirected connection without a request counts twice as long as a local one.
+    return { persistence: 1, quiet: 1, stormMargin: 2 * opening + Math.sqrt(growth) }
+  }
+}
 
 export function connectionOutlook(reporting: readonly ReportingNode[], persistence: number): ConnectionOutlook {
   let [inFlight, rate, connections, count] = [0, 0, 0, 0]
@@ -73,7 +113,7 @@ export function withConnections(
   facts: Pick<OwnFacts, 'self' | 'rttMs'>,
   { tolerance }: Pick<PolicySettings, 'tolerance'>,
 ): LiveTerms {
-  const { persistence, quiet, isHeavy } = outlook
+  const { persistence, quiet, isHeavy, stormMargin = 0 } = outlook
   const isNear = (i: number): boolean => i === facts.self || facts.rttMs(i) < DISTANT_MS
   const region = { connections: 0, capacity: 0 }
   nodes.forEach(({ inService, capacity }, i) => {
@@ -82,7 +122,7 @@ export function withConnections(
     region.capacity += capacity
   })
   const fair = region.capacity > 0 ? region.connections / region.capacity : 0
-  const openMax = persistence * (IDLE_TERM_MAX + Math.sqrt(average))
+  const openMax = persistence * (IDLE_TERM_MAX + Math.sqrt(average)) + stormMargin
   // A connection weighs as much as it has in flight on average.
   const weight = Math.max((persistence * average) / Math.max(1, average, fair), openMax / (SPAN + SPAN_SHARE * fair))
   // The score's own request, 1 ÷ capacity, would put all connections of a quiet service on the largest node.

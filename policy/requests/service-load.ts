@@ -23,6 +23,7 @@ export interface ServiceLoad extends RequestLoad {
 export interface FlowSample {
   connections: number
   opened: number
+  forged: number
   closed: number
   brief: number
   longLived: number
@@ -34,6 +35,8 @@ export interface FlowSample {
 
 /** The flow table's count is exact but late, so it corrects the meter's count with this time constant. */
 const CORRECTION_MS = 700
+/** The flow table counts a forged handshake until two socket lists have lacked it, which takes less than this. */
+const FORGED_MEMORY_MS = 10_000
 /** Stalled requests are forgotten with this time constant, or sooner over this many responses. */
 const STALL_MEMORY_MS = 20_000
 const STALL_MEMORY_RESPONSES = 200
@@ -47,6 +50,7 @@ const LONG_LIVED_ASSUMED = 3
 export class ServiceLoadEstimator {
   readonly #requests = new RequestLoadEstimator()
   #connections = 0
+  #forged = 0
   #lateInFlight = 0
   #recentStalls = 0
   #longLivedRate = 0
@@ -70,7 +74,9 @@ export class ServiceLoadEstimator {
       elapsedMs,
     )
     const counted = this.#connections + flows.opened - flows.closed
-    this.#connections = smooth(counted, flows.connections, elapsedMs || Infinity, CORRECTION_MS)
+    this.#forged = smooth(this.#forged, 0, elapsedMs, FORGED_MEMORY_MS) + flows.forged
+    const tracked = Math.min(flows.connections, Math.max(0, counted, flows.connections - 2 * this.#forged))
+    this.#connections = smooth(counted, tracked, elapsedMs || Infinity, CORRECTION_MS)
     if (elapsedMs > 0) {
       // A wait for a late response is seen only when it ends, so Little's law gives the number of such waits.
       this.#lateInFlight = smooth(this.#lateInFlight, lateMs / elapsedMs, elapsedMs, RESPONSE_SMOOTHING_MS)

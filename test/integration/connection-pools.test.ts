@@ -51,6 +51,22 @@ it('a pool is spread over all nodes', async () => {
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
 })
 
+it('a storm of silent connections is spread over all nodes', async () => {
+  const script = `let left = 4500
+    const timer = setInterval(() => {
+      for (let i = 0; i < 15; i++, left--) require('node:net').connect(80, '${lab.host('h1').address}')
+      if (left === 0) clearInterval(timer)
+    }, 10)`
+  const child = lab.spawn('client', [process.execPath, '-e', script])
+  const flows = () => Promise.all(HOSTS.map(async (host) => (await lab.status(host)).activeFlows))
+  onTestFinished(async () => {
+    child.kill()
+    await eventually('the end of the storm', flows, (counts) => counts.every((open) => open === 0))
+  })
+  const counts = await eventually('all connections', flows, (open) => open.reduce((a, b) => a + b) >= 4_500)
+  expect(Math.max(...counts)).toBeLessThanOrEqual(1.25 * 1_500)
+})
+
 it('a node of the previous release that counts flows gets its part of a pool', async () => {
   await lab.killDaemon('h3', 'SIGTERM')
   writeConfig(lab, 'h3', lab.paths('h3').config, { ...SECTIONS, load: {} })

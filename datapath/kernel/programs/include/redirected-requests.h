@@ -8,6 +8,9 @@
 #include "control-frames.h"
 #include "first-bytes.h"
 
+/* The entry node cannot verify a redirected flow's ACK, so it trusts none for 10 s after a flood has forged a local one. */
+#define FORGED_MEMORY 9765625
+
 /* Whether a client's segment acknowledges the first response of its redirected flow. */
 inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
 {
@@ -20,6 +23,8 @@ inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct met
 		flow->earlier = m->now - flow->since;
 		flow->stage = STAGE_HELLO;
 		set_phase(m, flow, PHASE_OPENING);
+		if (flow->opened == 0)
+			count_opened(m, flow);
 		advance = 0;
 	}
 	if (flow->stage == STAGE_HELLO) {
@@ -49,7 +54,7 @@ verified_once int note_redirected_packet(struct __sk_buff *skb, __u32 hash)
 	struct metered *flow = m ? find_metered(m, hash) : NULL;
 	int is_new;
 
-	if (!flow || !packet)
+	if (!flow || !packet || (flow->opened == 0 && m->now - m->forged_at < FORGED_MEMORY))
 		return 0;
 	is_new = flow->stage <= STAGE_HELLO;
 	if ((flow->flags & FLOW_AWAITING) && (packet->tcp_flags & ACK) && packet->acknowledged != flow->response_bytes)

@@ -71,6 +71,7 @@ enum stage {
 #define FLOW_HTTP2 0x200
 #define FLOW_RESTARTED 0x400 /* after a pause, the client has sent more data without waiting for a response */
 #define FLOW_AWAITING 0x800 /* the client waits for the server's first bytes (first-bytes.h) */
+#define FLOW_HALF_OPEN 0x2000 /* the client of a local flow has not completed the TCP handshake */
 
 /* Value of `opened` once the daemon has seen the connection last for a second. Times in that field are odd. */
 #define OPENED_LONG_LIVED 2
@@ -86,7 +87,7 @@ struct metered {
 	};
 	__u32 received; /* TCP: the end of the client's data */
 	__u32 answered; /* time of the latest response while a second one is watched for; otherwise 0 */
-	__u32 opened; /* time of the SYN, or OPENED_LONG_LIVED; 0 if the flow is not in the `open` count of its terms */
+	__u32 opened; /* time when it was counted, or OPENED_LONG_LIVED; 0 if the flow is not in the `open` count of its terms */
 	__u16 terms; /* index of the terms whose live counts include the flow */
 	__u16 size; /* size of the latest request data, without the TLS overhead */
 	__u16 service;
@@ -222,8 +223,10 @@ struct meter {
 	__u32 seed;
 	__s32 refuse_above;
 	__u32 has_redirected; /* the table may hold redirected flows */
-	__u32 is_flooded; /* nonzero during a SYN flood, when a SYN alone is not counted as a request */
-	__u32 unused[9];
+	__u32 is_flooded; /* nonzero during a SYN flood, when a connection counts only from the end of its handshake */
+	__u32 forged; /* ACKs that did not match their SYN-ACK */
+	__u32 forged_at; /* time of the latest one */
+	__u32 unused[7];
 	/* The clock fields have their own cache line. */
 	__u32 jiffy;
 	__u32 now;

@@ -188,6 +188,43 @@ verified_once int note_client_payload(struct __sk_buff *skb, __u32 hash)
 	return size > 0 ? size : NO_DATA;
 }
 
+/* Counts a connection whose handshake is complete, unless its SYN still counts. */
+inline_always void end_handshake(struct meter *m, struct metered *flow)
+{
+	flow->flags &= ~FLOW_HALF_OPEN;
+	if (flow->opened != 0)
+		return;
+	set_phase(m, flow, PHASE_OPENING);
+	count_opened(m, flow);
+}
+
+/*
+ * Handles a client's packet on a half-open flow. Only the real client has seen the SYN-ACK, so another ACK number is
+ * forged. The SYN then no longer counts, and the result is false.
+ */
+verified_once int accept_handshake(__u32 hash)
+{
+	const struct packet *packet = this_packet();
+	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
+
+	if (!flow || !packet)
+		return 0;
+	if (flow->sent == 0 || flow->sent == packet->acknowledged) {
+		end_handshake(m, flow);
+		return 1;
+	}
+	m->forged_at = m->now;
+	__sync_fetch_and_add(&m->forged, 1);
+	set_phase(m, flow, PHASE_IDLE);
+	if (flow->opened != 0) {
+		flow->opened = 0;
+		__sync_fetch_and_add(&m->terms[flow->terms & (METER_TERMS - 1)].open, -1);
+		__sync_fetch_and_add(&service_of(m, flow)->opened, -1);
+	}
+	return 0;
+}
+
 /* The part of `meter_request` for everything but data on an open flow. */
 verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 {
@@ -199,7 +236,7 @@ verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 		return 0;
 	flow = packet->tcp_flags & SYN ? NULL : find_metered(m, hash);
 	if (!flow || (flow->flags & FLOW_REDIRECTED))
-		flow = add_metered(m, packet, hash, m->self, packet->tcp_flags & SYN ? FLOW_SILENT : 0);
+		flow = add_metered(m, packet, hash, m->self, packet->tcp_flags & SYN ? FLOW_SILENT | FLOW_HALF_OPEN : 0);
 	if (!flow)
 		return 0;
 	if (!(packet->tcp_flags & SYN)) {
@@ -226,13 +263,15 @@ inline_always void meter_request(struct __sk_buff *skb, const struct packet *pac
 	struct metered *flow;
 	__u32 hash;
 
-	if (!m || (is_ack && m->services[metered_service(m, packet)].greets == 0))
+	if (!m)
 		return;
 	hash = meter_hash(m, packet);
 	flow = find_metered(m, hash);
+	if (flow && (flow->flags & FLOW_HALF_OPEN) && !(packet->tcp_flags & (SYN | FIN | RST)) && !accept_handshake(hash))
+		return;
 	if (is_ack) {
 		/* If the server speaks first, the client waits from the end of the handshake. */
-		if (flow && (flow->flags & FLOW_SILENT) && !is_waiting(flow)) {
+		if (flow && (flow->flags & FLOW_SILENT) && !is_waiting(flow) && service_of(m, flow)->greets != 0) {
 			begin_wait(m, flow, 0);
 			await_first_bytes(hash);
 		}
@@ -376,6 +415,23 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	end_wait_of(hash);
 }
 
+/* Handles a server's packet on a half-open flow. Returns true if the flow stays half-open. */
+verified_once int stays_half_open(__u32 hash)
+{
+	const struct packet *packet = this_packet();
+	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
+
+	if (!flow || !packet)
+		return 0;
+	if (packet->tcp_flags & SYN)
+		flow->sent = packet->sequence + 1;
+	else if (packet->payload > 0) /* TCP Fast Open */
+		end_handshake(m, flow);
+	/* A RST after the SYN-ACK answers a forged ACK, and is no response of the server. */
+	return (flow->flags & FLOW_HALF_OPEN) && flow->sent != 0;
+}
+
 /* The part of `meter_response` for everything but plain data on an open flow. */
 verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 {
@@ -388,7 +444,7 @@ verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 	flow = find_metered(m, hash);
 	if (!flow && !is_from_raw_socket(skb))
 		flow = add_metered(m, packet, hash, m->self, 0);
-	if (!flow || (flow->flags & FLOW_REDIRECTED))
+	if (!flow || (flow->flags & FLOW_REDIRECTED) || ((flow->flags & FLOW_HALF_OPEN) && stays_half_open(hash)))
 		return 0;
 	if (flow->flags & FLOW_AWAITING)
 		note_first_bytes(hash);
@@ -408,7 +464,7 @@ verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 
 inline_always void meter_response(struct __sk_buff *skb, const struct packet *packet)
 {
-	struct meter *m = packet->payload > 0 || (packet->tcp_flags & (FIN | RST)) ? meter_for(packet) : NULL;
+	struct meter *m = packet->payload > 0 || (packet->tcp_flags & (SYN | FIN | RST)) ? meter_for(packet) : NULL;
 	struct metered *flow;
 	__u32 hash;
 

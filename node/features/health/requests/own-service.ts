@@ -21,7 +21,8 @@ export class OwnService {
   uncountedInNode = 0
   /** Smoothed new flows per second, local or redirected. */
   newFlows = 0
-  #opening = 0
+  /** Smoothed number of connections that have sent no request yet. */
+  opening = 0
   #key: number | undefined
   #estimator: ServiceLoadEstimator | undefined
 
@@ -49,7 +50,7 @@ export class OwnService {
   reset(): void {
     this.#estimator = undefined
     this.load = NO_SERVICE_LOAD
-    this.uncounted = this.uncountedInNode = this.newFlows = this.#opening = 0
+    this.uncounted = this.uncountedInNode = this.newFlows = this.opening = 0
   }
 
   /** @returns the service's part of the node's sample */
@@ -69,8 +70,8 @@ export class OwnService {
     this.load = this.#estimator.add(sample, reading, elapsedMs)
     this.silence.add(reading, elapsedMs)
     this.load.inFlight += this.silence.abandoned
-    this.#opening = smooth(this.#opening, reading.opening, elapsedMs)
-    this.uncountedInNode = transfers - this.#opening
+    this.opening = smooth(this.opening, reading.opening, elapsedMs)
+    this.uncountedInNode = transfers - this.opening
     this.uncounted = this.uncountedInNode + this.#estimator.lateInFlight + this.silence.abandoned
     const newFlows = reading.redirected + (1_000 * reading.opened) / Math.max(1, elapsedMs)
     this.newFlows = smooth(this.newFlows, newFlows, elapsedMs, ACTIVITY_MS)

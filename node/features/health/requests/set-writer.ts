@@ -12,6 +12,7 @@ import {
   connectionOutlook,
   nearPenalty,
   slackMsOf,
+  StormWatch,
   withConnections,
 } from '../../../../policy/requests/open-connections.ts'
 import type { ServiceLoad } from '../../../../policy/requests/service-load.ts'
@@ -42,6 +43,7 @@ export class SetWriter {
   readonly #choice: LiveChoice
   readonly #history = new ShareHistory()
   readonly #learner = new CapacityLearner()
+  readonly #storm = new StormWatch()
   #wasIdle = false
 
   constructor(choice: LiveChoice) {
@@ -84,15 +86,16 @@ export class SetWriter {
     this.#wasIdle = isIdle
     const reporting = serviceReports(listings, loads.reporting)
     const persistence = listings.reduce((least, { load }) => Math.min(least, load?.persistence ?? 1), 1)
-    const outlook = connectionOutlook(reporting, persistence)
-    const learned = this.#learner.learn(reporting, loads.elapsedMs, slackMsOf(outlook))
     const facts = { ...this.#facts(loads, service.uncounted), silentMs: service.silence.durationMs }
-    const live = liveTerms(learned, facts, margin)
     const marks = indices.map((member) => this.#choice.opened(member))
     const connections = reporting.map(({ flows }, i) => {
       const atReport = this.#history.at(nowMs - agesMs[i]!)?.opened[indices[i]!] ?? marks[i]!
       return flows === undefined ? undefined : Math.max(0, flows + ((marks[i]! - atReport) | 0))
     })
+    const storm = this.#storm.follow(reporting, connections, service.opening, loads.elapsedMs)
+    const outlook = storm ?? connectionOutlook(reporting, persistence)
+    const learned = this.#learner.learn(reporting, loads.elapsedMs, slackMsOf(outlook))
+    const live = liveTerms(learned, facts, margin)
     this.#write(withConnections(live, learned, connections, outlook, facts, margin), loads, marks)
     if (this.allowsFreshCounts && this.#choice.fresh.isOn) {
       const reports = listings.map(({ load }) => load)
