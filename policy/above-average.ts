@@ -23,14 +23,25 @@
  * 3. For a node in slow start, the amount from step 1, the weight and the cap are multiplied by its slow start factor.
  * 4. Any remainder is this node's share of the ring.
  *
+ * While this node is in slow start, its local limit and its share of the ring are those of a node with less capacity, and
+ * `minLoad` does not apply.
+ *
  * A node that must not serve has localLimit 0 and redirects to the eligible peers by capacity, regardless of load.
  */
-import { eligibilityOf, type Eligibility } from './eligibility.ts'
+import { eligibilityOf } from './eligibility.ts'
 import { maglevTables } from './hash-table.ts'
-import { averageLoad, readView, totalCapacity, type Reading } from './readings.ts'
+import {
+  averageLoad,
+  byCapacity,
+  ownRamp,
+  readView,
+  totalCapacity,
+  withRelativeRamps,
+  type Reading,
+} from './readings.ts'
 import { candidates } from './requests/candidates.ts'
 import { weightedRing, type WeightedMember } from './weighted-ring.ts'
-import type { Policy, PolicySettings, PolicyView } from './types.ts'
+import type { Policy, PolicySettings, PolicyView, RoutingTable } from './types.ts'
 
 /**
  * Cap on a peer's share of this node's redirected flows, as a multiple of its capacity share. A lower value reduces
@@ -62,27 +73,29 @@ const BAND = 0.25
 
 export const aboveAverage: Policy = (view, settings, seed) => {
   const service = eligibilityOf(readView(view, settings))
-  if (view.isLive === true) {
-    const ring = weightedRing(
-      service.selfServes ? candidates(service, view.isRefusing === true) : byCapacity(service),
-      settings.ringSlotsMax,
-      seed,
-    )
-    // With least-requests balancing, `localLimit` is only a flag: 1 if this node may serve new flows, 0 if not.
-    return { localLimit: service.selfServes ? 1 : 0, ring, stateless: false, ...maglevTables(service, settings) }
-  }
+  const { self, eligible } = service
+  const { ramp } = ownRamp(eligible)
+  const tableOf = (localLimit: number, weights: WeightedMember[]): RoutingTable => ({
+    localLimit,
+    ring: weightedRing(weights, settings.ringSlotsMax, seed),
+    stateless: false,
+    ...(ramp !== undefined && { ramp }),
+    ...maglevTables(service, settings),
+  })
+  if (!service.selfServes) return tableOf(0, byCapacity(eligible))
+  // With least-requests balancing, `localLimit` is only a flag: 1 if this node may serve new flows, 0 if not.
+  if (view.isLive === true) return tableOf(1, candidates(eligible, view.isRefusing === true))
   const average = averageLoad(service.inService)
   const needOf =
     view.localLimit === undefined
       ? ({ estimate, mine }: Reading) => average - estimate + KEPT * mine
       : ({ estimate }: Reading) => average * (1 + BAND) - estimate
-  const weights = service.selfServes ? sharesByNeed(service, needOf) : byCapacity(service)
-  return {
-    localLimit: service.selfServes ? (view.localLimit ?? limitAt(average, service.self.capacityFlows, settings)) : 0,
-    ring: weightedRing(weights, settings.ringSlotsMax, seed),
-    stateless: false,
-    ...maglevTables(service, settings),
-  }
+  const shares = sharesByNeed(eligible, needOf)
+  if (ramp === undefined) return tableOf(view.localLimit ?? limitAt(average, self.capacityFlows, settings), shares)
+  // The other load sources do not show how many flows the reduced capacity holds.
+  const flows = view.localLimit === undefined ? limitAt(average, self.capacityFlows, { ...settings, minLoad: 0 }) : 0
+  const isFull = self.load > Math.max(settings.minLoad, average * (1 + settings.tolerance))
+  return tableOf(Math.floor(ramp * flows), inSlowStart(shares, byCapacity(eligible), self.member.index, isFull))
 }
 
 /** Returns the utilization above which this node starts redirecting, and the equivalent number of flows. */
@@ -99,18 +112,29 @@ function limitAt(average: number, capacityFlows: number, { minLoad, tolerance, z
   return Math.ceil(level + z * Math.sqrt(average * capacityFlows))
 }
 
-function byCapacity({ eligible }: Eligibility): WeightedMember[] {
-  return eligible.map(({ member, capacity }) => ({ index: member.index, weight: capacity }))
+/**
+ * Gives this node its part of the reduced `capacities`, however many flows the peers need, so that its server warms up
+ * gradually. The peers take over its remainder in `shares`.
+ */
+function inSlowStart(shares: WeightedMember[], capacities: WeightedMember[], self: number, isFull: boolean) {
+  const capacityOf = new Map(capacities.map(({ index, weight }) => [index, weight]))
+  const ofPeers = capacities.reduce((sum, { index, weight }) => (index === self ? sum : sum + weight), 0)
+  const remainder = shares.find(({ index }) => index === self)!.weight
+  return shares.map(({ index, weight }) => {
+    const relative = capacityOf.get(index)! / ofPeers
+    return { index, weight: index !== self ? weight + remainder * relative : isFull ? 0 : relative }
+  })
 }
 
 /**
  * Returns each node's share of the weighted round robin. The shares sum to one, and this node gets whatever the peers
  * do not.
  */
-function sharesByNeed({ self, eligible }: Eligibility, needOf: (peer: Reading) => number): WeightedMember[] {
+function sharesByNeed(eligible: readonly Reading[], needOf: (peer: Reading) => number): WeightedMember[] {
   const capacity = totalCapacity(eligible)
-  const peers = eligible
-    .filter((reading) => reading !== self)
+  const self = eligible.find(({ member }) => member.self)!
+  const peers = withRelativeRamps(eligible)
+    .filter(({ member }) => !member.self)
     .map((peer) => {
       const share = (peer.ramp * peer.capacity) / capacity
       const blind = (1 - peer.freshness) * share

@@ -3,7 +3,8 @@
  * operators can write their own load sources. Every number is therefore clamped here, so that policies never see NaN, a
  * negative load or an infinite capacity.
  */
-import type { PolicyMember, PolicySettings, PolicyView } from './types.ts'
+import type { PolicyMember, PolicySettings, PolicyView, RoutingTable } from './types.ts'
+import type { WeightedMember } from './weighted-ring.ts'
 
 /** Maximum utilization: a million flows on a node whose full load is 100 flows. */
 const LOAD_MAX = 10_000
@@ -52,6 +53,31 @@ export function averageLoad(readings: readonly Reading[]): number {
 
 export function totalCapacity(readings: readonly Reading[]): number {
   return readings.reduce((sum, { capacity }) => sum + capacity, 0)
+}
+
+/**
+ * Makes the slow start factors relative to the node that has been healthy for longest. Nodes that start together, and a
+ * node without usable peers, thus get their full share.
+ */
+export function withRelativeRamps(readings: readonly Reading[]): readonly Reading[] {
+  if (readings.every(({ ramp }) => ramp === 1)) return readings
+  const usable = readings.filter(({ member }) => member.health === 'healthy' && member.share === undefined)
+  const highest = Math.max(0, ...usable.map(({ ramp }) => ramp))
+  return readings.map((one) => ({ ...one, ramp: one.ramp >= highest ? 1 : one.ramp / highest }))
+}
+
+/** Weights the nodes by capacity, reduced during slow start. */
+export function byCapacity(readings: readonly Reading[]): WeightedMember[] {
+  return withRelativeRamps(readings).map(({ member, capacity, ramp }) => ({
+    index: member.index,
+    weight: capacity * ramp,
+  }))
+}
+
+/** Returns `RoutingTable.ramp` for these eligible nodes. */
+export function ownRamp(eligible: readonly Reading[]): Pick<RoutingTable, 'ramp'> {
+  const ramp = withRelativeRamps(eligible).find(({ member }) => member.self)?.ramp ?? 1
+  return ramp < 1 ? { ramp } : {}
 }
 
 function readMember(member: PolicyMember, settings: PolicySettings): Reading {

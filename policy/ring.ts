@@ -5,17 +5,17 @@
  */
 import { eligibilityOf } from './eligibility.ts'
 import { maglevTables } from './hash-table.ts'
-import { readView } from './readings.ts'
+import { byCapacity, ownRamp, readView } from './readings.ts'
 import { weightedRing } from './weighted-ring.ts'
 import type { Policy } from './types.ts'
 
 export const ring: Policy = (view, settings, seed) => {
   const service = eligibilityOf(readView(view, settings))
-  const weights = service.eligible.map(({ member, capacity }) => ({ index: member.index, weight: capacity }))
   return {
     localLimit: 0,
-    ring: weightedRing(weights, settings.ringSlotsMax, seed),
+    ring: weightedRing(byCapacity(service.eligible), settings.ringSlotsMax, seed),
     stateless: false,
+    ...ownRamp(service.eligible),
     ...maglevTables(service, settings),
   }
 }

@@ -5,19 +5,18 @@
  */
 import { eligibilityOf } from './eligibility.ts'
 import { maglevTables } from './hash-table.ts'
-import { readView } from './readings.ts'
+import { byCapacity, ownRamp, readView } from './readings.ts'
 import { weightedRing } from './weighted-ring.ts'
 import type { Policy } from './types.ts'
 
 export const router: Policy = (view, settings, seed) => {
   const service = eligibilityOf(readView(view, settings))
-  const weights = service.eligible
-    .filter((reading) => reading !== service.self)
-    .map(({ member, capacity }) => ({ index: member.index, weight: capacity }))
+  const weights = byCapacity(service.eligible.filter((reading) => reading !== service.self))
   return {
     localLimit: 0,
     ring: weightedRing(weights, settings.ringSlotsMax, seed),
     stateless: false,
+    ...ownRamp(service.eligible),
     ...maglevTables(service, settings),
   }
 }

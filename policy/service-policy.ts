@@ -32,12 +32,17 @@ export const servicePolicy: Policy = (given, settings, seed) => {
  * Returns the load that some node must reach before loads, flow counts, report ages and slow start can affect the
  * result of `servicePolicy`: 0 if they always can, and Infinity if they never can.
  */
-export function loadThreshold({ members, hasAffinity }: PolicyView, { name }: PolicySettings): number {
+export function loadThreshold({ members, hasAffinity }: PolicyView, { name, slowStartMs }: PolicySettings): number {
   if (hasAffinity === true) return Infinity
   // The loads decide whether panic mode starts.
   if (members.some(({ health }) => health === 'failing')) return 0
   if (members.some(({ endpoints }) => endpoints !== undefined)) return BUSY_LOAD
-  return name === 'above-average' && members.some(({ health }) => health === 'healthy') ? 0 : Infinity
+  const healthy = members.filter(({ health }) => health === 'healthy')
+  if (name === 'above-average' && healthy.length > 0) return 0
+  const isRamping = healthy.some(
+    (one) => one.status === 'alive' && !one.draining && one.reachable && one.eligibleForMs < slowStartMs,
+  )
+  return isRamping && name !== 'hash' ? 0 : Infinity
 }
 
 /** Policy `local` needs a local server. Without one, the flows are spread by capacity. */
@@ -102,10 +107,15 @@ const withFixedShares: Policy = (view, settings, seed) => {
     ...view,
     members: view.members.map((member) => (isFixed(member) ? { ...member, draining: true } : member)),
   }
-  const { localLimit, ring } = byPolicy(others, settings, seed, view.isRemote !== true && !isFixed(service.self.member))
+  const { settled: _settled, ...rest } = byPolicy(
+    others,
+    settings,
+    seed,
+    view.isRemote !== true && !isFixed(service.self.member),
+  )
   const shares = [...fixed.map(weightOf), { index: NOT_FIXED, weight: 1 - totalCapacity(fixed) }]
   // The order must not depend on the seed, or the shares would be exact only between two changes of the table.
-  return { localLimit, ring, stateless: false, ...tables, fixed: weightedRing(shares, FIXED_SLOTS_MAX, 0) }
+  return { ...rest, ...tables, fixed: weightedRing(shares, FIXED_SLOTS_MAX, 0) }
 }
 
 function weightOf({ member, capacity }: Reading) {

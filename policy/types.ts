@@ -180,6 +180,8 @@ export interface RoutingTable {
   affinity?: true
   /** A ring of member indices and `NOT_FIXED`. New flows take its slots in turn before `localLimit` and `ring` apply. */
   fixed?: readonly number[]
+  /** This node's slow start factor, from 0 to below 1. Absent at full capacity. */
+  ramp?: number
 }
 
 /** A slot of `RoutingTable.fixed` that belongs to no node. */

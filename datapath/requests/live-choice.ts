@@ -135,13 +135,14 @@ export class LiveChoice {
     Atomics.add(this.#words, this.#termsAt(member) + TERMS.open / 4, change)
   }
 
-  score(member: number): number {
-    return this.#score(member) / SCORE_ONE
+  /** @param ramp `SnapshotTable.ramp`, if the member is this node */
+  score(member: number, ramp = SCORE_ONE): number {
+    return this.#rampedScore(member, ramp) / SCORE_ONE
   }
 
   /** Whether this node should serve a new flow locally. */
-  keeps(self: number, ring: ArrayLike<number> = []): boolean {
-    return this.#score(self) <= this.#keepUpTo(ring)
+  keeps(self: number, ring: ArrayLike<number> = [], ramp = SCORE_ONE): boolean {
+    return this.#rampedScore(self, ramp) <= this.#keepUpTo(ring)
   }
 
   /**
@@ -150,9 +151,16 @@ export class LiveChoice {
    * @param cursor ring slot of the first candidate
    * @param mayRefuse false for UDP, which cannot reject a client
    */
-  choose(self: number, selfServes: boolean, ring: ArrayLike<number>, cursor: number, mayRefuse: boolean): number {
+  choose(
+    self: number,
+    selfServes: boolean,
+    ring: ArrayLike<number>,
+    cursor: number,
+    mayRefuse: boolean,
+    ramp = SCORE_ONE,
+  ): number {
     let best = self
-    let lowest = selfServes ? this.#score(self) : WORD_MAX + 1
+    let lowest = selfServes ? this.#rampedScore(self, ramp) : WORD_MAX + 1
     for (let i = 0, count = this.candidates(ring); i < count; i++) {
       const member = ring[((cursor + i) >>> 0) % ring.length]!
       const score = this.#score(member)
@@ -184,6 +192,15 @@ export class LiveChoice {
       count++
     }
     return count > 0 ? Math.floor(sum / count) : WORD_MAX
+  }
+
+  /** During slow start, this node's requests in flight weigh on a smaller capacity. */
+  #rampedScore(self: number, ramp: number): number {
+    const score = this.#score(self)
+    if (ramp === SCORE_ONE) return score
+    const at = this.#termsAt(self)
+    const load = Math.max(0, this.#words[at + TERMS.base / 4]! + this.live(self) * SCORE_ONE) + SCORE_ONE
+    return Math.max(score, Math.min(WORD_MAX, Math.floor((load * this.#words[at + TERMS.cost / 4]!) / ramp)))
   }
 
   #score(member: number, overdueWeight = OVERDUE_WEIGHT): number {

@@ -158,7 +158,7 @@ export class DestinationChoice {
     if (live === undefined) {
       const isBelowLimit = !isRemote && this.#active.countWithout(entry, localLimit) < localLimit
       if (isBelowLimit) return packet.local(REASON['below-limit'])
-    } else if (localLimit > 0 && live.keeps(this.#routing.self, ring)) {
+    } else if (localLimit > 0 && live.keeps(this.#routing.self, ring, table.ramp)) {
       return packet.local(REASON['at-average'])
     }
     // If the VIP has moved, redirect the flow to the new VIP owner, because that node receives the flow's packets once
@@ -192,7 +192,8 @@ export class DestinationChoice {
     const packet = this.#packet
     const { self, present } = this.#routing
     const cursor = this.#routing.cursorOf(tableIndex, ring)
-    const member = live.choose(self, localLimit > 0 && !isRemote, ring, cursor, packet.protocol !== PROTOCOL_UDP)
+    const mayRefuse = packet.protocol !== PROTOCOL_UDP
+    const member = live.choose(self, localLimit > 0 && !isRemote, ring, cursor, mayRefuse, table.ramp)
     if (member === REFUSED) {
       packet.drop(DROP.admission, REASON.admission)
       return VERDICT_RESET

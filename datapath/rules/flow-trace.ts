@@ -223,7 +223,10 @@ export class FlowTracer {
       ...(live && {
         live: {
           keepUpTo: live.keepUpTo(ring),
-          scores: scored.map((member) => ({ member, score: live.score(member) })),
+          scores: scored.map((member) => ({
+            member,
+            score: live.score(member, member === routing.self ? table.ramp : undefined),
+          })),
         },
       }),
       stateless,

@@ -1,5 +1,6 @@
 /** Computes the routing table of one service group, in the datapath's format. Pure. */
 import { isDeepStrictEqual } from 'node:util'
+import { RAMP_ONE } from '../../datapath/kernel/state/layout.generated.ts'
 import type { SnapshotTable } from '../../datapath/snapshot.ts'
 import { eligibilityOf, withLostPeers } from '../../policy/eligibility.ts'
 import { readView } from '../../policy/readings.ts'
@@ -97,7 +98,7 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
     previous: before?.result,
   }
   const result = servicePolicy(view, settings, inputs.seed)
-  const { ring, hashTable, settled, fixed, ...options } = result
+  const { ring, hashTable, settled, fixed, ramp, ...options } = result
   // UDP sessions and sticky clients leave a hung server only for a healthy one.
   const avoidsHung =
     view.members.some(({ isHung }) => isHung) &&
@@ -116,6 +117,7 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
       ...(view.members.some(({ self, health }) => self && health !== 'healthy') && { sendsLocalSessions: true }),
     }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
+    ...(ramp !== undefined && { ramp: Math.max(1, Math.floor(ramp * RAMP_ONE)) }),
     ring: slotsOf(ring, known?.ring),
     hashTable: slotsOf(hashTable, known?.hashTable),
     ...(settled !== undefined && { settled: slotsOf(settled, known?.settled) }),
@@ -175,7 +177,7 @@ function slotsOf(list: readonly number[], known: Uint16Array | undefined): Uint1
  * routes the packets of existing flows. So is a table whose flows must not be served by just any node, or by this one.
  */
 export function keepingLocal(table: SnapshotTable): SnapshotTable {
-  const { fixed: _fixed, ...shared } = table
+  const { fixed: _fixed, ramp: _ramp, ...shared } = table
   return table.stateless || table.affinity || table.isRemote || table.sendsLocalClients
     ? table
     : { ...shared, localLimit: Infinity, ring: new Uint16Array(0) }

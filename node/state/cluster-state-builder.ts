@@ -2,6 +2,7 @@
  * Builds the cluster state (cluster-state.ts) for each control loop round. Keeps the data that carries over between
  * rounds: node indices, node histories, VIP owners, service states, and the part that depends only on the membership.
  */
+import type { Member } from '../../gossip/types.ts'
 import { MEMBERS_MAX } from '../../datapath/snapshot.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
 import { ServiceStateTracker } from './service-states.ts'
@@ -29,6 +30,8 @@ const FIRST_CONTACT_MS = 10_000
 export interface ClusterStateBuilderOptions {
   startedMs: number
   slowStartMs: number
+  /** Whether the host has rebooted since the previous daemon ran, so that its servers are cold. */
+  hasRebooted?: boolean | undefined
   leases: RestartLeases
   /**
    * File that stores the node indices. Flow entries refer to nodes by index and stay in the datapath during a daemon
@@ -72,7 +75,9 @@ export class ClusterStateBuilder {
 
   make(facts: RoundFacts): ClusterState {
     const { index, history } = this.#memory
-    history.setSlowStart(facts.slowStartMs)
+    const { leases, hasRebooted } = this.#options
+    const isReturning = (peer: Member): boolean => leases.isReturning(peer, facts.nowMs)
+    history.setSlowStart(facts.slowStartMs, { isDrained: facts.own.drained, hasRebooted, isReturning })
     if (!facts.isAwaiting) index.giveUp()
     const membershipState = this.#membershipStateOf(facts)
     const services = this.#services.update(facts.stored, membershipState.serviceContext, facts.nowMs)

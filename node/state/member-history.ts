@@ -31,6 +31,8 @@ interface Remembered {
   reportVersion: number
   flowsAtReport: number
   ableSinceMs: number | undefined
+  /** Whether the node's server is known to have had no clients since this daemon started. */
+  wasIdle?: true
   /** Eligibility changes, oldest first. The first entry is the state `JOINING_MS` ago. */
   changes: { sinceMs: number; able: boolean }[]
   /** Samples of the number of flows that this node redirects to the peer, oldest first. */
@@ -45,17 +47,28 @@ interface Remembered {
   isJoining?: boolean
 }
 
+/** What tells a restarting daemon, whose server stays warm, from a node that is out of service. */
+interface RoundHints {
+  /** Whether an operator has drained this node. */
+  isDrained: boolean
+  /** Whether this daemon is the first after a reboot. */
+  hasRebooted?: boolean | undefined
+  /** See `RestartLeases.isReturning`. */
+  isReturning: (peer: Member) => boolean
+}
+
 export class MemberHistory {
   readonly #startedMs: number
   readonly #isNew: boolean
   /** Whether this node joined a cluster that was already running. */
   #isLate = false
   #slowStartMs: number
+  #round: RoundHints = { isDrained: false, isReturning: () => false }
   readonly #byId = new Map<string, Remembered>()
 
   /**
    * Nodes that are eligible when this daemon starts skip slow start. Slow start applies only to nodes that join or
-   * recover later.
+   * recover later, and to this node after a reboot.
    * @param isNew true if this node is joining the cluster; false if its daemon has only restarted
    */
   constructor(startedMs: number, slowStartMs: number, isNew = false) {
@@ -64,8 +77,10 @@ export class MemberHistory {
     this.#slowStartMs = slowStartMs
   }
 
-  setSlowStart(slowStartMs: number): void {
+  /** Call it before the nodes of a round are observed. */
+  setSlowStart(slowStartMs: number, round: RoundHints): void {
     this.#slowStartMs = slowStartMs
+    this.#round = round
   }
 
   /**
@@ -81,13 +96,20 @@ export class MemberHistory {
       known.reportVersion = member.reportVersion
       known.flowsAtReport = flowsAt(known.samples, nowMs - member.report.ageMs)
     }
-    if (!able) known.ableSinceMs = undefined
-    else known.ableSinceMs ??= this.#justStarted(nowMs) ? -Infinity : nowMs
+    this.#followSlowStart(known, member, able, nowMs)
     this.#noteAble(known, able, nowMs)
     return {
       flowsAtReport: known.flowsAtReport,
       ableForMs: known.ableSinceMs === undefined ? 0 : nowMs - known.ableSinceMs,
     }
+  }
+
+  #followSlowStart(known: Remembered, member: Member, able: boolean, nowMs: number): void {
+    const { isDrained, hasRebooted, isReturning } = this.#round
+    const drains = member.self ? isDrained : known.wasDrained === true
+    if (drains || (member.self && hasRebooted)) known.wasIdle = true
+    if (able) known.ableSinceMs ??= !known.wasIdle && (member.self || this.#justStarted(nowMs)) ? -Infinity : nowMs
+    else if (drains || !(member.self || isReturning(member))) known.ableSinceMs = undefined
   }
 
   /** Records whether a node is draining. Call it on every member record change. */

@@ -97,13 +97,19 @@ export interface ServiceState {
   readonly byVip: ReadonlyMap<string, ServiceGroup>
   /** Whether some node refuses connections at some addresses. Only then do `reachable` and `arriving` matter. */
   readonly isPartial: boolean
-  /** By VIP, `IPv4` or `IPv6`, and under `SHOWN` for `shownHealth`. */
+  /** By VIP, `IPv4` or `IPv6`, under `SHOWN` for `shownHealth`, and under `PAUSES` for a share of 0. */
   readonly changes: ReadonlyMap<string, Changes>
   /** Time at which a slow start ends and the state must be derived again; Infinity if there is none. */
   readonly staleMs: number
 }
 
 const SHOWN = 'shown'
+const PAUSES = 'pauses'
+
+function healthySinceMs(changes: Changes | undefined, id: string): number {
+  const change = changes?.get(id)
+  return change?.health === 'healthy' ? change.sinceMs : -Infinity
+}
 
 /** Returns the state of a service on a node, or undefined if the node does not have the service. */
 export function stateOn(
@@ -176,6 +182,10 @@ export function deriveService(
     return next
   }
 
+  // A deploy of single services pauses them with a share of 0.
+  const unpaused = states.map((state): Health => (state?.share === 0 ? 'refused' : 'healthy'))
+  const pauses = follow(PAUSES, unpaused, () => 'healthy')
+
   const { affinity } = service
   const selection = selectionOf(service)
   const policy = selection?.isSingle ? 'ring' : service.policy
@@ -200,7 +210,8 @@ export function deriveService(
     nodes.forEach(({ id, index, record, missingVips }, place) => {
       const own = health[place]!
       if (own === 'refused') return
-      const recoveredMs = (own === 'healthy' ? changed?.get(id)?.sinceMs : undefined) ?? -Infinity
+      const recoveredMs =
+        own === 'healthy' ? Math.max(healthySinceMs(changed, id), healthySinceMs(pauses, id)) : -Infinity
       const isRamping = nowMs < recoveredMs + slowStartMs
       if (isRamping) staleMs = Math.min(staleMs, recoveredMs + slowStartMs)
       const { share } = states[place]!

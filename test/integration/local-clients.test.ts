@@ -102,7 +102,7 @@ function testMode([mode, shape, others]: (typeof MODES)[number]): void {
 
   beforeAll(async () => {
     const options = { ...shape, family: 'both', gossipPreset: 'wan' } as const
-    const sections = { services, exits: { restartLeaseMs: 300_000 } }
+    const sections = { services, policy: { slowStartMs: 0 }, exits: { restartLeaseMs: 300_000 } }
     lab = await labUp({ name, ...options, servers: false, daemons: false, overrides: onEveryHost(options, sections) })
     clients = new LineClients(lab)
     for (const host of hosts) {
@@ -192,6 +192,23 @@ function testMode([mode, shape, others]: (typeof MODES)[number]): void {
     await untilServed()
     expect(await askAll(away)).toEqual(['h1'])
     await expectServed('exchange', session, 'h1')
+  })
+
+  test('new flows leave a node in slow start', async () => {
+    const setSlowStart = async (slowStartMs: number) => {
+      writeConfig(lab, 'h2', lab.paths('h2').config, { policy: { slowStartMs } })
+      await post('h2', '/v1/reload')
+    }
+    await post('h2', '/v1/drain')
+    await setSlowStart(600_000)
+    await post('h2', '/v1/undrain')
+    await untilConverged(lab, hosts)
+    const host = addressesFor('h2')[0]!
+    const answers = []
+    for (let i = 0; i < 30; i++) answers.push(await clients.ask('h2', { host, port: SERVICE }, 'a'))
+    expect(nodesOf(answers)).toContain('h1')
+    await setSlowStart(0)
+    await untilServed()
   })
 
   test('clients and their UDP sessions leave a stopped server', async () => {

@@ -8,7 +8,7 @@ import { describe, expect, it } from 'vitest'
 import { policies } from '../../policy/policies.ts'
 import type { PolicyMember, PolicyName, PolicyView } from '../../policy/types.ts'
 import { PROPERTY_RUNS, absurdViews, seeds, views } from './arbitrary-views.ts'
-import { average, fullFrom } from './reference/policies.ts'
+import { average, fullFrom, rampAmong } from './reference/policies.ts'
 import { asUsed, isPanic, mayReceive, suspicionCounts } from './reference/service.ts'
 import { settingsWith, slotsOf } from './views.ts'
 
@@ -109,26 +109,29 @@ describe.each(redirecting)('%s', (name) => {
 
 describe('above-average', () => {
   const tableFor = (view: PolicyView, seed: number) => policies['above-average'](view, SETTINGS, seed)
+  const receiversOf = (view: PolicyView) => view.members.filter((member) => mayReceive(member, view, SETTINGS))
+  const rampOf = (view: PolicyView, member: PolicyMember) => rampAmong(receiversOf(view), member, SETTINGS)
 
-  it('redirects nothing while this host is at or below the average and may serve', async () => {
+  it('redirects nothing while this host may serve, and is at or below the average for its ramped capacity', async () => {
     await forEveryView(views, (view, seed) => {
       const self = selfOf(view)
       if (!mayReceive(self, view, SETTINGS)) return
       const atAverage = average(view, SETTINGS) * self.capacityFlows
-      expect(tableFor(view, seed).localLimit).toBeGreaterThan(atAverage * (1 - 1e-12))
+      const ramp = rampOf(view, self)
+      const least = ramp === 1 ? atAverage : ramp * atAverage - 1
+      expect(tableFor(view, seed).localLimit).toBeGreaterThan(least * (1 - 1e-12) - (ramp === 1 ? 0 : 1e-9))
     })
   })
 
   it('gives no peer more than twice its capacity share, and less during slow start', async () => {
     await forEveryView(views, (view, seed) => {
-      if (!mayReceive(selfOf(view), view, SETTINGS)) return
+      if (!mayReceive(selfOf(view), view, SETTINGS) || rampOf(view, selfOf(view)) < 1) return
       const { ring } = tableFor(view, seed)
-      const receivers = view.members.filter((member) => mayReceive(member, view, SETTINGS))
-      const whole = receivers.reduce((sum, { capacity }) => sum + capacity, 0)
+      const whole = receiversOf(view).reduce((sum, { capacity }) => sum + capacity, 0)
       for (const [index, slots] of slotsOf(ring)) {
-        const { self, capacity, eligibleForMs, health } = named(view, index)
+        const { self, capacity } = named(view, index)
         if (self) continue
-        const ramp = health === 'failing' ? 1 : Math.min(1, eligibleForMs / SETTINGS.slowStartMs)
+        const ramp = rampOf(view, named(view, index))
         expect(slots).toBeLessThan((2 * ramp * capacity * ring.length) / whole + 1)
       }
     })
@@ -136,7 +139,7 @@ describe('above-average', () => {
 
   it('sends only replacement flows to a peer whose fresh report is at or above the average', async () => {
     await forEveryView(views, (view, seed) => {
-      if (!mayReceive(selfOf(view), view, SETTINGS)) return
+      if (!mayReceive(selfOf(view), view, SETTINGS) || rampOf(view, selfOf(view)) < 1) return
       const A = average(view, SETTINGS)
       for (const index of new Set(tableFor(view, seed).ring)) {
         const member = asUsed(named(view, index), view)

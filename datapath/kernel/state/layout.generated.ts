@@ -183,6 +183,8 @@ export const ENUM_TABLE_OPTION = {
   sendsLocalClients: 32,
   sendsLocalSessions: 64,
 } as const
+export const COLD_SHIFT = 8
+export const RAMP_ONE = 256
 export const TABLE = {
   limit: 0,
   halfOpenMax: 4,

@@ -49,6 +49,7 @@ export function wireCore(wiring: Wiring) {
     left,
     before: early?.left.snapshot,
     isJoining: !isRestart,
+    hasRebooted: (wiring.clusterFile.facts.bootId ?? bootId) !== bootId,
     hasLostFlows: choice.programs === undefined && early === undefined && isRestart,
     programs: choice.programs && delivery && (isRestart ? 'inherited' : 'new'),
     membership,

@@ -68,7 +68,12 @@ export function wireDocuments(wiring: Wiring, { control }: Core, forgetting: For
     },
     noteServing(): void {
       if (hasFiles && exits.request?.error === undefined)
-        clusterFile.update({ hasServed: true, isUpgraded: true, clusterKeys: [...cluster.keys.fingerprints] })
+        clusterFile.update({
+          hasServed: true,
+          isUpgraded: true,
+          bootId: wiring.host.bootId,
+          clusterKeys: [...cluster.keys.fingerprints],
+        })
     },
   }
 }

@@ -17,6 +17,8 @@ const schema = z.object({
   hasServed: z.boolean(),
   /** Whether it has served with a release after 0.4.0. */
   isUpgraded: z.boolean().optional(),
+  /** The boot in which it has last served. */
+  bootId: z.string().optional(),
   /** `files` if the node has seen that the cluster has no document, and `document` if it has held one. */
   source: z.enum(['unknown', 'files', 'document']),
   /** Whether the node's document has access lists. */

@@ -48,6 +48,14 @@ export function fullRouting(
       ...(states[node]?.refusedAt ?? []),
       ...(states[node]?.runs ? missingVips.filter((vip) => service.vips?.includes(vip)) : []),
     ])
+    const resumedMs = known.map(({ id }, node) => {
+      const health = states[node]?.share === 0 ? 'refused' : 'healthy'
+      const key = `${service.name} paused ${id}`
+      const last = before.get(key)
+      if (last !== undefined || health !== 'healthy')
+        changes.set(key, last?.health === health ? last : { health, sinceMs: nowMs })
+      return health === 'healthy' ? (changes.get(key)?.sinceMs ?? -Infinity) : -Infinity
+    })
     const healthIn = (scope: string, isIpv6: boolean) =>
       known.map(({ id, hasIpv6 }, node) => {
         const isOut = (isIpv6 && !hasIpv6) || refusedAt[node]!.includes(scope)
@@ -56,7 +64,8 @@ export function fullRouting(
         const last = before.get(key)
         if (backends === undefined && (last !== undefined || health !== 'healthy'))
           changes.set(key, last?.health === health ? last : { health, sinceMs: nowMs })
-        return { health, sinceMs: health === 'healthy' ? (changes.get(key)?.sinceMs ?? -Infinity) : -Infinity }
+        const sinceMs = Math.max(changes.get(key)?.sinceMs ?? -Infinity, resumedMs[node]!)
+        return { health, sinceMs: health === 'healthy' ? sinceMs : -Infinity }
       })
     const byFamily = [healthIn('IPv4', false), all.some(isIpv6Text) ? healthIn('IPv6', true) : []]
     return stored.table.addressesOf(service, all).map((address): Expected => {

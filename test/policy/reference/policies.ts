@@ -40,7 +40,18 @@ export function expected(name: PolicyName, view: PolicyView, settings: PolicySet
     return { ...aboveAverage(self, receivers, average(view, settings), settings), table }
   }
   const all = name === 'ring' || name === 'hash'
-  return { localLimit: 0, shares: byCapacity(all ? receivers : peers), table }
+  return { localLimit: 0, shares: byRampedCapacity(all ? receivers : peers, settings), table }
+}
+
+/** A member's slow start factor, relative to the warmest of the healthy members that are not on trial. */
+export function rampAmong(members: readonly PolicyMember[], member: PolicyMember, settings: PolicySettings): number {
+  const own = (j: PolicyMember) => (j.health === 'failing' ? 1 : Math.min(1, j.eligibleForMs / settings.slowStartMs))
+  const warmest = Math.max(...members.filter((j) => j.health === 'healthy' && j.share === undefined).map(own))
+  return warmest > 0 ? Math.min(1, own(member) / warmest) : 1
+}
+
+function byRampedCapacity(members: readonly PolicyMember[], settings: PolicySettings): Map<number, number> {
+  return byCapacity(members.map((j) => ({ ...j, capacity: j.capacity * rampAmong(members, j, settings) })))
 }
 
 /** A of the view: the mean load of everybody in service. */
@@ -63,7 +74,7 @@ function aboveAverage(self: PolicyMember, receivers: readonly PolicyMember[], A:
 
   const capacityShare = byCapacity(receivers)
   const peers = receivers.filter((member) => member !== self)
-  const ramp = (j: PolicyMember) => (j.health === 'failing' ? 1 : Math.min(1, j.eligibleForMs / settings.slowStartMs))
+  const ramp = (j: PolicyMember) => rampAmong(receivers, j, settings)
   const estimate = (j: PolicyMember) => Math.max(0, j.load + (j.myFlows - j.myFlowsAtReport) / j.capacityFlows)
   const blind = (j: PolicyMember) => (1 - belief(j, settings)) * ramp(j) * capacityShare.get(j.index)!
   const need = (j: PolicyMember) => Math.max(0, A - estimate(j) + REPLACED * mine(j, estimate(j)))
@@ -81,5 +92,15 @@ function aboveAverage(self: PolicyMember, receivers: readonly PolicyMember[], A:
   }
   const shares = new Map(peers.map((j) => [j.index, shareAt(2 ** low)(j)]))
   shares.set(self.index, 1 - sum([...shares.values()]))
-  return { localLimit, shares }
+  if (ramp(self) === 1) return { localLimit, shares }
+
+  // In its own slow start, this node takes its reduced share first, and the peers divide what it would have kept.
+  const ramped = byRampedCapacity(receivers, settings)
+  const own = self.load > level ? 0 : ramped.get(self.index)!
+  const kept = shares.get(self.index)!
+  for (const { index } of peers)
+    shares.set(index, (1 - own) * (shares.get(index)! + (kept * ramped.get(index)!) / (1 - ramped.get(self.index)!)))
+  shares.set(self.index, own)
+  const atAverage = Math.ceil(A * (1 + settings.tolerance) * C + settings.z * Math.sqrt(A * C))
+  return { localLimit: Math.floor(ramp(self) * atAverage), shares }
 }

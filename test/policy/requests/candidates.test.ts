@@ -29,7 +29,10 @@ it.each<[string, Partial<PolicyMember>[], [number, number[]]]>([
   ['no unhealthy peer', [{}, {}, { health: 'failing' }, { health: 'refused' }], [1, [0, 100, 0, 0]]],
   ['distant peers get a third at most', [{}, {}, FAR, FAR, FAR], [1, [0, 67, 11, 11, 11]]],
   ['distant peers get everything if there are no nearby ones', [{}, FAR, FAR], [1, [0, 50, 50]]],
-  ['the only peer ramps up', [{}, { eligibleForMs: 2_500 }], [1, [80, 20]]],
+  ['the only peer ramps up', [{}, { eligibleForMs: 2_500 }], [1, [91, 9]]],
+  ['this node ramps up like a peer', [{ eligibleForMs: 2_500 }, {}], [1, [9, 91]]],
+  ['nodes that start together are equal', [{ eligibleForMs: 0 }, { eligibleForMs: 0 }], [1, [0, 100]]],
+  ['a draining node spares a peer in slow start', [{ draining: true }, { eligibleForMs: 2_500 }, {}], [0, [0, 20, 80]]],
   ['a draining node is not a candidate', [{ draining: true }, {}, {}], [0, [0, 50, 50]]],
   [
     'failing nodes stay candidates while the others queue',

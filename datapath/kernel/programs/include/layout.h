@@ -249,6 +249,10 @@ enum table_option {
 	OPTION_SENDS_LOCAL_SESSIONS = 64,
 };
 
+/* The second byte of `options` is the capacity that this node lacks during its slow start, in 256ths. */
+#define COLD_SHIFT 8
+#define RAMP_ONE 256
+
 struct table {
 	__u32 limit; /* local limit, in active flows */
 	__u32 half_open_max; /* maximum half-open flows that count toward the limit */

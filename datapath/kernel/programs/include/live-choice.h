@@ -65,6 +65,30 @@ verified_once __s32 score_of(__u32 member, __u32 overdue_weight)
 	return score < SCORE_MAX ? score : SCORE_MAX;
 }
 
+inline_always __u32 ramp_of(const struct table *table)
+{
+	return RAMP_ONE - (table->options >> COLD_SHIFT & (RAMP_ONE - 1));
+}
+
+/* Returns this node's score. During slow start, its requests in flight weigh on a smaller capacity. */
+verified_once __s32 own_score(__u32 self)
+{
+	const struct packet *packet = this_packet();
+	const struct meter *m = active_meter();
+	__s32 score = score_of(self, OVERDUE_WEIGHT);
+	const struct terms *terms;
+	__u64 cold;
+	__u32 ramp;
+
+	if (!m || !packet || (ramp = ramp_of(table_of(config_of(packet), packet))) == RAMP_ONE)
+		return score;
+	terms = &m->terms[terms_of(m, packet, self)];
+	cold = (__u64)(at_least_zero(terms->base + terms->live * SCORE_ONE) + SCORE_ONE) * (__u32)terms->cost / ramp;
+	return cold >= SCORE_MAX ? SCORE_MAX : (__s32)cold > score ? cold : score;
+}
+
+_Static_assert(RAMP_ONE == SCORE_ONE, "the two units cancel in own_score");
+
 /* Returns the node in a slot of the current packet's ring. As a global function, it keeps loops cheap to verify. */
 verified_once __u32 ring_member(__u32 number)
 {
@@ -127,7 +151,7 @@ verified_once int live_standing(__u32 self)
 		if (limit < set->idle_score)
 			limit = set->idle_score;
 	}
-	return score_of(self, OVERDUE_WEIGHT) <= limit ? AT_AVERAGE : ABOVE_AVERAGE;
+	return own_score(self) <= limit ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
 /* Adds the packet's flow to the live counts of the node that it is redirected to. */
@@ -164,7 +188,7 @@ verified_once __u32 choose_live(void)
 		return HERE;
 	cursor = cursor_of(packet, RING_CURSOR);
 	best = config->self;
-	lowest = table->limit != 0 && !is_remote(table) ? score_of(best, OVERDUE_WEIGHT) : SCORE_MAX + 1LL;
+	lowest = table->limit != 0 && !is_remote(table) ? own_score(best) : SCORE_MAX + 1LL;
 	if (rule_of(m, score_set_of(m, packet)) != RULE_REPORTS)
 		count = table->ring.count;
 	pair = lowest * (PAIR_MASK + 1) | best;

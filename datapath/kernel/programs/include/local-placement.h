@@ -87,6 +87,16 @@ verified_once int would_be_denied(__u32 peer)
 	return is_blocked(config->access + 2 * packet->service.access, wire);
 }
 
+/* True if a flow leaves a node that could serve it. Slow start selects by port, so that a retransmission does the same. */
+inline_always int sends_local_client(const struct table *table, const struct packet *packet)
+{
+	struct per_cpu *per_cpu;
+
+	if (table->options & OPTION_SENDS_LOCAL_CLIENTS)
+		return 1;
+	return packet->key.client_port * 0x9e3779b1 >> 24 >= ramp_of(table) && (per_cpu = this_cpu()) && !is_lease_expired(now(per_cpu));
+}
+
 /* Selects the destination of a new flow. UNPLACED refuses the flow. */
 verified_once __u32 choose_for_local_client(int must_leave)
 {
@@ -113,7 +123,7 @@ verified_once __u32 choose_for_local_client(int must_leave)
 	if (!has_table(config, packet) ||
 	    (owner != HERE && (route->flags & LOCAL_IS_FIRST_START) && (member_at(config, config->self)->flags & MEMBER_STARTING)))
 		return owner;
-	if (!must_leave && !is_remote(table) && !(places_all && (table->options & OPTION_SENDS_LOCAL_CLIENTS)))
+	if (!must_leave && !is_remote(table) && !(places_all && sends_local_client(table, packet)))
 		return HERE;
 	peer = choose_peer();
 	if (!must_leave && !is_remote(table) && would_be_denied(peer == UNPLACED ? config->self : peer))

@@ -34,18 +34,18 @@ export class ServingNodes {
 }
 
 /**
- * Whether load pushes may place a service's connections. All nodes in the ring are then compared, so a peer in slow start
+ * Whether load pushes may place a service's connections. All nodes in the ring are then compared, so a node in slow start
  * or on trial after an ejection would get a full share despite its few ring slots.
  */
 export function allowsFreshCounts(name: string, clusterState: ClusterState, slowStartMs: number): boolean {
-  const { services, known, self, ejections, nowMs } = clusterState
+  const { services, known, ejections, nowMs } = clusterState
   const state = services.states.find(({ service }) => service.name === name)
   if (state?.service.protocol !== 'tcp' || state.service.affinity) return false
   return [state.group, state.ipv6Group].every((group, family) =>
     known.every((node) => {
       const backend = group?.backends.get(node.index)
       if (backend?.endpoints !== undefined) return false
-      if (node === self || backend?.health !== 'healthy' || !isActive(node) || !node.policy.reachable) return true
+      if (backend?.health !== 'healthy' || !isActive(node) || !node.policy.reachable) return true
       const share = ejections.restrictions.get(poolKey(name, family === 1))?.get(node.id)?.share
       return share === undefined
         ? Math.min(node.policy.eligibleForMs, nowMs - backend.sinceMs) >= slowStartMs
