@@ -108,6 +108,7 @@ test.each<[string, Partial<SiteSpec>, Event, protocol?: string]>([
 
 test.each<[string, Setup, Event, node?: string]>([
   ['a restart of its daemon', siteWith({}), restartDaemon],
+  ['the same with a health check', siteWith(NODE_IP, { check: { type: 'tcp', rise: 3 } }), restartDaemon],
   ['a restart of a peer’s daemon', siteWith({ policy: 'ring' }), (cluster) => restartDaemon(cluster, 'h2'), 'h2'],
   ['a restart of all servers', siteWith({}), (cluster) => restartServers(cluster, ['h1', 'h2'])],
   [

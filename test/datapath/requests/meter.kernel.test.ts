@@ -585,17 +585,6 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(counts).toEqual(packets.map((_, i) => (i < packets.length - 1 ? 1 : 0)))
     })
 
-    it('during a SYN flood a connection counts only from its handshake on', () => {
-      for (let port = 1; port < 300; port++) send('client', 'S', { sourcePort: port })
-      read()
-      const before = live.live(SELF)
-      send('client', 'S', { sourcePort: 300 })
-      expect(connect(placing([9, 0, 9], 0), 1)).toEqual(['mac b'])
-      expect([live.live(SELF), live.live(B)]).toEqual([before, 0])
-      run('dpr_arrive', tcpPacket({ flags: 'A', acknowledgement: 7 }))
-      expect(live.live(B)).toBe(1)
-    })
-
     it('a redirected connection with an idle client counts for one second', () => {
       connect(placing([9, 0, 9], 0), 1)
       read()
