@@ -30,8 +30,6 @@ const FIRST_CONTACT_MS = 10_000
 export interface ClusterStateBuilderOptions {
   startedMs: number
   slowStartMs: number
-  /** Whether the host has rebooted since the previous daemon ran, so that its servers are cold. */
-  hasRebooted?: boolean | undefined
   leases: RestartLeases
   /**
    * File that stores the node indices. Flow entries refer to nodes by index and stay in the datapath during a daemon
@@ -75,7 +73,8 @@ export class ClusterStateBuilder {
 
   make(facts: RoundFacts): ClusterState {
     const { index, history } = this.#memory
-    const { leases, hasRebooted } = this.#options
+    const { leases } = this.#options
+    const { hasRebooted } = leases
     const isReturning = (peer: Member): boolean => leases.isReturning(peer, facts.nowMs)
     history.setSlowStart(facts.slowStartMs, { isDrained: facts.own.drained, hasRebooted, isReturning })
     if (!facts.isAwaiting) index.giveUp()

@@ -52,7 +52,7 @@ interface RoundHints {
   /** Whether an operator has drained this node. */
   isDrained: boolean
   /** Whether this daemon is the first after a reboot. */
-  hasRebooted?: boolean | undefined
+  hasRebooted: boolean
   /** See `RestartLeases.isReturning`. */
   isReturning: (peer: Member) => boolean
 }
@@ -63,7 +63,7 @@ export class MemberHistory {
   /** Whether this node joined a cluster that was already running. */
   #isLate = false
   #slowStartMs: number
-  #round: RoundHints = { isDrained: false, isReturning: () => false }
+  #round: RoundHints = { isDrained: false, hasRebooted: false, isReturning: () => false }
   readonly #byId = new Map<string, Remembered>()
 
   /**

@@ -27,6 +27,8 @@ const SETTLING_MS = 5_000
 const TOGETHER_MS = 30_000
 
 export class RestartLeases {
+  /** Whether this host has rebooted since a daemon last served on it, so that its servers are cold. */
+  readonly hasRebooted: boolean
   readonly #restartedMs: number
   readonly #announced: readonly string[]
   /** Lease expiry time by node id, including leases that have already expired. */
@@ -40,7 +42,8 @@ export class RestartLeases {
    * @param restartedMs time at which this daemon started, if its host was not rebooted
    * @param announced the VIPs that the previous daemon owned. A peer whose VIP had already failed over gets no extension.
    */
-  constructor(restartedMs = -Infinity, announced: readonly string[] = []) {
+  constructor(restartedMs = -Infinity, announced: readonly string[] = [], hasRebooted = false) {
+    this.hasRebooted = hasRebooted
     this.#restartedMs = restartedMs
     this.#announced = announced
   }

@@ -32,7 +32,8 @@ export function wireCore(wiring: Wiring) {
   const socketReader = openSocketReader()
   undo.add('socket reader', () => socketReader.close())
   const load = new OwnLoad({ config, reader: host.probes.loadSource, nowMs: boottimeMs() })
-  const leases = new RestartLeases(left.served.length > 0 ? boottimeMs() : undefined, left.answered)
+  const hasRebooted = (wiring.clusterFile.facts.bootId ?? bootId) !== bootId
+  const leases = new RestartLeases(left.served.length > 0 ? boottimeMs() : undefined, left.answered, hasRebooted)
   const { runtimeDirectory } = config
   const pins = new PinnedClients({ files, membership, runtimeDirectory, nowMs: boottimeMs })
   undo.add(
@@ -49,7 +50,6 @@ export function wireCore(wiring: Wiring) {
     left,
     before: early?.left.snapshot,
     isJoining: !isRestart,
-    hasRebooted: (wiring.clusterFile.facts.bootId ?? bootId) !== bootId,
     hasLostFlows: choice.programs === undefined && early === undefined && isRestart,
     programs: choice.programs && delivery && (isRestart ? 'inherited' : 'new'),
     membership,
