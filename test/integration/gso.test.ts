@@ -234,7 +234,11 @@ describe.for(SITES)('$title, $datapath', ({ title, create, config, datapath, rec
     await untilEligible(lab)
     await untilPasses(async () => expect(await failures(RETRY_AFTER_MS)).toEqual([]))
   })
-  afterAll(() => site.down())
+  afterAll(async () => {
+    // The lab does not know the containers' namespaces.
+    for (const container of containers.values()) container.kill()
+    await site.down()
+  })
 
   it.for(receivers)('$title', tags, async (receiver) => {
     await setReceivers(receiver)
