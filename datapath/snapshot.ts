@@ -262,6 +262,8 @@ export interface SnapshotTable {
   sendsLocalSessions?: true
   /** True if the ring is used in turn even while other tables select backend nodes by live request counts. */
   ignoresLoad?: true
+  /** The share of its capacity that this node has during its slow start: a multiple of 1/256, above 0 and below 1. */
+  ramp?: number
   /**
    * Fixed shares: slots that new flows take in turn before the local limit and the ring apply. A flow that gets a member
    * index goes to that node, and a flow that gets `NOT_FIXED` is placed as usual.

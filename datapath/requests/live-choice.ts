@@ -136,12 +136,12 @@ export class LiveChoice {
   }
 
   /** @param ramp `SnapshotTable.ramp`, if the member is this node */
-  score(member: number, ramp = SCORE_ONE): number {
+  score(member: number, ramp = 1): number {
     return this.#rampedScore(member, ramp) / SCORE_ONE
   }
 
   /** Whether this node should serve a new flow locally. */
-  keeps(self: number, ring: ArrayLike<number> = [], ramp = SCORE_ONE): boolean {
+  keeps(self: number, ring: ArrayLike<number> = [], ramp = 1): boolean {
     return this.#rampedScore(self, ramp) <= this.#keepUpTo(ring)
   }
 
@@ -157,7 +157,7 @@ export class LiveChoice {
     ring: ArrayLike<number>,
     cursor: number,
     mayRefuse: boolean,
-    ramp = SCORE_ONE,
+    ramp = 1,
   ): number {
     let best = self
     let lowest = selfServes ? this.#rampedScore(self, ramp) : WORD_MAX + 1
@@ -197,10 +197,13 @@ export class LiveChoice {
   /** During slow start, this node's requests in flight weigh on a smaller capacity. */
   #rampedScore(self: number, ramp: number): number {
     const score = this.#score(self)
-    if (ramp === SCORE_ONE) return score
+    if (ramp === 1) return score
     const at = this.#termsAt(self)
     const load = Math.max(0, this.#words[at + TERMS.base / 4]! + this.live(self) * SCORE_ONE) + SCORE_ONE
-    return Math.max(score, Math.min(WORD_MAX, Math.floor((load * this.#words[at + TERMS.cost / 4]!) / ramp)))
+    return Math.max(
+      score,
+      Math.min(WORD_MAX, Math.floor((load * this.#words[at + TERMS.cost / 4]!) / (SCORE_ONE * ramp))),
+    )
   }
 
   #score(member: number, overdueWeight = OVERDUE_WEIGHT): number {

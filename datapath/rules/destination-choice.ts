@@ -27,13 +27,6 @@ import { type LiveChoice, REFUSED } from '../requests/live-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
 import { NOT_FIXED, type SnapshotTable } from '../snapshot.ts'
 
-declare module '../snapshot.ts' {
-  interface SnapshotTable {
-    /** This node's capacity during its slow start, in 256ths. Absent at full capacity. */
-    ramp?: number
-  }
-}
-
 /**
  * Size of the cache of recent flows that have no flow entry. With the cache, each such flow is counted once instead of
  * once per packet.

@@ -1,6 +1,5 @@
 /** Computes the routing table of one service group, in the datapath's format. Pure. */
 import { isDeepStrictEqual } from 'node:util'
-import { RAMP_ONE } from '../../datapath/kernel/state/layout.generated.ts'
 import type { SnapshotTable } from '../../datapath/snapshot.ts'
 import { eligibilityOf, withLostPeers } from '../../policy/eligibility.ts'
 import { readView } from '../../policy/readings.ts'
@@ -11,6 +10,9 @@ import { RING_SLOTS_MAX } from '../base/constants.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
 import type { Restriction } from '../state/inputs.ts'
 import type { ServiceGroup } from '../state/service-state.ts'
+
+/** See `SnapshotTable.ramp`. */
+const RAMP_STEPS = 256
 
 /** A service group, with the restrictions that outlier ejection has put on its nodes, by node id. */
 export interface RestrictedGroup {
@@ -117,7 +119,7 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
       ...(view.members.some(({ self, health }) => self && health !== 'healthy') && { sendsLocalSessions: true }),
     }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
-    ...(ramp !== undefined && { ramp: Math.max(1, Math.floor(ramp * RAMP_ONE)) }),
+    ...(ramp !== undefined && { ramp: Math.max(1, Math.floor(ramp * RAMP_STEPS)) / RAMP_STEPS }),
     ring: slotsOf(ring, known?.ring),
     hashTable: slotsOf(hashTable, known?.hashTable),
     ...(settled !== undefined && { settled: slotsOf(settled, known?.settled) }),

@@ -106,14 +106,14 @@ export class ServiceWriter {
   /** Returns false if the table's slots do not fit. */
   #table(slot: number, table: SnapshotTable, parts: object[]): boolean {
     const { view, bytes } = this.#shared
-    const { localLimit, refusing = [], ramp = at.RAMP_ONE } = table
+    const { localLimit, refusing = [], ramp = 1 } = table
     bytes.fill(0, slot, slot + at.TABLE.bytes)
     const isLimited = localLimit < 2 ** 31
     const halfOpenMax = isLimited ? Math.ceil(localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1
     view.setUint32(slot + at.TABLE.limit, isLimited ? Math.ceil(localLimit) : at.NO_LIMIT, true)
     view.setUint32(slot + at.TABLE.halfOpenMax, halfOpenMax, true)
     const options = OPTIONS.reduce((bits, [name, bit]) => (table[name] ? bits | bit : bits), 0)
-    view.setUint32(slot + at.TABLE.options, options | ((at.RAMP_ONE - ramp) << at.COLD_SHIFT), true)
+    view.setUint32(slot + at.TABLE.options, options | ((at.RAMP_ONE * (1 - ramp)) << at.COLD_SHIFT), true)
     for (const member of refusing) {
       if (member < at.MEMBERS) bytes[slot + at.TABLE.refusing + (member >>> 3)]! |= 1 << (member & 7)
     }

@@ -139,10 +139,10 @@ describe.each(['eBPF', 'TUN'])('the %s datapath', (datapath) => {
   })
 
   it.each<[string, ramp: number, bases: number[], ring: number[], verdict: string]>([
-    ['redirects from an idle node at a quarter of its capacity', 64, [0, 2, 9], [B, C], 'mac b'],
-    ['keeps the flow there if the peers have over four times its load', 64, [0, 4, 9], [B, C], 'local'],
-    ['keeps the flow there in its own ring slot', 64, [0, 2, 9], [B, C, SELF], 'local'],
-    ['keeps it on an idle node at three quarters of its capacity', 192, [0, 0, 0], [B, C], 'local'],
+    ['redirects from an idle node at a quarter of its capacity', 0.25, [0, 2, 9], [B, C], 'mac b'],
+    ['keeps the flow there if the peers have over four times its load', 0.25, [0, 4, 9], [B, C], 'local'],
+    ['keeps the flow there in its own ring slot', 0.25, [0, 2, 9], [B, C, SELF], 'local'],
+    ['keeps it on an idle node at three quarters of its capacity', 0.75, [0, 0, 0], [B, C], 'local'],
   ])('in slow start %s', (_title, ramp, bases, ring, verdict) => {
     expect(placing(datapath, bases, { ramp, ring: Uint16Array.from(ring) }).send(tcpPacket({}))).toBe(verdict)
   })
