@@ -55,6 +55,7 @@ export const FLOW_ANSWERED = 256
 export const FLOW_HTTP2 = 512
 export const FLOW_RESTARTED = 1024
 export const FLOW_AWAITING = 2048
+export const FLOW_QUEUED = 4096
 export const FLOW_HALF_OPEN = 8192
 export const OPENED_LONG_LIVED = 2
 export const METERED = {
@@ -135,7 +136,8 @@ export const SERVICE_TIMES = {
   lateTime: 36,
   greets: 40,
   isHttp2: 44,
-  isQuic: 46,
+  isQuic: 45,
+  multiplexes: 46,
   sendsTickets: 48,
   bins: 52,
   bytes: 1460,

@@ -67,7 +67,7 @@ const HALF_OPEN_MAX = 4_096
 /** Times after which the entries of an idle flow and of a stalled request are removed. */
 const IDLE_MS = 12_000
 const STALLED_MS = 30_000
-/** A multiplexed flow counts as one request in flight for this long after its latest request. */
+/** A multiplexed flow counts as one request in flight for this long after its latest request, or as long as one may take. */
 const BUSY_MS = 1_000
 const POSTPONED_MAX = 2
 const LONG_LIVED_MS = 1_000
@@ -260,7 +260,7 @@ export class RequestMeter {
     }
     if (phase === PHASE_IDLE) return this.#visitIdle(at, entry, scan.nowMs, read) || ageMs <= IDLE_MS
     const overtakenMs = meterMs((service.answered - view.getInt32(at + METERED.since, true)) | 0)
-    const next = phaseAfter(phase, ageMs, phase === PHASE_WAITING && overtakenMs > scan.longPollMs(service.name))
+    const next = phaseAfter(phase, ageMs, overtakenMs, scan.longPollMs(service.name))
     if (next !== phase) view.setUint8(at + METERED.phase, next)
     if (next === PHASE_PARKED) {
       read.stalled++
@@ -297,8 +297,8 @@ export class RequestMeter {
 }
 
 /** Returns the phase of a local flow once the time since its latest request is taken into account. */
-function phaseAfter(phase: number, ageMs: number, isOvertaken: boolean): number {
-  if (phase === PHASE_WAITING && (isOvertaken || ageMs > WAIT_MS_MAX)) return PHASE_PARKED
+function phaseAfter(phase: number, ageMs: number, overtakenMs: number, longPollMs: number): number {
+  if (phase === PHASE_WAITING && (overtakenMs > longPollMs || ageMs > WAIT_MS_MAX)) return PHASE_PARKED
   if (phase === PHASE_OPENING && ageMs > FIRST_REQUEST_GRACE_MS) return PHASE_IDLE
-  return phase === PHASE_BUSY && ageMs > BUSY_MS ? PHASE_IDLE : phase
+  return phase === PHASE_BUSY && ageMs > Math.max(BUSY_MS, longPollMs) ? PHASE_IDLE : phase
 }

@@ -16,6 +16,8 @@ export interface RuleNode {
   reported: ServiceLoad
   /** The freshest count of open connections. */
   connections: number
+  /** See `connectionWeights`. */
+  weight: number
   /** The distance cost, unless the score ignores it. */
   penalty: number
   isPushing: boolean
@@ -59,10 +61,23 @@ export class RuleSelector {
     else this.#unsuitedSinceMs ??= nowMs
     const unsuitedMs = nowMs - (this.#unsuitedSinceMs ?? nowMs)
     const isSuited = unsuitedMs < SETTLING_MS && !hasHungNode(facts.nodes)
-    const levels = facts.nodes.map(({ connections, learned }) => connections / learned.configured)
+    const levels = facts.nodes.map(({ connections, weight }) => connections / weight)
     if (isSuited && Math.max(...levels) - Math.min(...levels) <= SPREAD_MAX) return 'connections'
     return hasFewShortRequests(facts) ? 'requests' : 'reports'
   }
+}
+
+/**
+ * Returns the nodes' weights under the rule *connections*. A multiplexed connection counts as one request in flight, so
+ * the usual score knows no more about it. A slow node then gets a lower weight, instead of ending the rule.
+ */
+export function connectionWeights(nodes: readonly LearnedNode[], isMultiplexed: boolean): number[] {
+  const fastest = Math.max(
+    ...nodes.map(({ inService, capacity, configured }) => (inService ? capacity / configured : 0)),
+  )
+  return nodes.map(({ capacity, configured }) =>
+    isMultiplexed && (SLOWNESS_MAX * capacity) / configured < fastest ? capacity / fastest : configured,
+  )
 }
 
 /**
@@ -82,12 +97,11 @@ function connectionsPredictLoad({ nodes, hasDistantNodes, isHeavy, arrivals }: R
 }
 
 function areAlike(nodes: readonly RuleNode[]): boolean {
-  const fastest = Math.max(...nodes.map(({ learned }) => learned.capacity / learned.configured))
+  const fastest = Math.max(...nodes.map(({ learned, weight }) => learned.capacity / weight))
   return (
     queueingNodes(nodes).length === 0 &&
     nodes.every(
-      ({ learned, penalty }) =>
-        penalty <= PENALTY_MAX && (SLOWNESS_MAX * learned.capacity) / learned.configured >= fastest,
+      ({ learned, weight, penalty }) => penalty <= PENALTY_MAX && (SLOWNESS_MAX * learned.capacity) / weight >= fastest,
     )
   )
 }

@@ -30,8 +30,15 @@ export const IN_FLIGHT_SMOOTHING_MS = 500
 export const RESPONSE_SMOOTHING_MS = 2_000
 /** Minimum squared coefficient of variation, so that a few equal samples do not imply zero variance. */
 const VARIATION_MIN = 0.25
+/** Above this share of responses on multiplexed flows, samples are scarce, because such a flow has about one. */
+const SCARCE_FROM = 0.2
+/** This many scarce samples are kept for longer. They are too few for a variance, which one long queue would inflate. */
+const SCARCE_SAMPLES = 8
+const SCARCE_SMOOTHING_MS = 20_000
+const SCARCE_VARIATION_MAX = 0.5
 
 export class RequestLoadEstimator {
+  readonly #hasHeadStarts: boolean
   #inFlight = 0
   #rate = 0
   #responses = 0
@@ -39,6 +46,11 @@ export class RequestLoadEstimator {
   #weight = 0
   #sumMs = 0
   #sumSquares = 0
+
+  /** @param hasHeadStarts whether overlapping requests are timed from the oldest. Otherwise their times are too short. */
+  constructor(hasHeadStarts = false) {
+    this.#hasHeadStarts = hasHeadStarts
+  }
 
   /** Forgets this share of the recent load at once, because its clients have left. */
   discount(share: number): void {
@@ -52,15 +64,18 @@ export class RequestLoadEstimator {
     if (elapsedMs > 0) this.#rate = this.#rate * kept + ((1 - kept) * sample.responses * 1_000) / elapsedMs
     this.#responses = this.#responses * kept + sample.responses
     this.#overlapped = this.#overlapped * kept + (sample.overlapped ?? 0)
-    this.#weight = this.#weight * kept + sample.timed
-    this.#sumMs = this.#sumMs * kept + sample.sumMs
-    this.#sumSquares = this.#sumSquares * kept + sample.sumSquares
+    const overlapped = this.#overlapped > 0 ? Math.min(1, this.#overlapped / this.#responses) : 0
+    const isScarce = this.#hasHeadStarts && overlapped > SCARCE_FROM && this.#weight < SCARCE_SAMPLES
+    const timesKept = isScarce ? Math.exp(-elapsedMs / SCARCE_SMOOTHING_MS) : kept
+    this.#weight = this.#weight * timesKept + sample.timed
+    this.#sumMs = this.#sumMs * timesKept + sample.sumMs
+    this.#sumSquares = this.#sumSquares * timesKept + sample.sumSquares
     const isKnown = this.#weight > 0.01 && this.#sumMs > 0
     const responseMs = isKnown ? this.#sumMs / this.#weight : 0
-    const variation = isKnown ? this.#sumSquares / this.#weight / responseMs ** 2 - 1 : 1
-    // If most flows are multiplexed, most samples come from flows that have yet to be recognized.
-    const serial = this.#overlapped > 0 ? Math.max(0, 1 - this.#overlapped / this.#responses) : 1
-    const precision = isKnown ? (this.#weight * serial ** 2) / Math.max(VARIATION_MIN, variation) : 0
+    const measured = isKnown ? this.#sumSquares / this.#weight / responseMs ** 2 - 1 : 1
+    const variation = Math.max(VARIATION_MIN, isScarce ? Math.min(measured, SCARCE_VARIATION_MAX) : measured)
+    const valid = this.#hasHeadStarts ? 1 : (1 - overlapped) ** 2
+    const precision = isKnown ? (this.#weight * valid) / variation : 0
     return { inFlight: this.#inFlight, rate: this.#rate, responseMs, precision }
   }
 }

@@ -7,7 +7,10 @@ import {
   smooth,
 } from './request-load.ts'
 
-/** Unlike the node's figures, `inFlight` and `responseMs` include the waits for late HTTP/2 responses. */
+/**
+ * Unlike the node's figures, `inFlight` and `responseMs` include the waits for late HTTP/2 responses, and the head starts
+ * of older requests (datapath/kernel/programs/include/multiplexing.h).
+ */
 export interface ServiceLoad extends RequestLoad {
   connections: number
   /**
@@ -48,7 +51,7 @@ const PERSISTENCE_MS = 5_000
 const LONG_LIVED_ASSUMED = 3
 
 export class ServiceLoadEstimator {
-  readonly #requests = new RequestLoadEstimator()
+  readonly #requests = new RequestLoadEstimator(true)
   #connections = 0
   #forged = 0
   #lateInFlight = 0
@@ -62,14 +65,14 @@ export class ServiceLoadEstimator {
     if (this.#connections > 0)
       this.#requests.discount(Math.min(1, Math.max(0, flows.closed - flows.brief - flows.opened) / this.#connections))
     const load = this.#requests.add(
-      late === 0
+      lateMs === 0
         ? requests
         : {
             ...requests,
             responses: requests.responses + late,
             timed: requests.timed + late,
             sumMs: requests.sumMs + lateMs,
-            sumSquares: requests.sumSquares + lateMs ** 2 / late,
+            sumSquares: requests.sumSquares + lateMs ** 2 / Math.max(1, late),
           },
       elapsedMs,
     )

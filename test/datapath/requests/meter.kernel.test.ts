@@ -393,9 +393,66 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect([late, framed, lateMs > 19]).toEqual([1, 1, true])
     })
 
-    it('a flow that has been quiet for a second is idle, and is timed again', () => {
+    const SEGMENT = ['client', tls13(1_200)] as const
+    const PREFACE: Step[] = [
+      ...HELLO,
+      ['client', joined(FINISHED, tls13(70)), 1],
+      ['server', joined(tls13(250), tls13(250), tls13(49)), 1],
+    ]
+
+    it.each<[title: string, opening: Step[], steps: Sent[], pauses: number]>([
+      ['three requests', OPEN_H2, [REQUEST, REQUEST, REQUEST], 2],
+      ['two requests after the preface', [...OPEN_H2, ...PREFACE], [REQUEST, REQUEST], 1],
+      ['one request after the preface', [...OPEN_H2, ...PREFACE], [REQUEST], 0],
+      ['a request after a WINDOW_UPDATE with a PING', OPEN_H2, [['client', tls13(30)], REQUEST], 0],
+      [
+        'a request after a PING has ended a wait',
+        OPEN_H2,
+        [REQUEST, ['client', tls13(17)], ['server', tls13(17)], REQUEST],
+        0,
+      ],
+      ['an upload in chunks', OPEN_H2, [REQUEST, REQUEST, SEGMENT, REQUEST], 0],
+      [
+        'messages of another protocol',
+        [],
+        [
+          ['client', text(80)],
+          ['client', text(80)],
+        ],
+        0,
+      ],
+    ])('the head start of the oldest request counts for balancing: %s', (_title, opening, steps, pauses) => {
+      for (const [from, sent] of opening) send(from, sent)
+      read()
+      const stepsMs = steps.map(([from, sent]) => {
+        pause(11)
+        const beforeMs = monotonicMs()
+        send(from, sent)
+        return [beforeMs, monotonicMs()] as const
+      })
+      send(...RESPONSE)
+      const [answeredMs, { lateMs, late, times }] = [monotonicMs(), read().services[0]!]
+      const [oldest, latest] = [stepsMs.at(-1 - pauses)!, stepsMs.at(-1)!]
+      expect(lateMs).toBeGreaterThanOrEqual(10 * pauses)
+      expect(lateMs).toBeLessThanOrEqual(pauses && latest[1] - oldest[0] + 1)
+      expect([late, times.length]).toEqual([0, 1])
+      if (opening === OPEN_H2)
+        expect(times[0]![0], 'the displayed time').toBeLessThan(1.1 * (answeredMs - latest[0]) + 1)
+    })
+
+    it('beside a multiplexed flow, the next ones are not timed after their first overlap', () => {
+      const overlap = [REQUEST, REQUEST, RESPONSE]
+      expect(play(OPEN_H2, overlap)).toBe('serial')
+      expect(play(OPEN_H2, [...overlap, RESPONSE])).toBe('multiplexed')
+      const next = Array.from({ length: 5 }, () => play(OPEN_H2, overlap))
+      expect(next, 'slow uploads do not keep that up').toEqual([...Array(4).fill('multiplexed'), 'serial'])
+    })
+
+    it('a flow that has been quiet for a second, and for longer than requests take, is timed again', () => {
       play(OPEN_H2, [REQUEST, REQUEST, RESPONSE, RESPONSE])
-      expect(read(monotonicMs() - startedMs + 1_100).services[0]).toMatchObject({ waiting: 0 })
+      const laterMs = monotonicMs() - startedMs + 1_100
+      expect(read(laterMs, 60_000).services[0]).toMatchObject({ waiting: 1 })
+      expect(read(laterMs, 500).services[0]).toMatchObject({ waiting: 0 })
       for (const [from, sent] of [REQUEST, RESPONSE]) send(from, sent)
       expect(read().services[0]).toMatchObject({ responses: 1, overlapped: 0 })
     })

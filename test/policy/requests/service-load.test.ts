@@ -34,6 +34,20 @@ it('waits for late responses are load', () => {
   expect([load.inFlight, load.responseMs]).toEqual([expect.closeTo(5, 1), expect.closeTo(251, 0)])
 })
 
+it("a multiplexed service's few samples include the head start, and show a slow node for a long time", () => {
+  const nodes = [1_500, 150, 150].map((waitMs) => {
+    const after = estimating()
+    const [busy, sample] = [
+      { inFlight: 4, responses: 2, overlapped: 2 },
+      { timed: 1, sumMs: 100, sumSquares: 100 ** 2 },
+    ]
+    for (let channel = 0; channel < 4; channel++) after(1, { lateMs: waitMs - 100 }, { ...busy, ...sample })
+    return { inService: true, capacity: 1, flows: 4, requests: after(100, {}, busy) }
+  })
+  expect(nodes.map(({ requests }) => Math.round(requests.responseMs))).toEqual([1_500, 150, 150])
+  expect(new CapacityLearner().learn(nodes, 100).nodes[0]!.capacity).toBeLessThan(0.4)
+})
+
 it('abandoned requests are remembered until the node has answered many others', () => {
   const after = estimating()
   after(1, { unanswered: 10 })

@@ -4,6 +4,9 @@
  *
  *   crossing   the client sends new data before it has received all of the previous response
  *   overlap    client, pause, client, server, pause, server
+ *
+ * Until then, one wait of an HTTP/2 flow is known: from its oldest request to the first response. A client stream looks
+ * the same, so that time counts only for balancing, like the wait for a late response.
  */
 #ifndef DPR_MULTIPLEXING_H
 #define DPR_MULTIPLEXING_H
@@ -15,6 +18,12 @@
 #define MESSAGE_GAP 500
 /* A mark lasts for this many responses, so that a rare coincidence on a serial flow costs few samples. */
 #define MULTIPLEXED_RESPONSES 64
+/* After a mark, this many flows of the service are marked at their first overlap, for this many responses. */
+#define PRESUMED_FLOWS 4
+#define PRESUMED_RESPONSES 8
+/* The largest sizes without a request: HTTP/2's preface with its frames, and a PING with two WINDOW_UPDATEs. */
+#define PREFACE_BYTES_MAX 82
+#define CONTROL_FRAMES_BYTES_MAX 43
 /* An HTTP/2 response is late if it follows the first one by this many microseconds, and takes twice as long. */
 #define LATE_GAP 10000
 /* A request that takes longer than this, 10 s, is a long poll. */
@@ -24,6 +33,42 @@ inline_always void note_http2(struct meter *m, struct metered *flow)
 {
 	flow->flags |= FLOW_HTTP2;
 	service_of(m, flow)->is_http2 = 1;
+}
+
+inline_always void mark_multiplexed(struct meter *m, struct metered *flow)
+{
+	flow->multiplexed = MULTIPLEXED_RESPONSES;
+	service_of(m, flow)->multiplexes = PRESUMED_FLOWS;
+}
+
+/*
+ * Call it before the timer of an HTTP/2 flow restarts. Without the older request's head start, any queue would look as
+ * short as the gap between two requests. A full segment belongs to an upload, which has none.
+ */
+inline_always void note_head_start(struct meter *m, struct metered *flow, __s32 size)
+{
+	int follows_request = (flow->flags & FLOW_QUEUED) || (flow->size > CONTROL_FRAMES_BYTES_MAX && flow->size < FULL_SEGMENT_BYTES);
+
+	if ((flow->flags & FLOW_RESTARTED) && follows_request && size < FULL_SEGMENT_BYTES) {
+		flow->earlier += m->now - flow->since;
+		flow->flags |= FLOW_QUEUED;
+	} else if (flow->flags & FLOW_QUEUED) {
+		flow->earlier = 0;
+		flow->flags &= ~FLOW_QUEUED;
+	}
+}
+
+/* Handles the first response after a head start. The next ones would be timed from the wrong requests. */
+inline_always void end_head_start(struct service_times *service, struct metered *flow)
+{
+	if (flow->multiplexed == 0 && flow->earlier <= RESPONSE_TIME_MAX)
+		__sync_fetch_and_add(&service->late_time, flow->earlier);
+	if (flow->multiplexed == 0 && service->multiplexes > 0) {
+		service->multiplexes--;
+		flow->multiplexed = PRESUMED_RESPONSES;
+	}
+	flow->earlier = 0;
+	flow->flags &= ~FLOW_QUEUED;
 }
 
 /* False if the client's packet is plainly a new request on an idle flow, or the next segment of an upload. */
@@ -58,7 +103,7 @@ verified_once int note_overlap(__u32 hash)
 		if (!is_https1(m, flow, packet) && tick_meter(m) && m->now - flow->since >= MESSAGE_GAP)
 			flow->flags |= FLOW_RESTARTED;
 	} else if ((flow->flags & FLOW_ANSWERED) && flow->sent - packet->acknowledged < 1U << 24) {
-		flow->multiplexed = MULTIPLEXED_RESPONSES;
+		mark_multiplexed(m, flow);
 	}
 	return 0;
 }
@@ -108,7 +153,7 @@ verified_once int note_further_response(struct __sk_buff *skb, __u32 hash)
 	if (flow->flags & FLOW_RESTARTED) {
 		if (gap < MESSAGE_GAP)
 			return 0;
-		flow->multiplexed = MULTIPLEXED_RESPONSES;
+		mark_multiplexed(m, flow);
 		set_phase(m, flow, PHASE_BUSY);
 	} else if (gap < LATE_GAP || gap < flow->answered - flow->since) {
 		return 0;

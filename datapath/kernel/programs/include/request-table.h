@@ -2,7 +2,7 @@
  * The request meter's table of recently active flows and its clock.
  *
  * There are no locks. A race between CPUs can make a live count wrong by one until the daemon recounts the table, which
- * it does ten times a second (../../../requests/request-meter.ts).
+ * it does up to ten times a second (../../../requests/request-meter.ts).
  */
 #ifndef DPR_REQUEST_TABLE_H
 #define DPR_REQUEST_TABLE_H

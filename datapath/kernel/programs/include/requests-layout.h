@@ -71,6 +71,7 @@ enum stage {
 #define FLOW_HTTP2 0x200
 #define FLOW_RESTARTED 0x400 /* after a pause, the client has sent more data without waiting for a response */
 #define FLOW_AWAITING 0x800 /* the client waits for the server's first bytes (first-bytes.h) */
+#define FLOW_QUEUED 0x1000 /* an older HTTP/2 request still waits, and `earlier` has its head start */
 #define FLOW_HALF_OPEN 0x2000 /* the client of a local flow has not completed the TCP handshake */
 
 /* Value of `opened` once the daemon has seen the connection last for a second. Times in that field are odd. */
@@ -156,10 +157,11 @@ struct service_times {
 	__u32 framed; /* responses over HTTP/2 or QUIC, where one packet may carry several requests */
 	__u32 overlapped; /* responses on multiplexed flows, which are not timed */
 	__u32 late; /* HTTP/2 responses that followed another response to the same client packet */
-	__u32 late_time; /* the sum of their times */
+	__u32 late_time; /* the sum of their times, and of the head starts of older requests */
 	__u32 greets; /* positive if the server recently spoke first */
-	__u16 is_http2;
-	__u16 is_quic;
+	__u8 is_http2;
+	__u8 is_quic;
+	__u16 multiplexes; /* positive if a flow was recently marked as multiplexed */
 	__u32 sends_tickets; /* positive if the server recently sent a pair of session tickets */
 	__u32 bins[TIME_BINS + OVERTAKEN_BINS];
 };

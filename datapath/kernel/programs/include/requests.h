@@ -27,6 +27,8 @@
 inline_always void begin_wait(struct meter *m, struct metered *flow, __s32 size)
 {
 	flow->flags = (flow->flags & ~(is_waiting(flow) ? FLOW_TIMED : FLOW_TIMED | FLOW_RESTARTED)) | tick_meter(m);
+	if (flow->flags & FLOW_HTTP2)
+		note_head_start(m, flow, size);
 	flow->answered = 0;
 	flow->since = m->now;
 	flow->size = size < 0xffff ? size : 0xffff;
@@ -77,6 +79,9 @@ verified_once int note_client_data(__u32 hash, __s32 size)
 	 */
 	if (flow->phase != PHASE_OPENING && !(is_waiting(flow) && service_of(m, flow)->is_http2))
 		flow->ticket = 0;
+	/* A channel may open long before its first request. */
+	if (flow->phase == PHASE_OPENING && service_of(m, flow)->is_http2 && size <= PREFACE_BYTES_MAX)
+		size = 0;
 	begin_wait(m, flow, size);
 	return 0;
 }
@@ -313,7 +318,9 @@ inline_always void end_wait(struct meter *m, struct metered *flow)
 	struct service_times *service = service_of(m, flow);
 	int is_multiplexed = flow->multiplexed > 0;
 
-	set_phase(m, flow, is_multiplexed ? PHASE_BUSY : PHASE_IDLE);
+	if (flow->flags & FLOW_QUEUED)
+		end_head_start(service, flow);
+	set_phase(m, flow, flow->multiplexed > 0 ? PHASE_BUSY : PHASE_IDLE);
 	flow->flags |= FLOW_ANSWERED;
 	__sync_fetch_and_add(&service->responses, 1);
 	if ((flow->flags & FLOW_HTTP2) || (flow->flags & (FLOW_UDP | FLOW_ENCRYPTED)) == (FLOW_UDP | FLOW_ENCRYPTED))

@@ -32,6 +32,8 @@ interface ServiceLoads {
   readonly connections: readonly (number | undefined)[]
   readonly marks: readonly number[]
   readonly penalties: readonly number[]
+  /** See `connectionWeights`. */
+  readonly weights: readonly number[]
   readonly isHeavy: boolean
   readonly arrivals: number
 }
@@ -51,7 +53,10 @@ export class FreshWriter {
     this.#choice = choice
   }
 
-  write(loads: ClusterFacts, { cluster, reports, connections, marks, penalties, ...traffic }: ServiceLoads): void {
+  write(
+    loads: ClusterFacts,
+    { cluster, reports, connections, marks, penalties, weights, ...traffic }: ServiceLoads,
+  ): void {
     const { nowMs, self, indices, rttsMs, agesMs, margin } = loads
     const choice = this.#choice
     const nodes: RuleNode[] = []
@@ -61,7 +66,7 @@ export class FreshWriter {
       const isNear = i === self || rttsMs[i]! < DISTANT_MS
       choice.setFreshTerms(member, {
         openBase: Math.round(connections[i] ?? 0) - marks[i]!,
-        weight: isNear ? learned.configured : 0,
+        weight: isNear ? weights[i]! : 0,
         padding: paddingOf(learned, reported),
       })
       const reportsMore =
@@ -78,6 +83,7 @@ export class FreshWriter {
         learned,
         reported,
         connections: choice.fresh.connections(member),
+        weight: weights[i]!,
         penalty: penalties[i]!,
         isPushing,
       })

@@ -2,6 +2,7 @@
 import { RULE_REPORTS } from '../../../../datapath/requests/layout.generated.ts'
 import type { LiveChoice } from '../../../../datapath/requests/live-choice.ts'
 import type { RequestFigures } from '../../../../gossip/types.ts'
+import { connectionWeights } from '../../../../policy/requests/fresh-rule.ts'
 import {
   CapacityLearner,
   type LearnedCluster,
@@ -100,8 +101,9 @@ export class SetWriter {
     if (this.allowsFreshCounts && this.#choice.fresh.isOn) {
       const reports = listings.map(({ load }) => load)
       const penalties = live.terms.map(({ penalty }) => nearPenalty(penalty, outlook))
+      const weights = connectionWeights(learned.nodes, service.times.balancedBy === 'busy-connections')
       const traffic = { isHeavy: outlook.isHeavy === true, arrivals: service.newFlows }
-      this.#fresh.write(loads, { cluster: learned, reports, connections, marks, penalties, ...traffic })
+      this.#fresh.write(loads, { cluster: learned, reports, connections, marks, penalties, weights, ...traffic })
     } else this.#choice.setRule(RULE_REPORTS)
   }
 

@@ -17,6 +17,7 @@ export interface NodeSpec {
   isPushing?: boolean
   /** Whether each connection counts as a request in flight, like a busy gRPC channel. */
   isBusy?: boolean
+  isMultiplexed?: boolean
   load?: (connections: number) => Partial<ServiceLoad>
 }
 
@@ -99,6 +100,7 @@ export class EntryNodes {
     for (const [self, { writer, service, rttMs = 0 }] of nodes.entries()) {
       service.load = current[self]!
       service.newFlows = 5
+      service.times.balancedBy = nodes[self]!.isMultiplexed ? 'busy-connections' : 'requests'
       const reporting = late.with(self, service.load).map((load, i) => ({
         inService: true,
         capacity: nodes[i]!.capacity ?? 1,

@@ -43,6 +43,21 @@ describe.each([0, 40])('a burst with gaps of %i ms', (gapMs) => {
   })
 })
 
+it.each<[title: string, timesMs: number[], expected: number[]]>([
+  ['four times slower gets far fewer', [600, 150, 150, 150], [2, 6, 6, 6]],
+  ['slower only by chance gets as many', [200, 150, 170, 140], [5, 5, 5, 5]],
+])('a node that is %s multiplexed channels, also in a burst', (_title, timesMs, expected) => {
+  const specs = timesMs.map((responseMs) => ({
+    isBusy: true,
+    isMultiplexed: true,
+    load: (connections: number) => ({ ...calls(responseMs, 4)(connections), precision: 80 }),
+  }))
+  const cluster = new EntryNodes(specs)
+  for (const member of specs.keys()) cluster.add(member, 1)
+  cluster.wait(2_000)
+  expect(cluster.burst(16, 0, SKEWED)).toEqual(expected)
+})
+
 it('a burst stays in its region', () => {
   expect(new EntryNodes([{}, {}, { rttMs: 40 }]).burst(12, 2, [0, 0, 1])).toEqual([6, 6, 0])
 })
