@@ -190,7 +190,7 @@ export const ANNOUNCE_BURST = 6
  */
 const INITIAL_RATES = [3_000, 80, 40, 12]
 /** Frames per second afterwards. The rest of a low limit is left to ARP replies and probes. */
-const PERIODIC_RATE = 8
+export const PERIODIC_RATE = 8
 
 export function announceRate(round: number): number {
   return INITIAL_RATES[round] ?? PERIODIC_RATE

@@ -12,6 +12,7 @@
  * These tables are separate from the tables in nft.ts, which are replaced whenever a daemon dies or starts. Replacing
  * these tables would clear the `taken` set just when it is needed.
  */
+import { PERIODIC_RATE } from '../datapath.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import type { HostInterface } from './plan.ts'
@@ -20,11 +21,13 @@ import { isIpv6Text } from '../../system/ip/ip-text.ts'
 const TABLE = 'dpr_yield'
 type YieldTable = JournalEntries['yields'][number]
 
-/**
- * Timeout of entries in the `taken` set. A VIP owner announces its VIPs every five seconds, so an entry survives one
- * lost announcement.
- */
+/** A VIP owner announces its VIPs every five seconds, so an entry of the set `taken` survives one lost announcement. */
 const TAKEN_SECONDS = 12
+
+/** The owner of many VIPs takes longer to repeat them all. */
+function takenSeconds(vips: number): number {
+  return Math.max(TAKEN_SECONDS, Math.ceil((2 * vips) / PERIODIC_RATE) + 2)
+}
 
 interface Family {
   table: YieldTable
@@ -88,12 +91,13 @@ export async function installArpSuppression(
   if (wanted.length === 0) return
   // Flushing a table removes its rules but keeps its set elements.
   const empty = isChanged ? deletion : (table: YieldTable) => `add table ${table}\nflush table ${table}\n`
-  const text = wanted.map((family) => yieldTable(family, addresses.filter(family.has), macs))
+  const seconds = takenSeconds(Math.max(addresses.length, journal.entries.steered.length))
+  const text = wanted.map((family) => yieldTable(family, addresses.filter(family.has), macs, seconds))
   const before = wanted.map(({ table }) => empty(table))
   await context.tables.write(TABLE, text.join(''), { before: before.join(''), recreate: isChanged })
 }
 
-function yieldTable(family: Family, addresses: readonly string[], macs: readonly string[]): string {
+function yieldTable(family: Family, addresses: readonly string[], macs: readonly string[], seconds: number): string {
   const { table, addressType, sender, senderMac, announcement, answer } = family
   // nft 0.9.8 crashes at its exit if the block of a table that the script has flushed declares a set.
   return `add table ${table}
@@ -101,7 +105,7 @@ add set ${table} taken { type ${addressType}; flags dynamic,timeout; timeout ${T
 table ${table} {
   chain hearing {
     type filter hook input priority 0; policy accept;
-    ${announcement}${sender} { ${addresses.join(', ')} } ${senderMac} != { ${macs.join(', ')} } update @taken { ${sender} }
+    ${announcement}${sender} { ${addresses.join(', ')} } ${senderMac} != { ${macs.join(', ')} } update @taken { ${sender} timeout ${seconds}s }
   }
   chain answering {
     type filter hook output priority 0; policy accept;

@@ -81,6 +81,17 @@ it('stops answering when another host announces the VIP, until this node announc
   expect(host.state()).toBe(before)
 })
 
+it.each([
+  [2, '12s'],
+  [200, '52s'],
+])('with %i VIPs, the kernel yields one for %s, which is two rounds of announcements', async (count, timeout) => {
+  const addresses = Array.from({ length: count }, (_, i) => `10.77.0.${i + 1}`)
+  const program = host.program()
+  await program.must({ do: 'announced', announced: { interfaces: [host.eth0], addresses } })
+  expect(host.run('nft list chain arp dpr_yield hearing')).toContain(`timeout ${timeout} }`)
+  await program.must({ do: 'undo' })
+})
+
 it('works on a kernel without nftables ARP support', async () => {
   const before = host.state()
   const nft = join(host.runtimeDirectory, 'nft')
