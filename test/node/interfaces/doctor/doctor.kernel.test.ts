@@ -183,7 +183,7 @@ it('accepts what dpr init detects for a floating IP on a host with a private net
     )
     const init = (flags: string) => own.run(`${DPR} init --force --dir ${dir} --floating-ip 203.0.113.10 ${flags}`)
     expect(init('--provider digitalocean')).toContain('203.0.113.10 arrives at the anchor 10.19.0.5')
-    expect(readFileSync(join(dir, 'config.yaml'), 'utf8')).toContain('nodeAddress: "198.51.100.1"')
+    expect(readFileSync(join(dir, 'config.yaml'), 'utf8')).toMatch(/^nodeAddress: 198\.51\.100\.1\b/mu)
 
     init(`--name h1 --node-address 10.77.0.1 --provider hook --provider-hook ${hook} --anchor 10.19.0.5`)
     const findings = JSON.parse(own.run(`${DPR} doctor --json --config ${dir}/config.yaml; true`)) as Finding[]
