@@ -26,7 +26,7 @@ unit='openssl:openssl'
 cluster="$demo tcpdump:tcpdump nginx:nginx-light curl:curl"
 faults="$unit $cluster ethtool:ethtool faketime:faketime prlimit:util-linux wg:wireguard-tools wireguard-go:wireguard-go
   bird:bird2"
-lab="$faults wrk:wrk dnsmasq:dnsmasq-base ab:apache2-utils haproxy:haproxy keepalived:keepalived ipvsadm:ipvsadm rsvg-convert:librsvg2-bin
+lab="$faults wrk:wrk dnsmasq:dnsmasq-base unbound:unbound ab:apache2-utils haproxy:haproxy keepalived:keepalived ipvsadm:ipvsadm rsvg-convert:librsvg2-bin
   /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream
   /usr/share/fonts/truetype/liberation/LiberationSans-Regular.ttf:fonts-liberation"
 compiler='clang:clang llvm-objcopy:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev'
@@ -103,7 +103,7 @@ install_debian_packages() {
   apt-get update -qq >/dev/null && apt-get install -y -qq --no-install-recommends $packages >/dev/null || return 1
   # Do not start these services at boot either.
   for pair in nginx:nginx-light haproxy:haproxy ipvsadm:ipvsadm bird:bird2 frr:frr prometheus:prometheus \
-    keepalived:keepalived mariadb:mariadb-server; do
+    keepalived:keepalived mariadb:mariadb-server unbound:unbound; do
     case "$packages " in *" ${pair#*:} "*) update-rc.d "${pair%%:*}" disable >/dev/null 2>&1 || true ;; esac
   done
 }

@@ -17,7 +17,6 @@ export const NAT_FROM_VIP = 512
 export const NAT_ROUTED = 1024
 export const NAT_SHIFTED = 2048
 export const NAT_SESSION = 4096
-export const NAT_LATEST = 8192
 export const NAT_ANCHOR = 32768
 export const NAT_CLOSED = 192
 export const NAT_STATE = 224

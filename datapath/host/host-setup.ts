@@ -66,6 +66,7 @@ import { interfaceIndex } from '../../system/linux/libc.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { keepTunDevice } from './tun-device.ts'
+import { setUdpReplies } from './udp-replies.ts'
 
 /**
  * How long the kernel answers ARP for the VIPs after a daemon crash. If a supervisor restarts the daemon within this
@@ -196,6 +197,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   let lastAnnounced: Announced = { interfaces: [], addresses: [] }
   /** Whether the warning about missing ARP suppression has been logged. */
   let isStubborn = false
+  let lacksUdpReplies = false
   /**
    * Routes that announce the anycast VIPs, and their device. While this is undefined, a previous daemon's routes are
    * not touched and expire on their own.
@@ -262,6 +264,20 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
           'cannot install ARP suppression rules; after a daemon crash, two hosts may briefly answer ARP for a VIP',
         )
       isStubborn = true
+    }
+  }
+
+  /** Continues if the kernel lacks a part of nftables. The health checks then find the servers that need the rules. */
+  async function applyUdpReplies(plan: HostPlan): Promise<void> {
+    try {
+      await setUdpReplies(context, plan)
+    } catch (error) {
+      if (!lacksUdpReplies)
+        log.warn(
+          { error },
+          'cannot install the rules for UDP replies; UDP servers must reply from the VIP by themselves',
+        )
+      lacksUdpReplies = true
     }
   }
 
@@ -405,6 +421,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     const clampedInEbpf = clampsInEbpf
     await installTables(plan)
     await setPortFilter(context, plan)
+    await applyUdpReplies(plan)
     await routed.restoreRoutes()
     await applyArpSuppression(false)
     if (steering) await addAliasGuard(context, plan.interfaces)
@@ -618,6 +635,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
           () => routed.follow(undefined),
           () => removeLoopbackHook(context),
           () => setPortFilter(context, NOTHING),
+          () => setUdpReplies(context, NOTHING),
           () => removeTables(context, RESET_TABLE),
           () => releaseInterfaces(context, NOTHING),
           async () => releaseIpv6Settings(context, NOTHING, await readInterfaces(commands)),

@@ -71,6 +71,8 @@ const fileSchema = z.object({
   hasPortFilter: z.literal(true).optional(),
   /** Whether that table has the rules for routed clients instead, and their routes may exist. */
   hasRoutedClients: z.literal(true).optional(),
+  /** Whether the nft table for the replies of UDP servers may exist. */
+  hasUdpReplies: z.literal(true).optional(),
   /** Set if `lo` may have the hook for local clients. `acceptLocal` is the previous value of that sysctl. */
   loopback: z.object({ ownsQdisc: z.boolean(), acceptLocal: z.int() }).optional(),
   /** Anycast VIPs for which DPR may have installed a route. */

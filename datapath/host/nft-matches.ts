@@ -29,8 +29,8 @@ export function mayBeToAddress(family: FamilyName, addresses: readonly string[],
 }
 
 /** Returns alternatives that match all packets to the ports or port ranges, which are the elements of `set`. */
-export function mayBeToPort(ports: readonly string[], set: string): string[] {
-  return anyOf('th dport', ports, set)
+export function mayBeToPort(ports: readonly string[], set: string, field = 'dport'): string[] {
+  return anyOf(`th ${field}`, ports, set)
 }
 
 function anyOf(field: string, values: readonly string[], set: string): string[] {

@@ -83,6 +83,8 @@ export interface HostPlan {
    * where peers redirect connections to these ports.
    */
   nodePorts?: readonly NodePort[]
+  /** The ports on which UDP servers get their requests at a VIP (udp-replies.ts). */
+  udpPorts?: readonly NodePort[]
   /** Node-IP mode: this node's client-facing IPs. `nodePorts` lists their service ports. */
   ownAddresses?: readonly string[]
   /** Whether tunnels are UDP-encapsulated. If so, the previous daemon's UDP tunnel programs stay attached. */
@@ -153,7 +155,7 @@ export function checkPlan(plan: HostPlan, device: string): void {
   for (const { address } of openPorts) {
     if (!known.has(address)) refuse(`a port is opened at ${address}, which is not in the list of VIPs`)
   }
-  const ports: readonly NodePort[] = [...nodePorts, ...openPorts]
+  const ports: readonly NodePort[] = [...nodePorts, ...openPorts, ...(plan.udpPorts ?? [])]
   for (const { port, last = port } of ports) {
     if (!Number.isInteger(port) || port < 1 || port > 65_535) refuse(`${port} is not a valid port`)
     if (!Number.isInteger(last) || last < port || last > 65_535) refuse(`${port}-${last} is not a valid port range`)

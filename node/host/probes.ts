@@ -60,6 +60,8 @@ export interface ServerProbes {
   readonly loopback: (endpoint: ServiceEndpoint) => Promise<ProbeResult>
   /** Reads which kinds of DNAT rules exist. Never rejects. */
   readonly translations: () => Promise<Translations>
+  /** Whether the rules that set the source of UDP replies are installed. Cheap. Absent if no server needs them. */
+  readonly hasUdpReplies?: () => boolean
   /** Reads the firewall's rules. */
   readonly firewall: () => ReturnType<typeof readFirewall>
   readonly close: () => Promise<void>

@@ -7,7 +7,7 @@ import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import { commonSegment, isClaimed, CLUSTER_VIPS_MAX, type Vip } from './claims.ts'
 import type { Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
-import { nodePortsOf, openPortsOf } from './services/node-ports.ts'
+import { nodePortsOf, openPortsOf, udpPortsOf } from './services/node-ports.ts'
 import type { ServiceTable } from './services/table.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
 import { hasDetectedInterfaces, longestMatch, type PoolConfig } from '../host/links/pool-subnets.ts'
@@ -100,6 +100,8 @@ export function hostPlan(
   // On Kubernetes, kube-proxy places the local clients.
   const placesAll = placesLocalClients(config)
   const vipLinks = vipLinksOf(vips, view.addresses, attachments, config)
+  // On Kubernetes, conntrack restores the VIP, because every server is behind DNAT.
+  const udpPorts = config.kubernetes === undefined ? udpPortsOf(services) : []
   const foreignIpip = leavesIpipToKernel(config) && { hasForeignIpip: true as const }
   return {
     device: datapath.device,
@@ -127,6 +129,7 @@ export function hostPlan(
     ...((isNat || own.length > 0) && {
       nodePorts: nodePortsOf(services),
     }),
+    ...(udpPorts.length > 0 && { udpPorts }),
     ...(hasLocalClients(config, services) && { hasLocalClients: true as const }),
     ...(placesAll && { placesAllLocalClients: true as const }),
     ...(config.kubernetes !== undefined && { openPorts: openPortsOf(services, vips) }),

@@ -3,6 +3,15 @@
  * kube-proxy, where `list ruleset` and even `list tables` exceed the command timeout.
  */
 import type { Commands } from './command.ts'
+import { hasNftChain } from './nft-generation.ts'
+
+/** The table of datapath/host/udp-replies.ts. */
+export const UDP_REPLIES_TABLE = 'inet dpr_udp'
+
+/** Whether that table is installed. Runs no external command. */
+export function hasUdpReplies(): boolean {
+  return hasNftChain('inet', 'dpr_udp', 'replies')
+}
 
 export interface ChainSummary {
   count: number

@@ -30,7 +30,7 @@ export async function readTranslations(commands: Pick<Commands, 'run'>): Promise
   )
   // iptables-legacy rules do not appear in the nftables ruleset.
   if (PROGRAMS.test(devices!) || /^nat$/mu.test(`${tables}\n${tables6}`)) return 'by-interface'
-  const rules = await commands.run('nft', ['list', 'ruleset']).catch(() => undefined)
+  const rules = await commands.run('nft', ['--terse', 'list', 'ruleset']).catch(() => undefined)
   if (rules === undefined) return 'by-interface'
   const found = translationsIn(rules)
   return found === 'none' && virtual!.trim().split('\n').length > IPVS_HEADER_LINES ? 'any' : found

@@ -25,7 +25,7 @@ const NAME = `gso${process.pid}`
 const PEER = [process.execPath, join(import.meta.dirname, 'udp-gso-main.ts')]
 const HOSTS = ['h1', 'h2'] as const
 const PROTOCOLS = ['udp', 'tcp']
-const PORTS = { plain: 5_300, container: 5_301, translated: 5_302, target: 5_303 }
+const PORTS = { plain: 5_300, container: 5_301, translated: 5_302, target: 5_303, wildcard: 5_304 }
 /** Only catches a loss. */
 const LOST_AFTER_MS = 30_000
 const RETRY_AFTER_MS = 1_000
@@ -171,7 +171,9 @@ describe.for(SITES)('$title, $datapath', ({ title, create, config, datapath, rec
 
   /** @returns the exchanges that h2 has not answered correctly */
   async function failures(waitMs: number): Promise<string[]> {
-    const ports = [PORTS.plain, PORTS.container, ...(isBpf ? [PORTS.translated] : [])]
+    // NAT mode has no delivery programs, which repair the checksum of a wildcard server's reply.
+    const wildcard = title.includes('NAT') ? [] : [PORTS.wildcard]
+    const ports = [PORTS.plain, ...wildcard, PORTS.container, ...(isBpf ? [PORTS.translated] : [])]
     const requests = PROTOCOLS.flatMap((protocol) =>
       site.addresses.flatMap((address) => ports.map((port) => `${protocol} ${address} ${port}`)),
     )
@@ -207,6 +209,7 @@ describe.for(SITES)('$title, $datapath', ({ title, create, config, datapath, rec
     const serve = (port: number, at: readonly string[]) => [...PEER, 'serve', 'h2', `${port}`, ...at]
     await sh(lab, 'h2', 'sysctl -qw net.ipv4.ip_nonlocal_bind=1 net.ipv6.ip_nonlocal_bind=1')
     lab.spawn('h2', serve(PORTS.plain, title.includes('node IP') ? nodeIps : addresses))
+    lab.spawn('h2', serve(PORTS.wildcard, ['::']))
     if (isBpf) lab.spawn('h2', serve(PORTS.target, nodeIps))
     containers.set('h2', await addContainer(lab, 'h2', serve(PORTS.container, ['::'])))
     containers.set('h1', await addContainer(lab, 'h1', [...PEER, 'ask']))
@@ -222,6 +225,7 @@ describe.for(SITES)('$title, $datapath', ({ title, create, config, datapath, rec
 
     const services = PROTOCOLS.flatMap((protocol) => [
       { protocol, port: PORTS.plain },
+      { protocol, port: PORTS.wildcard },
       { protocol, port: PORTS.container },
       ...(isBpf ? [{ protocol, port: PORTS.translated, targetPort: PORTS.target }] : []),
     ])

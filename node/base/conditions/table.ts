@@ -390,6 +390,12 @@ export const RAISED_CONDITIONS = {
     "set `targetPort` to the server's port, or bind the server to all addresses",
     { textAdvises: true, hasDoctorCheck: true },
   ),
+  'udp-replies-unchanged': warning(
+    'service',
+    'DPR cannot set the source of UDP replies, which a server on a wildcard address needs unless it uses `IP_PKTINFO`',
+    "bind the server to each VIP, or enable an option such as Unbound's `interface-automatic`; the daemon's log has the error of nft",
+    { delayMs: 10_000 },
+  ),
   'firewall-rule-hidden': critical(
     'service',
     'A firewall rule names an address or port that `targetPort` or an anchor hides, and DPR cannot keep its effect or cannot read the rules',

@@ -67,6 +67,8 @@ export interface CheckSpec {
   readonly expectHex?: string | undefined
   /** For a `dns` check: the service's protocol, and the name that must resolve. */
   readonly dns?: { readonly protocol: 'tcp' | 'udp'; readonly name: string | undefined }
+  /** Whether a UDP server must reply from the VIP by itself, because DPR's rules are missing. Set for each run. */
+  readonly checksSource?: true
   /** Absolute path of the check program. */
   readonly command?: string | undefined
   readonly args?: readonly string[] | undefined

@@ -4,7 +4,8 @@
  */
 import { readFileSync } from 'node:fs'
 import { HostError } from '../../../system/errors.ts'
-import { createCommands, systemPath } from '../../../system/linux/command.ts'
+import { createCommands, systemPath, type Commands } from '../../../system/linux/command.ts'
+import { hasUdpReplies, UDP_REPLIES_TABLE } from '../../../system/linux/nft-chains.ts'
 import { runFromPath } from '../../../system/linux/program-run.ts'
 import { parseIpsets } from './ipsets.ts'
 import { iptablesTables } from './iptables-rules.ts'
@@ -27,16 +28,29 @@ export async function readFirewall(
   timeoutMs = TIMEOUT_MS,
   choose: ChooseListing = (_, output) => output,
 ): Promise<FirewallTable[]> {
-  const json = await createCommands(systemPath(), timeoutMs).run('nft', ['-j', 'list', 'ruleset'])
+  const listings = await listNft(createCommands(systemPath(), timeoutMs))
   const written = [...(await readIptables('ip', timeoutMs, choose)), ...(await readIptables('ip6', timeoutMs, choose))]
   const names = new Set(written.map(({ name }) => name))
-  const listed = nftTables(json, (rule) => (names.has(`table ${rule.family} ${rule.table}`) ? [] : withXtOptions(rule)))
+  const listed = listings.flatMap((json) =>
+    nftTables(json, (rule) => (names.has(`table ${rule.family} ${rule.table}`) ? [] : withXtOptions(rule))),
+  )
   // DPR's copy of the access lists ignores the packets that a datapath delivers.
   names.add('table inet dpr_access')
   // DPR's rules for routed clients concern no client from outside. Only they have one of these chains.
   const isForRoutedClients = ({ name, chains }: FirewallTable) =>
     name === 'table inet dpr_ports' && (chains.has('deciding') || chains.has('closed'))
   return [...listed.filter((table) => !names.has(table.name) && !isForRoutedClients(table)), ...written]
+}
+
+/** Leaves out DPR's table for UDP replies, whose sets can take longer to list than the timeout allows. */
+async function listNft(commands: Commands): Promise<string[]> {
+  if (!hasUdpReplies()) return [await commands.run('nft', ['-j', 'list', 'ruleset'])]
+  const listings = []
+  for (const [, table] of (await commands.run('nft', ['list', 'chains'])).matchAll(/^table (\S+ \S+) \{/gmu)) {
+    if (table !== UDP_REPLIES_TABLE)
+      listings.push(await commands.run('nft', ['-j', 'list', 'table', ...table!.split(' ')]))
+  }
+  return listings
 }
 
 async function readIptables(family: 'ip' | 'ip6', timeoutMs: number, choose: ChooseListing): Promise<FirewallTable[]> {

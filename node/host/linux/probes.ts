@@ -11,6 +11,7 @@ import { HairpinDevice, type ServiceEndpoint } from '../../../datapath/tun/hairp
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { createCommands } from '../../../system/linux/command.ts'
 import { isAddressMissing } from '../../../system/linux/local-address.ts'
+import { hasUdpReplies } from '../../../system/linux/nft-chains.ts'
 import { readTranslations } from '../../../system/sockets/translations.ts'
 import { halfOpenCheck } from '../checks/half-open-check.ts'
 import { sourceReader } from '../checks/load-sources.ts'
@@ -47,6 +48,7 @@ function serverProbes(stopped: AbortSignal): ServerProbes {
     portProbe: (endpoint) => outside.portProbe(endpoint),
     loopback: probeByLoopback,
     translations: () => readTranslations(commands),
+    hasUdpReplies,
     firewall: readFirewall,
     close: async () => {
       containers.close()

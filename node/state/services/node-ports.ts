@@ -22,6 +22,12 @@ export function nodePortsOf(table: ServiceTable): readonly NodePort[] {
   return ports
 }
 
+/** Returns the UDP ports whose servers see a VIP as the destination. A `targetPort` replaces it with the node IP. */
+export function udpPortsOf(table: ServiceTable): NodePort[] {
+  const services = table.all.filter(({ protocol, targetPort }) => protocol === 'udp' && targetPort === undefined)
+  return mergePorts(services.flatMap(({ ports }) => ports)).map((range) => toNodePort('udp', range))
+}
+
 /**
  * Returns the service ports at each of the VIPs. Their order does not depend on the order of the services, so that a
  * change of backends does not change the host plan.

@@ -39,7 +39,7 @@ function isSupported({ cluster, setUp, location, ownServer, bind, sourceFilter }
     bind === 'node IP' || (location !== 'outside client' && (ownServer === 'stopped' || bind === 'anchor'))
   if (needsBpf && cluster.datapath !== 'bpf') return false
   if (isNodeIp(cluster)) return bind === 'wildcard' || bind === 'node IP'
-  // A wildcard UDP socket would reply from the node IP, with or without DPR.
+  // A wildcard UDP socket at a VIP has its own set-ups.
   if (cluster.kind === 'VPN' || (setUp.protocol === 'udp' && bind === 'wildcard')) return false
   return bind !== 'anchor' || isFloatingIp(cluster)
 }

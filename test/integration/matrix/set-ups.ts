@@ -33,8 +33,6 @@ export interface SetUp {
   port: number
   /** Why the row cannot run on this machine. */
   unavailable?: string | undefined
-  /** Whether the set-up works for direct clients in node-IP mode only. */
-  isNodeIpOnly?: true
   /**
    * Whether rows.ts combines it with all client locations and bind addresses. The others prescribe a server or a client,
    * or mix two set-ups.
@@ -65,8 +63,8 @@ const WEB = {
 
 const ANY_WEB = { ...WEB, isCombined: true } as const
 
-/** Without IP_PKTINFO a wildcard socket replies from the node address, so no client of a VIP accepts its replies. */
-const WILDCARD_UDP = { protocol: 'udp', isNodeIpOnly: true, udp: () => ['0.0.0.0', '::'] } satisfies Partial<SetUp>
+/** Without IP_PKTINFO, the socket leaves the source of its replies to the kernel. */
+const WILDCARD_UDP = { protocol: 'udp', udp: () => ['0.0.0.0', '::'] } satisfies Partial<SetUp>
 
 /** An input chain that drops everything but the cluster's own traffic and what `rules` accept. */
 function dropByDefault(rules: readonly string[]): string {

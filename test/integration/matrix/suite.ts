@@ -14,7 +14,7 @@ import { eventually } from '../../patience.ts'
 import { sh, untilConverged } from '../hosts.ts'
 import { repeatAfterStall, unlessStalled } from '../repeat-after-stall.ts'
 import { clientAddress } from './clients.ts'
-import { CLUSTERS, isNodeIp, type Cluster, type Mode } from './clusters.ts'
+import { CLUSTERS, type Cluster, type Mode } from './clusters.ts'
 import { preferNodeIp } from './locations.ts'
 import { chooseRows, OFFLOADS, type Row } from './rows.ts'
 import { RunningCluster } from './running-cluster.ts'
@@ -31,7 +31,7 @@ export function describeMatrix(mode: Mode): void {
 }
 
 function describeCluster(cluster: Cluster, rows: readonly Row[]): void {
-  const setUps = SET_UPS.filter(({ isNodeIpOnly }) => cluster.comparesClients && (isNodeIp(cluster) || !isNodeIpOnly))
+  const setUps = cluster.comparesClients ? SET_UPS : []
   const running = new RunningCluster(cluster)
   beforeAll(async () => {
     const available = SET_UPS.filter((one) => one.port === PLAIN_PORT || (setUps.includes(one) && !one.unavailable))

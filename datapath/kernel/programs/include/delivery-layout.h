@@ -37,7 +37,6 @@
 #define NAT_ROUTED 0x400 /* with NAT_LOCAL_CLIENT: a container, or another client that this host routes */
 #define NAT_SHIFTED 0x800 /* with NAT_LOCAL_CLIENT: the client's port is the key's plus LOCAL_PORT_SHIFT */
 #define NAT_SESSION 0x1000 /* with NAT_LOCAL_CLIENT: a UDP flow that has outlasted its first second */
-#define NAT_LATEST 0x2000 /* with NAT_LOCAL_CLIENT: the UDP flow with this key that has sent last (local-wildcard.h) */
 #define NAT_ANCHOR 0x8000 /* the stack sees the anchor of the floating IP, not the node IP */
 #define NAT_CLOSED (NAT_CLIENT_FIN | NAT_SERVER_FIN)
 #define NAT_STATE (NAT_OPEN | NAT_CLOSED)

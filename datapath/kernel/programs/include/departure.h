@@ -109,6 +109,24 @@ inline_always void note_answer(struct delivery *d, const struct packet *packet)
 }
 
 /*
+ * Gives a local socket's UDP GSO packet the sum of its pseudo-header. Without checksum offload, that sum is not marked as
+ * partial, and nftables spoils it when it sets the reply's source (../../../host/udp-replies.ts).
+ */
+verified_once int reset_partial_checksum(struct __sk_buff *skb)
+{
+	const struct packet *packet = this_packet();
+	__u32 sum;
+	__u16 folded;
+
+	if (!packet)
+		return 0;
+	sum = packet->is_ipv6 ? address_sum(&packet->addresses[CLIENT]) + address_sum(&packet->addresses[SERVER]) :
+				halves_of(packet->key.client) + halves_of(packet->server);
+	folded = fold(sum + bpf_htons(IPPROTO_UDP) + bpf_htons(packet->payload + sizeof(struct udphdr)));
+	return bpf_skb_store_bytes(skb, packet->transport + offsetof(struct udphdr, check), &folded, sizeof(folded), 0);
+}
+
+/*
  * Processes an outgoing packet that was parsed as a reply, after the service stage. If its source is rewritten, sets
  * `alias` in the context. Returns true if the packet must be dropped.
  */
@@ -129,8 +147,11 @@ inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packe
 			return 1;
 		if (packet->has_service)
 			observe_sample(d, packet->service.slot, packet->is_ipv6, key, seen);
-		if (packet->has_service && is_udp(packet))
+		if (packet->has_service && is_udp(packet)) {
 			note_answer(d, packet);
+			if (skb->gso_size > 0 && skb->ingress_ifindex == 0)
+				reset_partial_checksum(skb);
+		}
 	}
 	if (!packet->has_service || !(is_own(d, packet) || is_target_port(d, packet->target)) || is_from_raw_socket(skb))
 		return 0;

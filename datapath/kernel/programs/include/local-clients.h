@@ -135,10 +135,6 @@ verified_once int deliver_local_client(struct __sk_buff *skb, int keeps_source)
 		return reset_local_client(skb, packet);
 	if (!keeps_source && set_local_source(skb) != 0)
 		return TC_ACT_SHOT;
-	if (is_udp(packet) && packet->has_service) {
-		note_latest_request();
-		forget_host_flow(client_key(packet, packet->key.client_port) >> 32);
-	}
 	return gate && translate_service(skb, BY_HELPER, d, packet, gate, 0) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
@@ -231,9 +227,9 @@ inline_always int serve_local_client(struct __sk_buff *skb, const struct deliver
 			return action != TC_ACT_UNSPEC || (!packet->is_ipv6 && is_no_client(packet->server)) ? action : to_loopback(skb);
 		}
 	}
-	if (traffic == OTHER_TRAFFIC && (is_routed(skb) || !restore_wildcard_source(skb)))
+	if (traffic == OTHER_TRAFFIC)
 		return TC_ACT_UNSPEC;
-	if (traffic == OTHER_TRAFFIC || traffic == MAYBE_REPLY)
+	if (traffic == MAYBE_REPLY)
 		return receive_for_local_client(skb);
 	if (traffic == TO_SERVICE && is_routed(skb) && is_routed_client_denied())
 		return TC_ACT_SHOT;

@@ -2,7 +2,7 @@
 #ifndef DPR_LOCAL_SCREENING_H
 #define DPR_LOCAL_SCREENING_H
 
-#include "local-wildcard.h"
+#include "local-replies.h"
 
 #define HOST_FLOW_BITS 10
 /* A cached result lasts at most 2^6 jiffies, because two daemons may use the same snapshot version. */
@@ -16,28 +16,11 @@ struct {
 	__type(value, __u64);
 } host_flows SEC(".maps");
 
-inline_always __u32 reversed(__u32 ports)
-{
-	return ports << 16 | ports >> 16;
-}
-
 inline_always __u64 *host_flow_slot(__u32 ports)
 {
 	__u32 index = ports * 0x9e3779b1 >> (32 - HOST_FLOW_BITS);
 
 	return bpf_map_lookup_elem(&host_flows, &index);
-}
-
-/* Removes both directions of a flow from the cache. */
-verified_once int forget_host_flow(__u32 ports)
-{
-	__u64 *slot;
-
-	if ((slot = host_flow_slot(ports)) && (__u32)*slot == ports)
-		*slot = 0;
-	if ((slot = host_flow_slot(reversed(ports))) && (__u32)*slot == reversed(ports))
-		*slot = 0;
-	return 0;
 }
 
 /* True if a flow from a local address to itself belongs to no VIP and no service. */
@@ -51,8 +34,7 @@ verified_once int is_unrelated(__be32 number, __u32 ports, __u32 protocol, int i
 		return 0;
 	config = select_config(packet);
 	address = find_address(config, number);
-	if ((address && (address->flags & ADDRESS_VIP)) ||
-	    (protocol == IPPROTO_UDP && (latest_vip(request_key(number, ports)) || latest_vip(request_key(number, reversed(ports))))))
+	if (address && (address->flags & ADDRESS_VIP))
 		return 0;
 	if (!address || !(address->flags & ADDRESS_HAS_ALIAS))
 		return !is_served;

@@ -196,6 +196,7 @@ export class HealthWatch {
         program: this.#program,
         shown: (address) => shownBy()(address),
         destinationsOf: servers.destinationsOf,
+        hasUdpReplies: this.#probes.hasUdpReplies,
       }),
     )
     // With `localClients`, containers depend on the verdict, but the request meter does not see their connections.

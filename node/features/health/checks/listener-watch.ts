@@ -11,7 +11,7 @@ import type { Fault } from './faults.ts'
 import { TICK_ALLOWANCE_MS } from './health-checks.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { NatRules } from './nat-rules.ts'
-import { nodeIpServers, type NodeIpSubject } from './node-ip-servers.ts'
+import { nodeIpServers, wildcardUdpServers, type NodeIpSubject } from './node-ip-servers.ts'
 import { probeAll, type Endpoint } from './port-probe.ts'
 import { PublishedPorts } from './published-ports.ts'
 
@@ -155,7 +155,10 @@ export class ListenerWatch {
     this.#options.report(this.published.explain(this.#states.faults()))
     this.#plainMs = this.published.hasNoContainers && this.#states.hasOnlyWildcards ? this.#options.nowMs() : -Infinity
     const subject = this.#options.subject?.()
-    if (subject)
-      this.conditions = await nodeIpServers(subject, listeners, (endpoint) => this.#rules.mayTranslate(endpoint))
+    if (subject === undefined) return
+    this.conditions = [
+      ...(await nodeIpServers(subject, listeners, (endpoint) => this.#rules.mayTranslate(endpoint))),
+      ...wildcardUdpServers(subject, listeners, () => probes.hasUdpReplies?.() === false),
+    ]
   }
 }

@@ -1,4 +1,4 @@
-/** Finds the servers that listen on the node IP but on none of their service's VIPs, and so need `targetPort`. */
+/** Finds the servers that would use the node IP where their clients use a VIP: to listen, or to reply. */
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
@@ -15,7 +15,10 @@ export interface NodeIpSubject {
   addressesOf: AddressesOf
 }
 
-/** @param mayBeTranslated whether a DNAT rule may lead from the VIP to a server. Expensive. */
+/**
+ * Reports the servers that listen on the node IP but on none of their service's VIPs, and so need `targetPort`.
+ * @param mayBeTranslated whether a DNAT rule may lead from the VIP to a server. Expensive.
+ */
 export async function nodeIpServers(
   { config, services, nodeIps, addressesOf }: NodeIpSubject,
   listeners: Pick<Listeners, 'has' | 'hasWildcard'>,
@@ -40,6 +43,29 @@ export async function nodeIpServers(
     }
   }
   return [...found.values()]
+}
+
+/** Reports the UDP servers on a wildcard address whose replies neither DPR's rules correct nor a UDP check sees. */
+export function wildcardUdpServers(
+  { services, addressesOf }: NodeIpSubject,
+  listeners: Pick<Listeners, 'hasWildcard'>,
+  areRulesMissing: () => boolean,
+): Condition[] {
+  const found = services.filter((service) => {
+    const { name, protocol, targetPort, check } = service
+    if (protocol !== 'udp' || targetPort !== undefined || check?.type === 'udp' || check?.type === 'dns') return false
+    return singlePorts(service).some((port) =>
+      addressesOf({ name, protocol, port }).some(
+        (address) => !isAliasAddress(address) && listeners.hasWildcard(protocol, port, isIpv6Text(address)),
+      ),
+    )
+  })
+  if (found.length === 0 || !areRulesMissing()) return []
+  return found.map(({ name }) => ({
+    code: 'udp-replies-unchanged',
+    subject: name,
+    text: `${name}: the nftables rules for UDP replies are missing, so clients drop the replies unless the server sends them from the VIP`,
+  }))
 }
 
 export function targetPortAdvice({ ports }: Pick<Service, 'ports'>, port: number): string {

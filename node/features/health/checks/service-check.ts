@@ -2,11 +2,13 @@
  * Runs a service's health check with the same destination address and Host header as real client connections, and
  * interprets the result for the service.
  */
+import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import type { CheckResult } from '../../../host/checks/check-basics.ts'
 import { checkedPort, reachesServicePort } from './checked-port.ts'
 import type { RunServiceCheck } from './health-checks.ts'
 import { hostHeader } from '../../../host/checks/http-get.ts'
 import type { RunCheck } from '../../../host/checks/run-check.ts'
+import type { ServerProbes } from '../../../host/probes.ts'
 import { serviceName, type OwnService } from '../../../state/services/service.ts'
 import { schemeOf } from '../../../host/checks/web-check.ts'
 
@@ -17,16 +19,20 @@ export interface ServiceCheckOptions {
   shown: (address: string) => string
   /** Returns the local addresses on which the server may receive connections to an address, in order of preference. */
   destinationsOf: (service: OwnService, address: string) => [string] | [string, string]
+  hasUdpReplies?: ServerProbes['hasUdpReplies']
 }
 
-export function serviceCheckRunner({ network, program, shown, destinationsOf }: ServiceCheckOptions): RunServiceCheck {
+export function serviceCheckRunner(options: ServiceCheckOptions): RunServiceCheck {
+  const { network, program, shown, destinationsOf, hasUdpReplies } = options
   return async (spec, address, service, signal) => {
     const [preferred, fallback] = destinationsOf(service, address)
     if (spec.type === 'program') return program.run(spec, preferred, service, signal)
     const target = checkedPort(spec, service)
     const { port } = target
     const { host = hostHeader(shown(address), port, schemeOf(spec, port)) } = spec
-    let result = await network({ ...spec, host }, preferred, port, signal)
+    const isAtVip = preferred === address && !isAliasAddress(address) && reachesServicePort(spec, service)
+    const checksSource = isAtVip && target.protocol === 'udp' && hasUdpReplies?.() === false
+    let result = await network({ ...spec, host, ...(checksSource && { checksSource }) }, preferred, port, signal)
     if (result.outcome === 'refused' && fallback !== undefined && !signal.aborted) {
       result = await network({ ...spec, host }, fallback, port, signal)
     }

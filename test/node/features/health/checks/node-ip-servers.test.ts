@@ -1,6 +1,6 @@
-/** When the status suggests `targetPort`. */
+/** When the status suggests `targetPort`, or warns about UDP replies. */
 import { expect, it } from 'vitest'
-import { nodeIpServers } from '../../../../../node/features/health/checks/node-ip-servers.ts'
+import { nodeIpServers, wildcardUdpServers } from '../../../../../node/features/health/checks/node-ip-servers.ts'
 import type { Service } from '../../../../../node/state/services/service.ts'
 
 const [NODE_IP, VIP] = ['10.1.0.1', '10.1.0.101']
@@ -20,4 +20,19 @@ it.each([
     () => Promise.resolve(hasDnat),
   )
   expect(found.map(({ text }) => text)).toEqual(isSuggested ? [expect.stringContaining('`targetPort: 53`')] : [])
+})
+
+it.each([
+  { name: 'a wildcard UDP server without the rules for replies', isReported: true },
+  { name: 'one with the rules', areRulesMissing: false },
+  { name: 'one whose check decides', service: { ...DNS, check: { type: 'dns' } } as Service },
+  { name: 'one in node-IP mode', address: '250.1.0.1' },
+  { name: 'a bound UDP server', isWildcard: false },
+])('$name', ({ service = DNS, address = VIP, isWildcard = true, areRulesMissing = true, isReported = false }) => {
+  const found = wildcardUdpServers(
+    { config: {}, services: [service], nodeIps: [NODE_IP], addressesOf: () => [address] },
+    { hasWildcard: () => isWildcard },
+    () => areRulesMissing,
+  )
+  expect(found.map(({ code }) => code)).toEqual(isReported ? ['udp-replies-unchanged'] : [])
 })
