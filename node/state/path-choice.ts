@@ -214,7 +214,8 @@ export function probeOf(
   // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
   const ipv4 = shared(false) ?? (isPlaceholder(gossipAddress) ? gossipAddress : undefined)
   const asClients = hasSourceFilter !== undefined && ![gossipAddress, nodeAddress].some(isPlaceholder)
-  return ipv4 === undefined ? undefined : { ipv4, ipv6: undefined, asClients }
+  const ipv6 = asClients ? shared(true) : undefined
+  return (ipv4 ?? ipv6) === undefined ? undefined : { ipv4, ipv6, asClients }
 }
 
 export function snapshotProbe(

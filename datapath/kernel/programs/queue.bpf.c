@@ -52,7 +52,7 @@ inline_always __u32 worker_of_ipv6(const struct __sk_buff *skb, __u32 at)
 	struct in6_addr quoted;
 	__u8 type;
 
-	if (bpf_skb_load_bytes(skb, at, &ip, sizeof(ip)) != 0 || ip.version != 6)
+	if (bpf_skb_load_bytes(skb, at, &ip, sizeof(ip)) != 0 || ip.version != 6 || ip.nexthdr == IPPROTO_PROBE)
 		return 0;
 	if (is_reserved_ipv6(&ip.saddr))
 		return worker_of(ipv6_number(&ip.daddr));

@@ -83,6 +83,7 @@ const OF_THE_SENDER: [string, string, Uint8Array][] = [
 const OF_THE_LEAD: [string, Uint8Array, number[]?][] = [
   ['a path probe', ipPacket({ source: CLIENT, protocol: 253 }, pattern(40))],
   ['a path probe in a tunnel', tunnelled(ipPacket({ source: CLIENT, protocol: 253 }, pattern(40)))],
+  ['an IPv6 path probe in a tunnel', ofIpv6(() => tunnelled(ipPacket({ source: CLIENT, protocol: 253 }, pattern(40))))],
   ['a tunnel header without an inner packet', tunnelled(new Uint8Array(19))],
   [
     'a tunnel packet with half an IPv6 header',
@@ -147,7 +148,7 @@ function plainly(packet: Uint8Array): number {
 }
 
 function plainlyIpv6(packet: Uint8Array): number {
-  if (packet.length < 40 || packet[0]! >> 4 !== 6) return 0
+  if (packet.length < 40 || packet[0]! >> 4 !== 6 || packet[6] === 253) return 0
   if (packet[8]! >> 5 === 5) return workerOf(ipv6Number(packet, 24), CHOICE)
   const isError = packet[6] === 58 && packet[40]! >= 1 && packet[40]! <= 4
   const client = isError && packet.length >= 88 ? 72 : 8
