@@ -48,8 +48,8 @@ const BUGS: readonly SeededBug[] = [
   {
     name: 'draining-node-keeps-local-limit',
     file: 'policy/above-average.ts',
-    correct: 'service.selfServes ? (view.localLimit ?? limitAt(average, service.self.capacityFlows, settings)) : 0',
-    faulty: 'view.localLimit ?? (service.selfServes ? limitAt(average, service.self.capacityFlows, settings) : 0)',
+    correct: 'if (!service.selfServes) return tableOf(0, ',
+    faulty: 'if (!service.selfServes) return tableOf(view.localLimit ?? 0, ',
     harm: 'With a load source other than the flow count, a draining or unhealthy entry node still serves new connections.',
     caughtBy: 'test/policy/corner-cases.test.ts',
     seed: 31_996,

@@ -60,5 +60,5 @@ it('probes with another key are not recorded', () => {
 it('the receiver keeps a limited number of runs and positions', () => {
   const n = net()
   for (let run = 0; run <= 16; run++) send(n, run, Array<TestProbe>(40).fill(PROBES[0]!))
-  expect([arrivals(n, 0), arrivals(n, 1)]).toEqual([0, 0b1_1111_1111])
+  expect([arrivals(n, 0), arrivals(n, 1)]).toEqual([0, 0b11_1111_1111])
 })

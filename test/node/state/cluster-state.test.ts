@@ -172,10 +172,10 @@ describe('the cluster state', () => {
         const cluster = new Cluster()
         for (const i of [0, 1])
           cluster.replace(i, { record: { ...cluster.members[i]!.record, ...both, homes: [P, P6] } })
-        expect(cluster.snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0, ipv6Table: 1 }])
+        expect(cluster.snapshot().services).toEqual([{ protocol: 6, port: 80, isWeb: true, table: 0, ipv6Table: 1 }])
         cluster.replace(2, { status })
         const { services, tables } = cluster.snapshot()
-        expect(services).toEqual([{ protocol: 6, port: 80, table: 0, ipv6Table: 1 }])
+        expect(services).toEqual([{ protocol: 6, port: 80, isWeb: true, table: 0, ipv6Table: 1 }])
         expect(tables[1]).toEqual({ ...tables[0], refusing: Uint16Array.of(2) })
       },
     )
@@ -192,7 +192,7 @@ describe('the cluster state', () => {
     })
 
     it('there is no separate IPv6 table without IPv6 service addresses', () => {
-      expect(new Cluster().snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0 }])
+      expect(new Cluster().snapshot().services).toEqual([{ protocol: 6, port: 80, isWeb: true, table: 0 }])
     })
   })
 
