@@ -119,7 +119,7 @@ export class RoutedClients {
     if (needsFullRules(plan) || this.#mayHaveLeft) return 'full'
     const tables = (await this.#context.commands.run('nft', ['list', 'chains'])).split(/^table /mu)
     const own = tables.find((table) => table.startsWith(`${ROUTED_TABLE} `))
-    if ((this.#mayHaveLeft ??= own?.includes('chain routing ') === true)) return 'full'
+    if ((this.#mayHaveLeft ??= own?.includes('chain request_') === true)) return 'full'
     const hasNat =
       tables.some((table) => table !== own && table.includes('type nat ')) ||
       FAMILIES.some(({ name }) => /^nat$/mu.test(readTextOr(`/proc/net/${name}_tables_names`)))

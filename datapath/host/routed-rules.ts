@@ -112,7 +112,7 @@ const UNANSWERED_UNMASQUERADED = 'ct status & (confirmed | snat | seen-reply) ==
 /** Matches any socket. `wildcard` would miss one in TIME_WAIT, which hides the listener. */
 const HAS_SOCKET = 'socket transparent <= 1'
 const LEASE_SET = '{ type nf_proto; flags timeout; }'
-const { stays, leaves, isTrial, isProbe, isMasqueraded } = CLIENT_LABELS
+const { stays, leaves, isTrial, isProbe, isMasqueraded, cameBack } = CLIENT_LABELS
 
 const HOOKS = {
   closed: `filter hook prerouting priority ${BEFORE_DNAT}`,
@@ -121,6 +121,7 @@ const HOOKS = {
   routing: `filter hook prerouting priority ${LAST}`,
   routed: `filter hook forward priority ${FIRST}`,
   forwarded: `filter hook forward priority ${LAST}`,
+  passed: `nat hook postrouting priority ${BEFORE_DNAT}`,
   translated: `filter hook postrouting priority ${AFTER_SNAT}`,
   masquerading: `nat hook input priority ${AFTER_SNAT}`,
   programs: `nat hook output priority ${BEFORE_DNAT}`,
@@ -138,7 +139,8 @@ export interface RoutedScript {
 
 /**
  * The rules that a forwarding host gets. `stateless` needs no conntrack, and only guards fail-closed services. `labels`
- * is one NAT chain, which sees only a connection's first packet. With `full`, connections can leave or be translated.
+ * is one NAT chain, which sees only a connection's first packet, and in node-IP mode `redirectedBackChains`. With `full`,
+ * connections can leave or be translated.
  */
 export type RuleLevel = 'stateless' | 'labels' | 'full'
 
@@ -164,8 +166,10 @@ export function routedScript(
     const own = planOfFamily(plan, family)
     if (!forwarded.includes(family)) return [{ closed: closedRules(own, family) }]
     if (level === 'stateless') return [{ closed: [...closedRules(own, family), ...expiredRules(own, family)] }]
-    if (level === 'labels') return [{ ...decisionChains(own, family), forwarded: [], programs: [] }]
+    const redirectedBack = redirectedBackChains(own, family)
+    if (level === 'labels') return [redirectedBack, { ...decisionChains(own, family), forwarded: [], programs: [] }]
     return [
+      redirectedBack,
       decisionChains(own, family),
       forwardingChains(own, family, hasSocketMatch),
       sourceChains(own, family),
@@ -179,7 +183,7 @@ export function routedScript(
   const skipped = skippedInterfaces(plan)
   const openings: Chains = {
     closed: skipped,
-    deciding: [...forwarded.flatMap((family) => redirectedBackRules(plan, family)), ...skipped],
+    deciding: [...(names.includes('back') ? ['iif lo jump back'] : []), ...skipped],
     routing: ['iif lo accept'],
     translated: ['oif lo accept'],
     programs: [
@@ -239,13 +243,47 @@ function setsOf({ name, type }: Family): string[] {
 }
 
 /**
- * Keeps a connection that a peer has redirected back from the host's DNAT, because a container's replies would not pass
- * `lo`. Docker's proxy serves the connection instead.
+ * The chains for a connection that a peer has redirected back (redirect-back.h), and that the host's DNAT may give to a
+ * container. The replies are for the node IP, so only a placeholder takes them to the NIC's egress program. Without DNAT,
+ * Docker's proxy serves UDP, the host's other source addresses, and a retransmitted SYN that FORWARD has blocked.
  */
-function redirectedBackRules({ addresses }: RoutedPlan, { name, has }: Family): string[] {
-  return addresses
-    .filter(({ address, owner }) => owner === 'node-ip' && has(address))
-    .map(({ address }) => `iif lo ${name} daddr ${address} dnat ${name} to ${address}`)
+function redirectedBackChains(plan: RoutedPlan, family: Family): Chains {
+  const { name } = family
+  const nodeIp = plan.addresses.find(({ owner }) => owner === 'node-ip')?.address
+  if (nodeIp === undefined) return {}
+  const { hide, restore } = placeholderSwaps(plan, family)
+  const client = `ct original ${name} saddr . ct original ${name} daddr . meta l4proto . ct original proto-dst`
+  const [trying, blocked] = [`@trying_${name}`, `@blocked_${name}`]
+  const opening = `${name} saddr ${nodeIp} ${SYN}`
+  return {
+    back: [`${name} daddr ${nodeIp} goto back_${name}`],
+    [`back_${name}`]: [
+      `${opening} ${client} != ${blocked} ct label set ${cameBack} accept`,
+      `${opening} ${client} ${trying} ct label set ${cameBack} accept`,
+      `dnat ${name} to ${nodeIp}`,
+    ],
+    routing: [`ct label ${cameBack} ${name} daddr ${nodeIp} ${hide('daddr')} accept`],
+    routed: [
+      `ct label ${cameBack} ${opening} add ${trying} { ${client} } add ${blocked} { ${client} }`,
+      restore('daddr'),
+    ],
+    passed: [`ct label ${cameBack} ${opening} delete ${blocked} { ${client} }`],
+  }
+}
+
+/** Returns the statement that replaces an address with its placeholder, and the rule that restores the address. */
+function placeholderSwaps({ addresses, interfaces }: RoutedPlan, { name, range, placeholder }: Family) {
+  const pairs = addresses.map((one, at) => [
+    one.address,
+    placeholder(interfaces.indexOf(one.interface) * BLOCK_SIZE + at),
+  ])
+  const back = pairs.map((pair) => pair.toReversed())
+  const swap = (field: string, map: readonly string[][]) =>
+    `${name} ${field} set ${name} ${field} map ${list(map.map((pair) => pair.join(' : ')))}`
+  return {
+    hide: (field: string) => swap(field, pairs),
+    restore: (field: string) => `${name} ${field} ${range} ${swap(field, back)}`,
+  }
 }
 
 function skippedInterfaces({ interfaces }: RoutedPlan): string[] {
@@ -360,14 +398,8 @@ function targetRule(protocol: string, server: string, port: number | undefined, 
 
 /** The chains that make the kernel forward the packets of a connection that leaves. */
 function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: boolean): Chains {
-  const { name, range } = family
-  const pairs = plan.addresses.map((one, at) => [
-    one.address,
-    family.placeholder(plan.interfaces.indexOf(one.interface) * BLOCK_SIZE + at),
-  ])
-  const swap = (field: string, map: readonly string[][]) =>
-    `${name} ${field} set ${name} ${field} map ${list(map.map((pair) => pair.join(' : ')))}`
-  const back = pairs.map((pair) => pair.toReversed())
+  const { name } = family
+  const { hide, restore } = placeholderSwaps(plan, family)
   const at = (field: string, owners: readonly RoutedAddress['owner'][], rest: string): string[] => {
     const some = plan.addresses.flatMap(({ address, owner }) => (owners.includes(owner) ? address : []))
     return some.length === 0 ? [] : [`${name} ${field} ${list(some)} ${rest}`]
@@ -376,7 +408,7 @@ function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: bool
   const detour = `goto detour_${name}`
   const all = ['node-ip', 'self', 'other'] as const
   return {
-    [`detour_${name}`]: [`${swap('daddr', pairs)} accept`],
+    [`detour_${name}`]: [`${hide('daddr')} accept`],
     [`request_${name}`]: [
       // The peer may have no route to an unmasqueraded client, or the SYN was lost. Only a local socket can do better.
       `${SYN} ct label ${isTrial} ${UNANSWERED_UNMASQUERADED} ${hasSocketMatch ? HAS_SOCKET : ''} ct label set ${stays}`,
@@ -410,8 +442,8 @@ function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: bool
     ...(name === 'ip' && {
       reply_ip: [
         'fib daddr type != unicast accept',
-        `ct label ${leaves} ${swap('saddr', pairs)} accept`,
-        ...at('saddr', ['other'], `iifname ${interfaces} ${swap('saddr', pairs)}`),
+        `ct label ${leaves} ${hide('saddr')} accept`,
+        ...at('saddr', ['other'], `iifname ${interfaces} ${hide('saddr')}`),
       ],
     }),
     routing: [
@@ -422,8 +454,8 @@ function forwardingChains(plan: RoutedPlan, family: Family, hasSocketMatch: bool
     routed: [
       // This host's ICMP errors would quote a placeholder or go to a local address, so path MTU discovery cannot work.
       `ct label ${leaves} tcp flags & syn == syn tcp option maxseg size set rt mtu`,
-      `${name} daddr ${range} ${swap('daddr', back)}`,
-      ...(name === 'ip' ? [`ip saddr ${range} ${swap('saddr', back)}`] : []),
+      restore('daddr'),
+      ...(name === 'ip' ? [restore('saddr')] : []),
     ],
   }
 }

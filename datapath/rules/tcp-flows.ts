@@ -227,8 +227,11 @@ export class TcpFlows {
     const from = this.#flows.destination[entry]!
     // A lost SYN must not move a client that has affinity.
     const isRelayed = from !== flow.LOCAL && this.#routing.isRelayed(this.#packet.destination) && !table.affinity
-    if (!isRelayed && !choice.isRefusing(table, from)) return false
-    const to = choice.alternativeTo(table, from)
+    // The client's own node may be unable to deliver what this node's server would still answer.
+    const takesBack =
+      this.#packet.mustLeave && from === this.#packet.clientMember && !choice.isRefusing(table, flow.LOCAL)
+    if (!isRelayed && !takesBack && !choice.isRefusing(table, from)) return false
+    const to = takesBack ? flow.LOCAL : choice.alternativeTo(table, from)
     this.#packet.member = to
     return to !== from && this.#handshakes.move(choice.indexOf(to))
   }

@@ -6,6 +6,7 @@ import type { Attachment, Member } from '../../gossip/types.ts'
 import { entryNodeOf, isClaimed, present, type Vip } from '../state/claims.ts'
 import { hasDetectedInterfaces, longestMatch, segmentFinder } from '../host/links/pool-subnets.ts'
 import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
+import { differences } from '../state/differences.ts'
 import { floatingIpOf } from '../state/floating-ips.ts'
 import { restoredAddress } from '../state/host-plan.ts'
 import { isFloatingIpHere, type AnnouncedAddress } from '../state/vip-owners.ts'
@@ -57,7 +58,7 @@ export function buildCluster(
       flowMisses: flowMissesOf(vip.address),
     })),
     ...(isStarting(clusterState) && { isStarting: true as const }),
-    ...(clusterState.own.isDeploying && { isDeploying: true as const }),
+    ...(clusterState.own.isDeploying && hasOneVersion(clusterState) && { isDeploying: true as const }),
     ...(isStale && { isStale: true as const }),
     ...(claims.isPassive && { isPassive: true as const }),
     ...(clusterState.plan.placesAllLocalClients && { placesAllLocalClients: true as const }),
@@ -196,6 +197,12 @@ function probedAt(members: readonly KnownMember[]): Map<string, KnownMember> {
     found.set(gossipAddress, known)
   }
   return found
+}
+
+/** A node of another version may be unable to deliver its own connections, which this node's server still answers. */
+function hasOneVersion({ known }: ClusterState): boolean {
+  const members = known.map(({ member }) => member)
+  return differences(members, true).every(({ code }) => code !== 'version-differs')
 }
 
 function isProbedFirst(a: Member, b: Member): boolean {

@@ -13,6 +13,8 @@ export const CLIENT_LABELS = {
   isProbe: 123,
   /** The connection stays, with the source address that it would have on a peer. */
   isMasqueraded: 124,
+  /** A peer has redirected the connection back to this host. */
+  cameBack: 125,
 } as const
 
 const IPPROTO_TCP = 6

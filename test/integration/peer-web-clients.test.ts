@@ -2,6 +2,7 @@
  * Node-IP mode: containers and programs call the web port of h2 while its server is down (docs/local-clients.md). nginx
  * runs in a container on h1, and on the host elsewhere. The tests run in order.
  */
+import { once } from 'node:events'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
@@ -15,6 +16,7 @@ import { temporaryDirectory } from '../temporary.ts'
 import { dprJson, sh, untilConverged } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
+const LARGE_BYTES = 1_000_000
 const directory = temporaryDirectory('peer-web-clients')
 const file = (name: string) => join(directory, name)
 let lab: Lab
@@ -32,6 +34,7 @@ async function startNginx(host: string): Promise<void> {
       server {
         listen 80; listen [::]:80; listen 9000; listen [::]:9000;
         location / { return 200 ${host}; }
+        location /large { root ${directory}; }
         location /loop { access_log ${file('loop.log')}; proxy_pass http://${addressesOfH2()[0]}; }
       }
     }`,
@@ -68,6 +71,7 @@ describe.each(['bpf', 'tun'] as const)('with datapath %s', { tags: 'long' }, (da
       ],
     })
     lab = await labUp({ name, ...options, datapath, servers: false, daemons: false, overrides })
+    await sh(lab, 'h1', 'sysctl -qw net.ipv4.conf.all.rp_filter=1')
     for (const host of HOSTS) await startNginx(host)
     for (const host of HOSTS) await lab.startDaemon(host)
     await untilConverged(lab, HOSTS)
@@ -101,6 +105,46 @@ describe.each(['bpf', 'tun'] as const)('with datapath %s', { tags: 'long' }, (da
     writeFileSync(ended, '')
     expect((await deploy).code).toBe(0)
     expect(await callH2('container')).toEqual(atBoth('h2 200'))
+  })
+
+  test.runIf(datapath === 'bpf')("the caller's node serves through DNAT if no other node can", async () => {
+    const [started, ended] = [file(`${name}.started-again`), file(`${name}.ended-again`)]
+    const command = `touch ${started}; until [ -e ${ended} ]; do sleep 0.1; done`
+    await dprJson(lab, 'h3', 'node', 'drain')
+    await untilConverged(lab, HOSTS)
+    const argv = ['dpr', 'node', 'deploy', '--service', 'tcp/80', '--', 'sh', '-c', command]
+    const deploy = lab.exec('h2', argv, { timeoutMs: 600_000 })
+    await untilPasses(() => expect(existsSync(started)).toBe(true))
+    for (const client of ['container', 'h1']) expect(await callH2(client), client).toEqual(atBoth('h1 200'))
+
+    writeFileSync(file('large'), 'x'.repeat(LARGE_BYTES))
+    for (const address of addressesOfH2())
+      expect(Number(await sh(lab, 'h1', `curl -gs -m 100 http://${address}/large | wc -c`))).toBe(LARGE_BYTES)
+
+    // Without Docker's proxy, local clients are masqueraded. Any change of the rules rewrites DPR's table.
+    const hook = (name: string, rule: string) =>
+      sh(lab, 'h1', `nft 'table inet site { chain ${name.split(' ')[2]} { type ${name} priority 0; ${rule}; }; }'`)
+    await hook('nat hook postrouting', 'fib saddr type local oifname docker0 masquerade')
+    for (const client of ['container', 'h1']) expect(await callH2(client), client).toEqual(atBoth('h1 200'))
+
+    await hook('filter hook forward', 'iif lo drop')
+    expect(await callH2('container'), 'blocked in FORWARD').toEqual(atBoth('h2 200'))
+
+    const server = `http.createServer((_, response) => response.end('proxy')).listen(80, () => console.log())`
+    const proxy = lab.spawn('h1', [process.execPath, '-e', server])
+    await once(proxy.stdout!, 'data')
+    await stopNginx('h2')
+    await untilPasses(async () =>
+      expect((await lab.status('h2')).checks.map(({ health }) => health)).not.toContain('healthy'),
+    )
+    expect(await callH2('container'), 'blocked, with a proxy').toEqual(atBoth('proxy 200'))
+    proxy.kill()
+    await startNginx('h2')
+    await sh(lab, 'h1', 'nft delete table inet site')
+
+    writeFileSync(ended, '')
+    expect((await deploy).code).toBe(0)
+    await dprJson(lab, 'h3', 'node', 'undrain')
   })
 
   test('proxies that forward to a stopped server end with an error', async () => {

@@ -299,7 +299,7 @@ int dpr_egress(struct __sk_buff *skb)
 	/* 1. Parse. */
 	if (!(packet = this_packet()) || !parse_frame(skb, packet, REPLY))
 		return TC_ACT_UNSPEC;
-	if (skb->ingress_ifindex > LOOPBACK_IFINDEX && is_routed_client(skb, packet->key.client))
+	if (skb->ingress_ifindex > LOOPBACK_IFINDEX && is_routed_client(skb, packet->key.client) && !is_redirected_back())
 		return divert_routed_client(skb, packet);
 	config = select_config(packet);
 	address = find_address(config, packet->server);

@@ -133,6 +133,16 @@ export function peerClientRules(Kind: typeof Harness): void {
       expect(connect(h, 1_024)).toBe('local,local')
     })
 
+    it.each([
+      ['still runs', DRAINED, 'local'],
+      ['is down', DOWN, 'ipip b'],
+    ])('that its own node does not answer, while the named server %s', (_title, table, verdict) => {
+      const h = withWeb({ ...only(B), ...table }, { isDeploying: true })
+      expect(h.send(tcpPacket({ ...ends, sourcePort: 1_024 }), BEHIND)).toBe('ipip b')
+      h.nowMs += 1_000
+      expect(connect(h, 1_024)).toBe(`${verdict},${verdict}`)
+    })
+
     it('stays if it is an address probe', () => {
       const probe = { sourcePort: ARRIVAL_FIRST_PORT, sequence: ADDRESS_PROBE_SEQUENCE }
       expect(withWeb({ ...only(C), ...DOWN }).send(tcpPacket({ ...ends, ...probe }), BEHIND)).toBe('local')

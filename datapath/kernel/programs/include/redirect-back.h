@@ -4,6 +4,8 @@
  *
  *   request  NIC ─▶ peer ─▶ tunnel ─▶ delivery ─▶ lo ─▶ server
  *   reply    server ─▶ lo ─▶ NIC egress, like the reply to any redirected flow ─▶ tunnel ─▶ peer ─▶ NIC
+ *
+ * nftables routes a container's replies to the NIC instead (routed-rules.ts).
  */
 #ifndef DPR_REDIRECT_BACK_H
 #define DPR_REDIRECT_BACK_H
@@ -60,6 +62,19 @@ verified_once int return_to_entry_node(struct __sk_buff *skb)
 	if (is_udp(packet) && skb->gso_size == 0 && mtu != 0 && packet->bytes > mtu)
 		return fragment_datagram(skb, mtu);
 	return bpf_redirect(family_of(d, packet)->link.ifindex, 0);
+}
+
+/* True for a container's reply, which reaches the NIC like a routed client's request. It was parsed as a reply. */
+verified_once int is_redirected_back(void)
+{
+	const struct delivery *d = delivery_state();
+	const struct packet *packet = this_packet();
+	const struct translation *entry;
+
+	if (!d || !packet || !has_ports(packet) || is_udp(packet) || !is_own(d, packet))
+		return 0;
+	entry = find_main(d, client_key(packet, packet->key.client_port), protocol_bit(packet));
+	return entry && (entry->flags & NAT_ALIAS);
 }
 
 /* Keeps an earlier flow from the same port from capturing the replies of a direct flow to the node IP. */
