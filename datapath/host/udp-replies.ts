@@ -71,7 +71,7 @@ type Family = (typeof FAMILIES)[number]
  */
 export async function setUdpReplies(context: HostContext, plan: Pick<HostPlan, 'vips' | 'udpPorts'>): Promise<void> {
   const journal = await context.journal()
-  const text = udpRepliesTable(plan)
+  const text = udpRepliesTable(plan, context.device)
   if (text !== '') {
     if (!journal.entries.hasUdpReplies) await journal.record((draft) => void (draft.hasUdpReplies = true))
     await context.tables.write(UDP_REPLIES_TABLE, text)
@@ -82,7 +82,7 @@ export async function setUdpReplies(context: HostContext, plan: Pick<HostPlan, '
 }
 
 /** Returns the nft script, or an empty string if no VIP has a UDP service. Delivery translates alias addresses. */
-function udpRepliesTable({ vips, udpPorts = [] }: Pick<HostPlan, 'vips' | 'udpPorts'>): string {
+function udpRepliesTable({ vips, udpPorts = [] }: Pick<HostPlan, 'vips' | 'udpPorts'>, device: string): string {
   const ports = udpPorts.map(({ port, last }) => (last === undefined ? `${port}` : `${port}-${last}`))
   const families = FAMILIES.map((family) => ({
     ...family,
@@ -98,7 +98,7 @@ function udpRepliesTable({ vips, udpPorts = [] }: Pick<HostPlan, 'vips' | 'udpPo
     ...families.flatMap(sets),
     // This removes only the rules. nft 0.9.8 crashes if the sets follow it.
     `}; flush table ${UDP_REPLIES_TABLE}; table ${UDP_REPLIES_TABLE} {`,
-    ...families.flatMap((family) => [...requestChains(family), ...replyChains(family, family.addresses)]),
+    ...families.flatMap((family) => [...requestChains(family), ...replyChains(family, family.addresses, device)]),
     chain('requests', [`type filter hook input priority ${AFTER_FIREWALL}`, ...dispatch('dport', 'request')]),
     chain('replies', [`type route hook output priority ${BEFORE_GUARD}`, ...dispatch('sport', 'reply')]),
     '}\n',
@@ -201,7 +201,7 @@ function requestChains(family: Family): string[] {
   ]
 }
 
-function replyChains(family: Family, addresses: readonly string[]): string[] {
+function replyChains(family: Family, addresses: readonly string[], device: string): string[] {
   const { ip } = family
   const { address, peer, flow, peerKey } = fieldsOf(family, 'reply')
   const { record, reserve } = updatesOf(family, 'reply')
@@ -222,6 +222,8 @@ function replyChains(family: Family, addresses: readonly string[]): string[] {
     chain(`reply_${ip}`, [
       // The packet thread relays another node's reply.
       `meta mark & ${JUDGED_MARK} != 0 accept`,
+      // IP_PKTINFO can name the TUN device, where the request arrived. A changed mark routes the reply again without it.
+      `oifname "${device}" meta mark set meta mark | ${JUDGED_MARK}`,
       `${address} ${vips} goto from_vip_${ip}`,
       `udp sport @correct_${ip} ${flow} @flows_${ip} ${peer} != @reserved_${ip} accept`,
       ...SOURCES.map(

@@ -258,9 +258,6 @@ describe.for(SITES)('$title, $datapath', ({ title, create, config, datapath, rec
     expect((await site.lab.status('h1')).counters.redirected).toBeGreaterThan(0)
   })
 
-  // Caddy replies through the interface on which a request arrived, and in NAT mode that is the TUN device.
-  if (title === 'VIP, NAT') return
-
   it('Caddy sends a large HTTP/3 response without checksum offload', { tags: 'long' }, async ({ skip }) => {
     skip(!canRunCaddy(), 'needs caddy, or micromamba to fetch it from conda-forge')
     const { lab, addresses } = site
