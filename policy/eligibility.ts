@@ -52,16 +52,20 @@ export function eligibilityOf(readings: readonly Reading[]): Eligibility {
 }
 
 /**
- * Counts the peers that lack only gossip as alive, if no other server answers. Their last health report may be stale,
- * but the clients would otherwise fail for certain.
+ * Counts the peers that lack only gossip, or whose daemon is restarting, as in service if no other server answers. Their
+ * last health report may be stale, but the clients would otherwise fail for certain.
  */
 export function withLostPeers(members: readonly PolicyMember[]): readonly PolicyMember[] {
   if (members.some(mayAnswer)) return members
-  return members.map((member): PolicyMember =>
-    member.lacksOnlyGossip && member.forwarding && !member.draining && member.health === 'healthy'
-      ? { ...member, status: 'alive', eligibleForMs: Infinity }
-      : member,
-  )
+  return members.map((member) => {
+    const { forwarding, lacksOnlyGossip, draining, health } = member
+    const mayServe = forwarding === 'starting' || (lacksOnlyGossip && forwarding && !draining)
+    return mayServe && health === 'healthy' ? asInService(member) : member
+  })
+}
+
+export function asInService(member: PolicyMember): PolicyMember {
+  return { ...member, status: 'alive', draining: false, reachable: true, eligibleForMs: Infinity }
 }
 
 /** A draining node serves its own clients if no node is eligible. */

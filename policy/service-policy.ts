@@ -7,7 +7,7 @@
  *     fixed shares ▶ these nodes get their shares first, and the policy places the rest on the other nodes
  *     otherwise ───▶ the policy
  */
-import { eligibilityOf, type Eligibility } from './eligibility.ts'
+import { asInService, eligibilityOf, type Eligibility } from './eligibility.ts'
 import { byEndpoints, BUSY_LOAD } from './endpoint-weights.ts'
 import { maglevTables } from './hash-table.ts'
 import { policies } from './policies.ts'
@@ -54,10 +54,6 @@ function isFixed({ fixedShare }: PolicyMember): boolean {
   return fixedShare !== undefined
 }
 
-function inService(member: PolicyMember): PolicyMember {
-  return { ...member, status: 'alive', draining: false, reachable: true, eligibleForMs: Infinity }
-}
-
 /**
  * A node without an eligible backend node normally serves new flows itself. If it does not run the service, it uses the
  * nodes that are draining or have no daemon instead, because their servers may still work.
@@ -66,7 +62,7 @@ function withLastResort(view: PolicyView, settings: PolicySettings): PolicyView 
   if (eligibilityOf(readView(view, settings)).eligible.length > 0) return view
   return {
     ...view,
-    members: view.members.map((member) => (member.forwarding ? inService({ ...member, share: 1 }) : member)),
+    members: view.members.map((member) => (member.forwarding ? asInService({ ...member, share: 1 }) : member)),
   }
 }
 
@@ -74,7 +70,7 @@ const byClientAddress: Policy = (view, settings, seed) => {
   // Without loads, panic mode starts only when no node is healthy. An ejected node's clients move to their second
   // choice, which is the same on every entry node.
   const members = view.members.map((member): PolicyMember => {
-    const steady = { ...(member.forwarding === 'starting' ? inService(member) : member), load: 0, share: 1 }
+    const steady = { ...(member.forwarding === 'starting' ? asInService(member) : member), load: 0, share: 1 }
     return member.share === 0 ? { ...steady, health: 'refused' } : steady
   })
   const service = weighted(eligibilityOf(readView({ members }, settings)))
