@@ -422,7 +422,10 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
         0,
       ],
     ])('the head start of the oldest request counts for balancing: %s', (_title, opening, steps, pauses) => {
+      const openedMs = monotonicMs()
       for (const [from, sent] of opening) send(from, sent)
+      // A first request's wait includes that for the ServerHello.
+      const handshakeMs = monotonicMs() - openedMs
       read()
       const stepsMs = steps.map(([from, sent]) => {
         pause(11)
@@ -434,7 +437,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       const [answeredMs, { lateMs, late, times }] = [monotonicMs(), read().services[0]!]
       const [oldest, latest] = [stepsMs.at(-1 - pauses)!, stepsMs.at(-1)!]
       expect(lateMs).toBeGreaterThanOrEqual(10 * pauses)
-      expect(lateMs).toBeLessThanOrEqual(pauses && latest[1] - oldest[0] + 1)
+      expect(lateMs).toBeLessThanOrEqual(pauses && latest[1] - oldest[0] + handshakeMs + 1)
       expect([late, times.length]).toEqual([0, 1])
       if (opening === OPEN_H2)
         expect(times[0]![0], 'the displayed time').toBeLessThan(1.1 * (answeredMs - latest[0]) + 1)
