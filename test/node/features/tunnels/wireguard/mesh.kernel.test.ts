@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { createCommands, systemPath } from '../../../../../system/linux/command.ts'
 import { openWireguard, readWireguard, setPeers } from '../../../../../datapath/host/wireguard.ts'
+import { ownDevices } from '../../../../../datapath/linux/own-devices.ts'
 import { createLogger } from '../../../../../node/base/log.ts'
 import { Warnings } from '../../../../../node/base/warnings.ts'
 import { createWireguardKey } from '../../../../../node/features/tunnels/wireguard/key-file.ts'
@@ -95,12 +96,12 @@ it('leaves peers unchanged after a clock step, because only missing handshakes c
   expect(await commands.run('wg', ['show', device, 'persistent-keepalive'])).toBe(`${publicKey}\t1\n`)
 })
 
-it('restores its tc filters after they are removed', async () => {
+it('has its tc filters restored with the other devices', async () => {
   const filters = () => commands.run('tc', ['filter', 'show', 'dev', device, 'ingress'])
   expect(await filters()).toContain('dpr-inlet')
   await commands.run('tc', ['qdisc', 'del', 'dev', device, 'clsact'])
-  nowMs += 60_000
-  await ticking(async () => expect(await filters()).toContain('dpr-inlet'))
+  await ownDevices.restore(commands)
+  expect(await filters()).toContain('dpr-inlet')
 })
 
 it('rotates its key on request', async () => {
