@@ -185,7 +185,9 @@ export class HostWatch {
       if (finding === undefined || isReply(finding)) return true
       if (nowMs - lostMs(watched) < UNDECIDED_SILENT_MS) return true
       // Without a witness, this node may have been the isolated one, and clients may be the first to reach it again.
-      if (finding === 'unknown' && nowMs - this.#noMissesMs < REJOIN_MS) return true
+      // A probe that was sent just before the link returned ends as `silent`, because a witness has replied by then.
+      const wasIsolated = finding === 'unknown' || nowMs - watched.lastSignMs < REJOIN_MS
+      if (wasIsolated && nowMs - this.#noMissesMs < REJOIN_MS) return true
     }
     return false
   }
