@@ -107,45 +107,46 @@ describe.each(['bpf', 'tun'] as const)('with datapath %s', { tags: 'long' }, (da
     expect(await callH2('container')).toEqual(atBoth('h2 200'))
   })
 
-  test.runIf(datapath === 'bpf')("the caller's node serves through DNAT if no other node can", async () => {
-    const [started, ended] = [file(`${name}.started-again`), file(`${name}.ended-again`)]
-    const command = `touch ${started}; until [ -e ${ended} ]; do sleep 0.1; done`
-    await dprJson(lab, 'h3', 'node', 'drain')
-    await untilConverged(lab, HOSTS)
-    const argv = ['dpr', 'node', 'deploy', '--service', 'tcp/80', '--', 'sh', '-c', command]
-    const deploy = lab.exec('h2', argv, { timeoutMs: 600_000 })
-    await untilPasses(() => expect(existsSync(started)).toBe(true))
-    for (const client of ['container', 'h1']) expect(await callH2(client), client).toEqual(atBoth('h1 200'))
+  if (datapath === 'bpf')
+    test("the caller's node serves through DNAT if no other node can", async () => {
+      const [started, ended] = [file(`${name}.started-again`), file(`${name}.ended-again`)]
+      const command = `touch ${started}; until [ -e ${ended} ]; do sleep 0.1; done`
+      await dprJson(lab, 'h3', 'node', 'drain')
+      await untilConverged(lab, HOSTS)
+      const argv = ['dpr', 'node', 'deploy', '--service', 'tcp/80', '--', 'sh', '-c', command]
+      const deploy = lab.exec('h2', argv, { timeoutMs: 600_000 })
+      await untilPasses(() => expect(existsSync(started)).toBe(true))
+      for (const client of ['container', 'h1']) expect(await callH2(client), client).toEqual(atBoth('h1 200'))
 
-    writeFileSync(file('large'), 'x'.repeat(LARGE_BYTES))
-    for (const address of addressesOfH2())
-      expect(Number(await sh(lab, 'h1', `curl -gs -m 100 http://${address}/large | wc -c`))).toBe(LARGE_BYTES)
+      writeFileSync(file('large'), 'x'.repeat(LARGE_BYTES))
+      for (const address of addressesOfH2())
+        expect(Number(await sh(lab, 'h1', `curl -gs -m 100 http://${address}/large | wc -c`))).toBe(LARGE_BYTES)
 
-    // Without Docker's proxy, local clients are masqueraded. Any change of the rules rewrites DPR's table.
-    const hook = (name: string, rule: string) =>
-      sh(lab, 'h1', `nft 'table inet site { chain ${name.split(' ')[2]} { type ${name} priority 0; ${rule}; }; }'`)
-    await hook('nat hook postrouting', 'fib saddr type local oifname docker0 masquerade')
-    for (const client of ['container', 'h1']) expect(await callH2(client), client).toEqual(atBoth('h1 200'))
+      // Without Docker's proxy, local clients are masqueraded. Any change of the rules rewrites DPR's table.
+      const hook = (name: string, rule: string) =>
+        sh(lab, 'h1', `nft 'table inet site { chain ${name.split(' ')[2]} { type ${name} priority 0; ${rule}; }; }'`)
+      await hook('nat hook postrouting', 'fib saddr type local oifname docker0 masquerade')
+      for (const client of ['container', 'h1']) expect(await callH2(client), client).toEqual(atBoth('h1 200'))
 
-    await hook('filter hook forward', 'iif lo drop')
-    expect(await callH2('container'), 'blocked in FORWARD').toEqual(atBoth('h2 200'))
+      await hook('filter hook forward', 'iif lo drop')
+      expect(await callH2('container'), 'blocked in FORWARD').toEqual(atBoth('h2 200'))
 
-    const server = `http.createServer((_, response) => response.end('proxy')).listen(80, () => console.log())`
-    const proxy = lab.spawn('h1', [process.execPath, '-e', server])
-    await once(proxy.stdout!, 'data')
-    await stopNginx('h2')
-    await untilPasses(async () =>
-      expect((await lab.status('h2')).checks.map(({ health }) => health)).not.toContain('healthy'),
-    )
-    expect(await callH2('container'), 'blocked, with a proxy').toEqual(atBoth('proxy 200'))
-    proxy.kill()
-    await startNginx('h2')
-    await sh(lab, 'h1', 'nft delete table inet site')
+      const server = `http.createServer((_, response) => response.end('proxy')).listen(80, () => console.log())`
+      const proxy = lab.spawn('h1', [process.execPath, '-e', server])
+      await once(proxy.stdout!, 'data')
+      await stopNginx('h2')
+      await untilPasses(async () =>
+        expect((await lab.status('h2')).checks.map(({ health }) => health)).not.toContain('healthy'),
+      )
+      expect(await callH2('container'), 'blocked, with a proxy').toEqual(atBoth('proxy 200'))
+      proxy.kill()
+      await startNginx('h2')
+      await sh(lab, 'h1', 'nft delete table inet site')
 
-    writeFileSync(ended, '')
-    expect((await deploy).code).toBe(0)
-    await dprJson(lab, 'h3', 'node', 'undrain')
-  })
+      writeFileSync(ended, '')
+      expect((await deploy).code).toBe(0)
+      await dprJson(lab, 'h3', 'node', 'undrain')
+    })
 
   test('proxies that forward to a stopped server end with an error', async () => {
     await stopNginx('h2')
