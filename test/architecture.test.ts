@@ -98,12 +98,12 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'packet/checksum': ['published-ports'],
   'packet/client-probe': ['resets'],
   'packet/ip-view': ['published-ports'],
-  'paths/address-prober': ['evidence', 'host', 'linux'],
+  'paths/address-prober': ['host', 'linux', 'reachability'],
   'paths/anycast-beacons': ['host', 'linux', 'vips'],
   'paths/client-prober': ['host', 'linux'],
   'paths/client-resetter': ['linux'],
-  'paths/host-ping': ['evidence', 'host', 'linux'],
-  'paths/neighbours': ['api', 'evidence', 'host', 'linux'],
+  'paths/host-ping': ['host', 'linux', 'reachability'],
+  'paths/neighbours': ['api', 'host', 'linux', 'reachability'],
   'paths/translated-servers': ['host', 'linux'],
   'requests/layout.generated': ['requests'],
   'requests/live-choice': ['requests'],
@@ -315,7 +315,7 @@ describe('the Host', () => {
     const using = (pattern: RegExp): string[] =>
       filesOf('node').filter((file) => pattern.test(readFileSync(join(ROOT, file), 'utf8')))
     expect(using(/[pP]robes\.(?:neighbours|ping|isPortOpen|addresses)\b/u)).toEqual([
-      'node/features/health/evidence/prober.ts',
+      'node/features/reachability/prober.ts',
     ])
     expect(using(/\bhost\.probes(?!\.)/u)).toEqual(['node/daemon/wiring/core.ts'])
   })

@@ -52,7 +52,7 @@ import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/sna
 import { RoundPace } from './round-pace.ts'
 import { UntrackedUdp } from './untracked-udp.ts'
 import { VipRollout } from './vip-rollout.ts'
-import type { Prober } from '../features/health/evidence/prober.ts'
+import type { Prober } from '../features/reachability/prober.ts'
 
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to

@@ -1,5 +1,5 @@
 /** A prober on a fake host. By default, no probe gets a reply. */
-import { Prober } from '../../node/features/health/evidence/prober.ts'
+import { Prober } from '../../node/features/reachability/prober.ts'
 import type { NeighbourProber } from '../../node/host/probes.ts'
 
 export function fakeProber(

@@ -1,7 +1,7 @@
 /** Wires what every feature builds on: the datapath, the control plane and the previous daemon's state. */
 import { ControlPlane } from '../../control/control-plane.ts'
 import { PinnedClients } from '../../features/flows/affinity/pinned-clients.ts'
-import { Prober } from '../../features/health/evidence/prober.ts'
+import { Prober } from '../../features/reachability/prober.ts'
 import { OwnLoad } from '../../features/health/load/own-load.ts'
 import { OwnSockets } from '../../features/health/load/own-sockets.ts'
 import { mustStayDrained } from '../../features/maintenance/deploy/deploy.ts'

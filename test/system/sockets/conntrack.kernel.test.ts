@@ -20,7 +20,7 @@ import { untilPasses } from '../../patience.ts'
 import { socketTexts } from './socket-lists.ts'
 import { TranslatedServers } from '../../../datapath/paths/translated-servers.ts'
 import { TcpClient } from './tcp-client.ts'
-import { Prober } from '../../../node/features/health/evidence/prober.ts'
+import { Prober } from '../../../node/features/reachability/prober.ts'
 import { linuxProbes } from '../../../node/host/linux/probes.ts'
 
 const P = '10.1.9.1'

@@ -14,7 +14,7 @@ import type { HostAttachment } from '../../../host/links/host-facts.ts'
 import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.ts'
 import { lastPathReplyMs, relaysReplies, type PathConfig } from '../../../state/path-choice.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
-import { witnessesOn, type HostEvidence, type Prober } from '../../health/evidence/prober.ts'
+import { witnessesOn, type HostEvidence, type Prober } from '../../reachability/prober.ts'
 import { withUnderlay } from '../../../host/links/vpn.ts'
 
 /**

@@ -10,7 +10,7 @@
  */
 import type { SnapshotAddress } from '../../../../datapath/snapshot.ts'
 import { STARTUP_HOLD_MS } from '../../../base/constants.ts'
-import { HOST_ARP_TIMEOUT_MS, type Prober } from '../../health/evidence/prober.ts'
+import { HOST_ARP_TIMEOUT_MS, type Prober } from '../../reachability/prober.ts'
 import { type EntryFlows, HOLD_MS } from './entry-flows.ts'
 import type { FlowLookup } from './flow-lookup.ts'
 import type { OnLinkHost } from './handoff-view.ts'

@@ -6,7 +6,7 @@ import type { PreviousVipOwner } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
 import { lastPathReplyMs } from '../../../state/path-choice.ts'
-import type { ProbeLink } from '../../health/evidence/prober.ts'
+import type { ProbeLink } from '../../reachability/prober.ts'
 
 /** Number of peers that get copies of an address's UDP sessions. Routers may choose any node for an anycast VIP. */
 const STANDBYS_MAX = { floating: 4, anycast: 16 }

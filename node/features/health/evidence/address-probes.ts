@@ -17,7 +17,7 @@ import type { ClientRoutes } from './client-routes.ts'
 import type { EntryReports } from './entry-reports.ts'
 import { BATCH_MAX, type ServerFinding, type ServerRequest } from './messages.ts'
 import { entryNodeOf, mustAnswer, probedBy, targetsAt, type ProbeTarget } from './probe-plan.ts'
-import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
+import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from '../../reachability/prober.ts'
 import { lacksEthernet } from '../../../host/links/vpn.ts'
 
 /** Interval between rounds. It and the repetitions, one per second, find an outage within 12 s. */

@@ -35,7 +35,7 @@ import {
 } from './messages.ts'
 import { MovedAddresses } from './moved-addresses.ts'
 import { entryNodeOf, isRunning, probersOf } from './probe-plan.ts'
-import type { Prober } from './prober.ts'
+import type { Prober } from '../../reachability/prober.ts'
 import { inspectServer } from './server-inspection.ts'
 import { TcpEvidence } from './tcp-evidence.ts'
 import { TrafficLog } from './traffic-log.ts'

@@ -10,7 +10,7 @@ import type { HostInterfaces } from '../../../host/interfaces.ts'
 import { stableIpv6Of } from '../../../host/links/node-ipv6.ts'
 import { shownAddress, type Vip } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
-import type { ClientRoute } from './prober.ts'
+import type { ClientRoute } from '../../reachability/prober.ts'
 import { isPlaceholder } from '../../../base/config/placeholder.ts'
 
 /** Changes of the interfaces that DPR does not use are noticed only this often. */

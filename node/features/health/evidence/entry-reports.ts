@@ -6,7 +6,7 @@ import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import type { ClientRoutes } from './client-routes.ts'
 import { askPeer, TRAFFIC_QUERY, type Asking, type TrafficReport } from './messages.ts'
 import { entryNodeOf } from './probe-plan.ts'
-import type { Prober } from './prober.ts'
+import type { Prober } from '../../reachability/prober.ts'
 import type { TrafficLog } from './traffic-log.ts'
 
 /** Maximum age of a report, by whether its node gossips that it has clients. */

@@ -28,7 +28,7 @@ import type { NamesSettings } from '../../../host/dns/open.ts'
 import { Reconciler, type Outcome, type ReconcilerCounts } from './reconciler.ts'
 import { Witness } from './witness.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
-import type { Evidence, Prober } from '../../health/evidence/prober.ts'
+import type { Evidence, Prober } from '../../reachability/prober.ts'
 
 /**
  * Delay after startup before the first update, so that this node has learned the cluster state and peers have learned

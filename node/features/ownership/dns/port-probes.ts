@@ -2,7 +2,7 @@
  * Probes the service ports of unreachable nodes, to distinguish a dead host from blocked gossip. Probing starts when a
  * result is first requested, and ends with the requests. An open port only delays a removal; it never adds an address.
  */
-import type { Evidence } from '../../health/evidence/prober.ts'
+import type { Evidence } from '../../reachability/prober.ts'
 
 /** Allows for one retransmitted SYN. */
 const PROBE_TIMEOUT_MS = 1_500

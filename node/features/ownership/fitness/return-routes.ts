@@ -7,7 +7,7 @@ import { formatIpBlock, isIn, isPrivateIpv4, parseIp, type IpBlock } from '../..
 import type { HostRoutes } from '../../../host/interfaces.ts'
 import { longestMatch } from '../../../host/links/pool-subnets.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
-import type { Prober } from '../../health/evidence/prober.ts'
+import type { Prober } from '../../reachability/prober.ts'
 
 /** A route that has worked is given up after this many consecutive unanswered pings. */
 const MISSES_MAX = 3

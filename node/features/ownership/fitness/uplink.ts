@@ -6,7 +6,7 @@
  * host on the segment.
  */
 import type { ClientLink } from '../../health/evidence/client-routes.ts'
-import type { Prober } from '../../health/evidence/prober.ts'
+import type { Prober } from '../../reachability/prober.ts'
 
 const REPLY_MS = 150
 /** Consecutive timeouts after which the link counts as cut off. At 20 % frame loss, one test in 30,000 ends that way. */

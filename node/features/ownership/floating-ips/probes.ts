@@ -7,7 +7,7 @@ import type { ClusterState } from '../../../state/cluster-state.ts'
 import { nodePortsOf } from '../../../state/services/node-ports.ts'
 import { ClientRoutes } from '../../health/evidence/client-routes.ts'
 import { targetsAt } from '../../health/evidence/probe-plan.ts'
-import { HOST_ARP_TIMEOUT_MS, type Prober } from '../../health/evidence/prober.ts'
+import { HOST_ARP_TIMEOUT_MS, type Prober } from '../../reachability/prober.ts'
 
 /** Both ends are in one region of a provider. */
 const REPLY_MS = 400

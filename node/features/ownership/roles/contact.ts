@@ -5,7 +5,7 @@
 import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { Quorum, votersOf } from '../../../state/quorum.ts'
-import { HOST_ARP_TIMEOUT_MS, witnessesOn, type Prober } from '../../health/evidence/prober.ts'
+import { HOST_ARP_TIMEOUT_MS, witnessesOn, type Prober } from '../../reachability/prober.ts'
 
 export type Reach = 'nothing' | 'witness' | 'majority'
 

@@ -10,7 +10,7 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import { present } from '../../../state/claims.ts'
 import type { FailoverActions, FailoverInput } from './failover-actions.ts'
-import { witnessesOn } from '../../health/evidence/prober.ts'
+import { witnessesOn } from '../../reachability/prober.ts'
 
 /** Interval between connectivity tests while no peer responds, for example on the last surviving node. */
 const LONE_CHECK_MS = 500

@@ -27,7 +27,7 @@ import type { ArpChecks } from './arp-checks.ts'
 import type { IgnoredClaims, HeldClaim } from '../../../state/claims.ts'
 import { ACTION_STEP_MS, type FailoverActions, type ClaimProbe } from './failover-actions.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
-import type { NeighbourEvidence } from '../../health/evidence/prober.ts'
+import type { NeighbourEvidence } from '../../reachability/prober.ts'
 
 /** Interval between probes for one VIP, and the timeout of each probe. */
 const PROBE_EVERY_MS = 150

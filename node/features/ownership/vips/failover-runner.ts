@@ -33,7 +33,7 @@ import type { Ability, FailoverAction, FailoverEvent } from './failover-actions.
 import { Failover, type FailoverCounts } from './failover.ts'
 import { RELEASE_WAIT_MS } from './vip-transfer.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
-import type { NeighbourEvidence, NeighbourTest, Prober, Purpose } from '../../health/evidence/prober.ts'
+import type { NeighbourEvidence, NeighbourTest, Prober, Purpose } from '../../reachability/prober.ts'
 
 /** Timeout for a neighbor's ARP reply in a connectivity test. */
 const NEIGHBOUR_WAIT_MS = 250

@@ -1,14 +1,14 @@
 /** The prober's queries and rate limits, and that its callers never take a failed probe for a timeout. */
 import { expect, it } from 'vitest'
-import { QUERIES_MAX, type NeighbourQuery } from '../../../../../datapath/paths/neighbours.ts'
-import { PROBES_PER_SECOND } from '../../../../../node/features/health/evidence/prober.ts'
-import { PortProbes } from '../../../../../node/features/ownership/dns/port-probes.ts'
-import { ArpChecks } from '../../../../../node/features/ownership/vips/arp-checks.ts'
-import { FailoverActions } from '../../../../../node/features/ownership/vips/failover-actions.ts'
-import { parseMac } from '../../../../../system/ip/bytes.ts'
-import { formatIpv4, parseIpv4 } from '../../../../../system/ip/ip-text.ts'
-import { fakeProber } from '../../../fake-prober.ts'
-import { memberOf } from '../../../members.ts'
+import { QUERIES_MAX, type NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
+import { PROBES_PER_SECOND } from '../../../../node/features/reachability/prober.ts'
+import { PortProbes } from '../../../../node/features/ownership/dns/port-probes.ts'
+import { ArpChecks } from '../../../../node/features/ownership/vips/arp-checks.ts'
+import { FailoverActions } from '../../../../node/features/ownership/vips/failover-actions.ts'
+import { parseMac } from '../../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../../system/ip/ip-text.ts'
+import { fakeProber } from '../../fake-prober.ts'
+import { memberOf } from '../../members.ts'
 
 const LINK = { ifindex: 7, mac: '02:00:00:00:00:01', address: '10.1.0.1' }
 const PEER = '10.1.0.2'

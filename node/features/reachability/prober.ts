@@ -2,15 +2,15 @@
  * Sends this node's probes of other hosts and of service addresses. It collects evidence; the schedules and verdicts
  * belong to the callers. Each purpose has its own rate limit, so no purpose can starve another. No method rejects.
  */
-import type { AddressReply } from '../../../../datapath/paths/address-prober.ts'
-import type { PingedHost, PingResult } from '../../../../datapath/paths/host-ping.ts'
-import type { NeighbourCounters, NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
-import type { Attachment, Member } from '../../../../gossip/types.ts'
-import { formatMac, parseMac } from '../../../../system/ip/bytes.ts'
-import { parseIpv4, parseIpv6 } from '../../../../system/ip/ip-text.ts'
-import { TokenBucket } from '../../../../system/token-bucket.ts'
-import type { HostProbes, NeighbourProber } from '../../../host/probes.ts'
-import { lacksEthernet } from '../../../host/links/vpn.ts'
+import type { AddressReply } from '../../../datapath/paths/address-prober.ts'
+import type { PingedHost, PingResult } from '../../../datapath/paths/host-ping.ts'
+import type { NeighbourCounters, NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
+import type { Attachment, Member } from '../../../gossip/types.ts'
+import { formatMac, parseMac } from '../../../system/ip/bytes.ts'
+import { parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
+import { TokenBucket } from '../../../system/token-bucket.ts'
+import type { HostProbes, NeighbourProber } from '../../host/probes.ts'
+import { lacksEthernet } from '../../host/links/vpn.ts'
 
 /** Probes per second, which is also the burst size. Each limit exceeds the demand that its comment names. */
 export const PROBES_PER_SECOND = {
