@@ -115,6 +115,12 @@ function randomSite(random: Random): SiteSpec {
 /** Returns the steps that can affect a site. The common ones appear twice. */
 function kindsFor({ mode, nodes, layout, hooks, dns, services, database }: SiteSpec): StepKind[] {
   const applies: Partial<Record<StepKind, boolean>> = {
+    'blind-partition': false,
+    'packet-loss': false,
+    jitter: false,
+    'carrier-loss': false,
+    'dead-router': false,
+    'split-switch': false,
     join: false,
     reassign: false,
     'old-primary': false,

@@ -44,13 +44,14 @@ export function simulatedInterfaces(stack: Stack, process: Process): HostInterfa
     }),
     addresses: () => addresses,
     ipv6Listing: () => '',
-    reachOf: (address) => (nics.some((nic) => nic.addresses.includes(parseIpv4(address))) ? stack.reach : 'missing'),
+    reachOf: (address) =>
+      stack.hasCarrier && nics.some((nic) => nic.addresses.includes(parseIpv4(address))) ? stack.reach : 'missing',
     hasRoutingDaemon: () => true,
     routes: {
       gatewaysOf: (name) => stack.gatewaysOf(name),
       ipv6GatewaysOf: () => [],
       ipv6: () => ({ toClients: false, gateways: [] }),
-      routeKind: () => 'default',
+      routeKind: () => (stack.hasCarrier ? 'default' : 'none'),
       defaultInterface: () => nics[0]!.ifindex,
       neighboursOf: (name, max) =>
         neighbours(name)

@@ -52,6 +52,7 @@ export class SimulatedNode {
   readonly #world: World
   readonly #random: Random
   readonly #holds = { power: 0, daemon: 0, server: 0 }
+  #unplugs = 0
   #boots = 0
 
   constructor(world: World, spec: NodeSpec) {
@@ -95,11 +96,21 @@ export class SimulatedNode {
     return this.hold(unit)
   }
 
+  /** Takes the carrier from all NICs, also after a reboot. @returns a function that restores it */
+  unplug(): () => void {
+    this.#unplugs++
+    this.stack.hasCarrier = false
+    return () => {
+      if (--this.#unplugs === 0) this.stack.hasCarrier = true
+    }
+  }
+
   #boot(): void {
     const { topology, scheduler } = this.#world
     for (const path of this.disk.keys()) if (path.startsWith('/run/')) this.disk.delete(path)
     this.bootId = `${this.name}-boot-${++this.#boots}`
     this.stack = new Stack(this.name, topology.nics.get(this.name)!, scheduler, this.#random)
+    this.stack.hasCarrier = this.#unplugs === 0
     this.filters = new SimulatedFilters(this.stack)
     this.stack.filters = this.filters
     this.stack.after(0, () => this.#startUnits())

@@ -84,6 +84,8 @@ export class Stack implements Kernel {
 
   set hasCarrier(hasCarrier: boolean) {
     this.#hasCarrier = hasCarrier
+    // `arp_evict_nocarrier`
+    if (!hasCarrier) for (const { arp } of this.nics) arp.flush()
     this.onCarrier?.()
   }
 

@@ -86,6 +86,8 @@ export class TcpSocket {
   readonly #host: TcpHost
   readonly #remove: () => void
   readonly #unacknowledged: Segment[] = []
+  /** The segments that have arrived out of order, by sequence number. */
+  readonly #early = new Map<number, Segment>()
   #sendNext: number
   #receiveNext = 0
   #owesAck = false
@@ -166,12 +168,18 @@ export class TcpSocket {
     this.#acknowledged(segment.ack)
     if (this.state === 'closed' || endOf(segment) === segment.sequence) return
     this.#owesAck = true
-    if (isInOrder) {
-      this.#receiveNext = endOf(segment)
-      if (segment.data.length > 0) this.onData?.(segment.data)
-      if (segment.flags & TCP_FIN) this.#receiveFin()
-    }
+    if (isInOrder) this.#consume(segment)
+    else this.#early.set(segment.sequence, segment)
     if (this.#owesAck) this.#send(TCP_ACK)
+  }
+
+  #consume(segment: Segment): void {
+    this.#early.delete(segment.sequence)
+    this.#receiveNext = endOf(segment)
+    if (segment.data.length > 0) this.onData?.(segment.data)
+    if (segment.flags & TCP_FIN) this.#receiveFin()
+    const next = this.#early.get(this.#receiveNext)
+    if (next !== undefined && this.state !== 'closed') this.#consume(next)
   }
 
   #receiveFin(): void {

@@ -40,6 +40,11 @@ export class ArpTable {
     return [...this.#entries].flatMap(([address, { mac }]) => (mac === undefined ? [] : [[address, mac]]))
   }
 
+  flush(): void {
+    for (const { cancel } of this.#entries.values()) cancel?.()
+    this.#entries.clear()
+  }
+
   /** Calls `send` once the address is resolved, or never. */
   resolve(address: number, send: (mac: Uint8Array) => void): void {
     const entry = this.#entryOf(address)

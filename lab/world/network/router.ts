@@ -27,9 +27,12 @@ export class Router {
   onLearned: (address: number, machine: string) => void = () => undefined
   readonly #scheduler: Scheduler
   readonly #links: (RouterLink & { port: Port; arp: ArpTable })[] = []
+  readonly #vips: ReadonlySet<number>
 
-  constructor(scheduler: Scheduler) {
+  /** @param vips the site's VIPs or floating IPs */
+  constructor(scheduler: Scheduler, vips: readonly number[]) {
     this.#scheduler = scheduler
+    this.#vips = new Set(vips)
   }
 
   connect(link: RouterLink): void {
@@ -55,21 +58,22 @@ export class Router {
     const [source, destination] = [u32(frame, SOURCE_AT), u32(frame, DESTINATION_AT)]
     if (this.#links.some(({ address }) => address === destination)) {
       if (frame[PROTOCOL_AT] === PROTOCOL_ICMP && frame[L4_AT] === ICMP_ECHO)
-        this.#send(icmpFrame(destination, source, ICMP_ECHO_REPLY), source, ROUTER)
+        this.#send(icmpFrame(destination, source, ICMP_ECHO_REPLY), source, ROUTER, false)
       return
     }
     const next = this.nextHop(frame, from)
     if (next === undefined || frame[TTL_AT]! <= 1) return
     decrementTtl(frame, IP_AT)
-    this.#send(frame, next, from)
+    // A cloud translates a floating IP as the destination into an anchor, and an anchor as the source into a floating IP.
+    this.#send(frame, next, from, this.#vips.has(destination) || this.#vips.has(u32(frame, SOURCE_AT)))
   }
 
-  #send(frame: Uint8Array, next: number, from: string): void {
+  #send(frame: Uint8Array, next: number, from: string, isClientPath: boolean): void {
     const link = this.#links.find(({ has }) => has(next))
     link?.arp.resolve(next, (mac) => {
       frame.set(mac)
       frame.set(link.port.mac, 6)
-      link.switch.send(link.port, frame, from)
+      link.switch.send(link.port, frame, { from, isClientPath })
     })
   }
 }

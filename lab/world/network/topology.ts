@@ -9,11 +9,11 @@ import { parseIpv4 } from '../../../system/ip/ip-text.ts'
 import { API_ADDRESS } from '../../cloud/rules.ts'
 import { GOSSIP_PORT } from '../../simulate/identities.ts'
 import type { NicSpec } from '../machine/stack.ts'
-import { isRented, type NodeSpec, nodesOf, type SiteSpec } from '../spec.ts'
+import { addressesOf, isRented, type NodeSpec, nodesOf, type SiteSpec } from '../spec.ts'
 import type { Scheduler } from '../time/scheduler.ts'
 import { NO_DATA, udpFrame } from './frames.ts'
 import { Router, ROUTER } from './router.ts'
-import { Fabric, Switch } from './switch.ts'
+import { Fabric, type Hop, Switch } from './switch.ts'
 
 const LAN_MS = 0.1
 const INTERNET_MS = 5
@@ -29,11 +29,13 @@ export class Topology {
   readonly nics: ReadonlyMap<string, readonly NicSpec[]>
   readonly #scheduler: Scheduler
   readonly #switches = new Map<string, Switch>()
+  readonly #hasVips: boolean
   #macs = 0
 
   constructor(site: SiteSpec, scheduler: Scheduler) {
     this.#scheduler = scheduler
-    this.router = new Router(scheduler)
+    this.#hasVips = site.mode !== 'node-ip'
+    this.router = new Router(scheduler, this.#hasVips ? addressesOf(site).map(parseIpv4) : [])
     const nicsOf = (node: NodeSpec): NicSpec[] => [
       isRented(site)
         ? this.#rented(node)
@@ -56,8 +58,23 @@ export class Topology {
     return this.#passes(a, b, this.nics.get(a)!.at(-1)!, GOSSIP_FRAME)
   }
 
-  #passes(a: string, b: string, { switch: { name: via } }: NicSpec, frame: Uint8Array): boolean {
-    return !this.fabric.drops({ from: a, to: b, via }, frame) && !this.fabric.drops({ from: b, to: a, via }, frame)
+  /** Whether a probe through the gateway to an address at the node `to` would arrive, and its reply would return. */
+  hasView(from: string, to: string): boolean {
+    return (
+      this.reachesRouter(from) &&
+      this.reachesRouter(to) &&
+      this.#passes(from, to, this.nics.get(to)![0]!, NO_DATA, this.#hasVips)
+    )
+  }
+
+  /** Whether a hop connects two nodes without the router. */
+  isSwitched({ from, to, via }: Hop): boolean {
+    return [from, to].every((node) => this.nics.get(node)?.some((nic) => nic.switch.name === via))
+  }
+
+  #passes(a: string, b: string, { switch: { name: via } }: NicSpec, frame: Uint8Array, isClientPath = false): boolean {
+    const drops = (from: string, to: string): boolean => this.fabric.drops({ from, to, via, isClientPath }, frame)
+    return !drops(a, b) && !drops(b, a)
   }
 
   #nic(name: string, addresses: readonly string[], latencyMs: number): NicSpec {

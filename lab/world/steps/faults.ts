@@ -1,4 +1,4 @@
-/** The faults of the simulator. They and ../isolation-watch.ts record the outages, which decide what they may cost. */
+/** The faults of the simulator. Network faults record no outages, because those follow from the network's state. */
 import { PROTOCOL_ICMP } from '../../../system/ip/protocols.ts'
 import type { Outage } from '../../invariants/outages.ts'
 import { GOSSIP_PORT } from '../../simulate/identities.ts'
@@ -12,6 +12,9 @@ export const SHORT_STALL_MS = 1_300
 
 /** Entry nodes wait 5 s for the node of a sticky client, if its kernel keeps forwarding. */
 const STICKY_STALL_MS = { bpf: 4_500, tun: SHORT_STALL_MS }
+
+const LOSS = 0.05
+const JITTER_MS = 30
 
 export const FAULTS = {
   'power-loss': sustained('NODE loses power', (context) => [outage(context, 'host'), context.node.kill('power')]),
@@ -41,18 +44,38 @@ export const FAULTS = {
     (hop, node) => hop.via !== 'private' && involves(hop, node),
   ),
 
-  partition: partitioning('NODE cannot reach its peers', ({ node }, hop) => involves(hop, node.name)),
-  split: partitioning(
+  'carrier-loss': sustained('the link of NODE goes down', (context) => [
+    drop(context, (hop) => involves(hop, context.node.name)),
+    context.node.unplug(),
+  ]),
+  'packet-loss': impairing('NODE loses 5 % of its frames', (draw) => (draw < LOSS ? Infinity : 0)),
+  jitter: impairing('the frames of NODE are delayed by up to 30 ms', (draw) => draw * JITTER_MS),
+  'dead-router': sustained('the router is dead', (context) => [
+    drop(context, (hop) => !context.site.world.topology.isSwitched(hop)),
+  ]),
+  'split-switch': sustained('NODE and, of four or more nodes, PEER lose the router and the other nodes', (context) => {
+    const { site, node, peer } = context
+    const side = site.nodes.length < 4 ? [node.name] : [node.name, peer.name]
+    const staysInside = (hop: Hop): boolean =>
+      side.includes(hop.from) && side.includes(hop.to) && site.world.topology.isSwitched(hop)
+    return [drop(context, (hop) => side.some((name) => involves(hop, name)) && !staysInside(hop))]
+  }),
+
+  partition: cutting('NODE cannot reach its peers', ({ node }, hop) => involves(hop, node.name)),
+  split: cutting(
     'NODE and PEER cannot reach the other nodes',
     ({ node, peer }, hop) => involves(hop, node.name) !== involves(hop, peer.name),
   ),
-  partial: partitioning(
+  partial: cutting(
     'NODE and PEER cannot reach each other',
     ({ node, peer }, hop) => involves(hop, node.name) && involves(hop, peer.name),
   ),
-  'one-way': partitioning(
+  'one-way': cutting(
     'frames from NODE to PEER are dropped',
     ({ node, peer }, { from, to }) => from === node.name && to === peer.name,
+  ),
+  'blind-partition': partitioning('NODE cannot reach its peers, even through the router', ({ node }, hop) =>
+    involves(hop, node.name),
   ),
   gossip: partitioning(
     'gossip of NODE is blocked',
@@ -99,21 +122,26 @@ function breakApi({ site: { api } }: StepContext, kind: 'down' | 'wrong'): () =>
 
 /** Makes a fault that cuts a node off from its clients. */
 function isolating(text: string, drops: (hop: Hop, node: string) => boolean): StepType {
-  return sustained(text, (context) => [...unreachable(context), drop(context, (hop) => drops(hop, context.node.name))])
+  return sustained(text, (context) => [drop(context, (hop) => drops(hop, context.node.name))])
 }
 
 /** Makes a fault that drops only frames between nodes. */
 function partitioning(text: string, drops: (context: StepContext, hop: Hop, frame: Uint8Array) => boolean): StepType {
   return sustained(text, (context) => {
     const { nics } = context.site.world.topology
-    return [
-      ...unreachable(context),
-      drop(context, (hop, frame) => nics.has(hop.from) && nics.has(hop.to) && drops(context, hop, frame)),
-    ]
+    return [drop(context, (hop, frame) => nics.has(hop.from) && nics.has(hop.to) && drops(context, hop, frame))]
   })
 }
 
-/** Records that every node may be unreachable for some entry node. */
-function unreachable(context: StepContext): (() => void)[] {
-  return context.site.nodes.map((node) => outage({ ...context, node }, 'ineligible'))
+/** Like `partitioning`, but a node still reaches a peer's VIP or floating IP through the router, as clients do. */
+function cutting(text: string, drops: (context: StepContext, hop: Hop) => boolean): StepType {
+  return partitioning(text, (context, hop) => hop.isClientPath !== true && drops(context, hop))
+}
+
+/** Makes a fault of a node's ports. `delayMsOf` gets a random number from 0 to 1 for each frame. */
+function impairing(text: string, delayMsOf: (draw: number) => number): StepType {
+  return sustained(text, ({ site: { world }, node }) => {
+    const random = world.random(`${text} ${node.name} ${world.scheduler.now()}`)
+    return [world.topology.fabric.impair({ machine: node.name, delayMs: () => delayMsOf(random()) })]
+  })
 }
