@@ -1,11 +1,12 @@
 /** A plan is a site and the steps that happen to it. This module draws one from a seed. */
 import { type Random, randomStream } from '../simulate/random.ts'
-import { DEFAULT_SITE, type ServiceName, type SiteSpec } from './spec.ts'
+import { DEFAULT_SITE, isRented, type ServiceName, type SiteSpec } from './spec.ts'
 import { FAULTS, SHORT_STALL_MS } from './steps/faults.ts'
 import { OPERATIONS } from './steps/operations.ts'
 
 export const STEP_TYPES = { ...FAULTS, ...OPERATIONS }
 export type StepKind = keyof typeof STEP_TYPES
+export const STEP_KINDS = Object.keys(STEP_TYPES) as StepKind[]
 
 export interface Step {
   kind: StepKind
@@ -38,6 +39,25 @@ const BALANCING = [
   { policy: 'above-average', load: 'flows' },
   { policy: 'ring', load: 'flows' },
 ] as const
+
+/** How often a kind is drawn. A cut between nodes that all reach the router is rare on real networks. */
+const WEIGHTS: Partial<Record<StepKind, number>> = {
+  'power-loss': 6,
+  crash: 6,
+  stall: 6,
+  drain: 6,
+  partition: 1,
+  'blind-partition': 1,
+  split: 1,
+  partial: 1,
+  'one-way': 1,
+  // These need a node in a certain state.
+  join: 0,
+  reassign: 0,
+  'old-primary': 0,
+  'remove-service': 0,
+}
+const DEFAULT_WEIGHT = 3
 
 export function randomPlan(seed: number): Plan {
   const random = randomStream(seed, 'plan')
@@ -81,7 +101,7 @@ function randomSite(random: Random): SiteSpec {
     'node-ip',
     'anycast',
   ] as const)
-  const nodes = pick(random, [2, 3, 3, 4])
+  const nodes = pick(random, random() < 0.1 ? [5, 6, 7] : [2, 3, 3, 4])
   const datapath = random() < 0.8 ? 'bpf' : 'tun'
   const isLan = mode === 'floating-vip' || mode === 'anycast'
   const hooks = mode === 'floating-vip' && nodes > 2 && random() < 0.3
@@ -112,28 +132,31 @@ function randomSite(random: Random): SiteSpec {
   }
 }
 
-/** Returns the steps that can affect a site. The common ones appear twice. */
-function kindsFor({ mode, nodes, layout, hooks, dns, services, database }: SiteSpec): StepKind[] {
+/** Whether a kind of step is possible on a site, and differs there from the other kinds. */
+export function appliesTo(kind: StepKind, site: SiteSpec): boolean {
+  const { mode, nodes, layout, hooks, dns, services, database } = site
+  const hasPrimary = services.includes('db') && database === 'single-primary'
   const applies: Partial<Record<StepKind, boolean>> = {
-    'blind-partition': false,
-    'packet-loss': false,
-    jitter: false,
-    'carrier-loss': false,
-    'dead-router': false,
-    'split-switch': false,
-    join: false,
-    reassign: false,
-    'old-primary': false,
-    'remove-service': false,
     split: nodes > 3,
     partial: nodes > 2,
+    'blind-partition': mode !== 'node-ip',
+    // With fewer nodes, or without a common switch, it is an isolation.
+    'split-switch': nodes > 3 && !isRented(site),
     'dead-port': layout === 'two-nics',
     'api-down': mode === 'floating-ip' || hooks || dns,
     'api-wrong': mode === 'floating-ip',
-    switchover: services.includes('db') && database === 'single-primary',
+    reassign: mode === 'floating-ip',
+    switchover: hasPrimary,
+    'old-primary': hasPrimary,
+    'remove-service': services.includes('ftp'),
   }
-  const kinds = (Object.keys(STEP_TYPES) as StepKind[]).filter((kind) => applies[kind] ?? true)
-  return [...kinds, 'power-loss', 'crash', 'stall', 'drain']
+  return applies[kind] ?? true
+}
+
+function kindsFor(site: SiteSpec): StepKind[] {
+  return STEP_KINDS.filter((kind) => appliesTo(kind, site)).flatMap((kind) =>
+    Array.from({ length: WEIGHTS[kind] ?? DEFAULT_WEIGHT }, () => kind),
+  )
 }
 
 function pick<T>(random: Random, values: readonly T[]): T {

@@ -15,8 +15,8 @@ export interface SeededBug {
   harm: string
   /** A file with a directed test that CI runs and that fails with this bug. Random seeds are too fragile. */
   caughtBy: string
-  /** A seed of `npm run simulate` that fails with this bug. CI runs it too. */
-  seed?: number
+  /** A run of `npm run simulate` that the judge fails with this bug. */
+  scenario?: string
 }
 
 const BUGS: readonly SeededBug[] = [
@@ -52,7 +52,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'if (!service.selfServes) return tableOf(view.localLimit ?? 0, ',
     harm: 'With a load source other than the flow count, a draining or unhealthy entry node still serves new connections.',
     caughtBy: 'test/policy/corner-cases.test.ts',
-    seed: 31_996,
+    scenario: 'drain-with-load-by-cpu',
   },
 
   // Failover and membership
@@ -63,7 +63,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'Math.ceil(voters / 2)',
     harm: 'When a partition splits the voters evenly, both halves own the same VIP.',
     caughtBy: 'test/world/vip-settings.test.ts',
-    seed: 2265,
+    scenario: 'even-split-with-hooks',
   },
   {
     name: 'failover-ignores-stall',
@@ -80,7 +80,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: '?? -Infinity)',
     harm: 'All failover candidates claim a vacant VIP at once, so it has several owners until gossip converges.',
     caughtBy: 'test/node/features/ownership/vips/failover.test.ts',
-    seed: 148_307,
+    scenario: 'several-candidates-for-vip',
   },
   {
     name: 'old-incarnation-wins',
@@ -107,7 +107,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: "self || status !== 'alive'",
     harm: 'Flow lookups skip a backend node that is briefly suspect, so its connections stall or are reset.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
-    seed: 41,
+    scenario: 'lookup-at-suspect-peer',
   },
   {
     name: 'pulled-ports-swapped',
@@ -116,7 +116,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'clientPort: ports & 0xffff, servicePort: ports >>> 16',
     harm: 'The flow sync loses UDP sessions and redirected flows, so UDP sessions change servers when a VIP moves.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
-    seed: 32_840,
+    scenario: 'udp-sessions-follow-vip',
   },
   {
     name: 'previous-owner-state-inverted',
@@ -125,7 +125,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: "if (state === 'silent' &&",
     harm: "After the VIP owner's daemon crashes, connections on its host stall, and flow misses go to hosts that are down.",
     caughtBy: 'test/node/features/flows/sync/flow-miss-action.test.ts',
-    seed: 55,
+    scenario: 'flow-misses-during-owner-stall',
   },
 
   // TUN datapath
@@ -214,7 +214,7 @@ const REVERTS: readonly SeededBug[] = [
     faulty: 'TIMEOUT_MS = 1_000',
     harm: 'Sticky clients leave a node whose daemon is slow to report them.',
     caughtBy: 'test/node/features/flows/affinity/pinned-table.test.ts',
-    seed: 1848,
+    scenario: 'sticky-clients-reported-late',
   },
   {
     name: 'revert-fa473e94',

@@ -1,7 +1,7 @@
 /**
  * Measures the test suite: `npm run seeded-bugs -- [--only NAME]… [COMMAND…]`. Seeds each bug of bugs.ts alone into a
  * clone of HEAD, and runs COMMAND there, such as `.ci/run`. The default runs only the bug's `caughtBy` file, as CI would.
- * `--simulate` runs the bug's `seed` in the simulator instead, and skips bugs without one.
+ * `--simulate` runs the bug's `scenario` in the simulator instead, and skips bugs without one.
  * A bug is caught if the command fails. The command must pass on the unchanged clone, which is checked first.
  *
  * Exit code: 0 if every bug was caught, 1 if any was missed, 2 if nothing could be measured.
@@ -47,11 +47,11 @@ function main(): number {
   const unknown = values.only.find((name) => !names.includes(name))
   if (unknown !== undefined) throw new Error(`unknown bug ${unknown}; use one of ${names.join(', ')}`)
   const bugs = ALL_BUGS.filter(({ name }) => values.only.length === 0 || values.only.includes(name)).filter(
-    (bug) => !values.simulate || bug.seed !== undefined,
+    (bug) => !values.simulate || bug.scenario !== undefined,
   )
-  if (bugs.length === 0) throw new Error('the selected bugs have no seed')
+  if (bugs.length === 0) throw new Error('the selected bugs have no scenario')
   const commandFor = (bug: SeededBug): string[] => {
-    if (values.simulate) return ['npm', 'run', 'simulate', '--', `--seed=${bug.seed}`]
+    if (values.simulate) return ['npm', 'run', 'simulate', '--', `--scenario=${bug.scenario}`]
     return positionals.length > 0 ? positionals : [...CI_TESTS, bug.caughtBy]
   }
   const directory = mkdtempSync(join(tmpdir(), 'dpr-seeded-'))

@@ -2,17 +2,7 @@
 import { expect, it } from 'vitest'
 import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { hasPort } from '../../lab/world/network/frames.ts'
-import { randomPlan } from '../../lab/world/plan.ts'
-import { runPlan } from '../../lab/world/run.ts'
 import { inCluster } from './cluster.ts'
-
-it.for<[string, number]>([
-  ['is dead', 862_949],
-  ['hangs at an anycast VIP', 862_375],
-])('serves all clients and reports no outage while its server %s', { tags: 'long' }, async ([, seed]) => {
-  const { violations } = await runPlan(randomPlan(seed))
-  expect(violations.map(({ text }) => text)).toEqual([])
-})
 
 it('uses a lost peer only while its own server hangs, and the peer answers path probes', () =>
   inCluster({ nodes: 3, policy: 'ring', load: 'flows' }, async (cluster) => {

@@ -1,9 +1,8 @@
-import { isDeepStrictEqual } from 'node:util'
 import { expect, it } from 'vitest'
-import { randomPlan } from '../../lab/world/plan.ts'
 import { runPlan } from '../../lab/world/run.ts'
 import { longIf } from '../long.ts'
 import { KNOWN_PROBLEMS } from './known-problems.ts'
+import { RECORDED } from './recorded-scenarios.ts'
 import { causeOf, failuresOf, reportOf } from './report.ts'
 import { SCENARIOS } from './scenarios.ts'
 
@@ -21,8 +20,8 @@ it.each(KNOWN)('%s still violates an invariant, for its known cause', { tags: 'l
 
 for (const [name, plan] of Object.entries(SCENARIOS)) {
   if (KNOWN.includes(name)) continue
-  // CI has random plans of its own (seeds.ts).
-  it(`${name} needs no exemption`, longIf(isDeepStrictEqual(plan, randomPlan(plan.seed))), async () => {
+  // CI has random plans of its own.
+  it(`${name} needs no exemption`, longIf(name in RECORDED), async () => {
     const run = await runPlan(plan)
     const problems = [...run.world.errors, ...run.violations.map(({ text }) => text)]
     expect(problems, reportOf(run, `--scenario ${name}`)).toEqual([])

@@ -1,18 +1,7 @@
 /** Named plans. Each known problem has one that shows it, and each fixed one has one that must pass. */
-import { type Plan, randomPlan, type Step, type StepKind } from '../../lab/world/plan.ts'
-import { DEFAULT_SITE, type SiteSpec } from '../../lab/world/spec.ts'
-
-/** A step's kind, its node and peer as in `h1 h2`, and its start and duration in seconds. */
-type Row = readonly [kind: StepKind, nodes: string, atS: number, durationS: number]
-
-function plan(site: Partial<SiteSpec>, rows: readonly Row[], seed = 1): Plan {
-  const steps = rows.map(([kind, nodes, atS, durationS]): Step => {
-    const [node, peer = node!] = nodes.split(' ')
-    return { kind, node: node!, peer, atMs: Math.round(atS * 1_000), durationMs: Math.round(durationS * 1_000) }
-  })
-  // With this policy every node has clients.
-  return { seed, site: { ...DEFAULT_SITE, nodes: 3, policy: 'ring', load: 'flows', ...site }, steps }
-}
+import type { Plan } from '../../lab/world/plan.ts'
+import { RECORDED } from './recorded-scenarios.ts'
+import { BY_REQUESTS, plan } from './scripted-plan.ts'
 
 const CLOUD = { mode: 'floating-ip' } as const
 const AWS = {
@@ -24,7 +13,14 @@ const ACTIVE_PASSIVE = { services: ['db'], database: 'active-passive' } as const
 
 export const SCENARIOS: Readonly<Record<string, Plan>> = {
   // Known problems
-  'stopped-host-not-monitored': randomPlan(1_453),
+  'stopped-host-not-monitored': plan(
+    { mode: 'node-ip', nodes: 4, services: ['web', 'voice'], dns: true },
+    [
+      ['stop', 'h3', 0, 12.532],
+      ['power-loss', 'h3', 13.521, 30.525],
+    ],
+    1_453,
+  ),
   'idle-clients-not-listed': plan({ nodes: 2 }, [
     ['power-loss', 'h1', 0, 3],
     ['power-loss', 'h2', 0.5, 3],
@@ -45,25 +41,29 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'udp-session-not-reported': plan({ ...CLOUD, nodes: 2, moves: { moveMs: 6_000 }, services: ['voice'] }, [
     ['stall', 'h1', 0, 40],
   ]),
-  'udp-session-during-tun-crash': randomPlan(1_761),
+  'udp-session-during-tun-crash': plan(
+    {
+      mode: 'floating-ip',
+      datapath: 'tun',
+      policy: 'above-average',
+      services: ['web', 'voice', 'ftp'],
+      delivery: 'anchor',
+      moves: { moveMs: 6_000, blackoutMs: 1_000 },
+      hasLongLivedClients: false,
+    },
+    [['crash', 'h1', 0, 21.124]],
+    1_761,
+  ),
   'host-answers-no-probe': plan({ mode: 'node-ip', datapath: 'tun' }, [
     ['stall', 'h3', 0, 8],
     ['gossip-and-ping', 'h3', 0, 8],
   ]),
 
   // These must pass.
-  'session-on-replica-after-crash': randomPlan(1_327),
-  'floating-ip-partition-after-stall': randomPlan(1420),
-  'floating-ip-partition-just-after-stall': randomPlan(862_837),
   'floating-ip-taken-back-by-minority': plan({ ...CLOUD, moves: { moveMs: 2_000 } }, [
     ['no-receive', 'h1', 0, 4.5],
     ['partition', 'h1', 1.4, 30],
   ]),
-  'node-starts-while-floating-ip-is-partitioned': randomPlan(863_876),
-  'stop-missed-by-peers': randomPlan(792),
-  'reused-port-during-refused-failback': randomPlan(866_120),
-  'tun-crash-with-blocked-gossip': randomPlan(651),
-  'floating-ip-at-suspect-node': randomPlan(1154),
   'drained-node-takes-address': plan(CLOUD, [
     ['drain', 'h3', 0, 40],
     ['dead-server', 'h3', 1, 39],
@@ -86,7 +86,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 5, 10],
   ]),
   'idle-clients-of-anycast-node': plan({ mode: 'anycast' }, [['power-loss', 'h1', 0, 5]]),
-  'dead-host-returns-without-daemon': randomPlan(11_509),
   'removed-service-strands-clients': plan({ nodes: 2, mode: 'node-ip', services: ['web', 'ftp'] }, [
     ['remove-service', 'h1', 0, 45],
   ]),
@@ -98,17 +97,9 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stall', 'h3', 0, 8],
     ['gossip-and-ping', 'h3', 0, 8],
   ]),
-  'stop-while-isolated': randomPlan(127),
   'udp-sessions-without-daemon': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
   'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
-  'udp-sessions-after-both-nodes-fail': randomPlan(107),
-  'udp-backend-stalls-after-partition': randomPlan(861_729),
-  'udp-sessions-while-old-owner-boots': randomPlan(865_379),
-  'connection-after-unnoticed-reboot': randomPlan(2_515),
-  'connection-after-reboot-without-gossip': randomPlan(863_314),
   'stalled-node-loses-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
-  'primary-takes-vip-after-stall': randomPlan(861_819),
-  'primary-without-gossip': randomPlan(753),
   'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
   'standby-blip-takes-over': plan(ACTIVE_PASSIVE, [['isolation', 'h3', 0, 8]]),
   'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
@@ -122,9 +113,20 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'receiver-returns-during-move': plan({ ...AWS, confirmsEarly: true, moves: { moveMs: 6_000 } }, [
     ['crash', 'h1', 0, 11],
   ]),
-  'reused-port-of-returning-peer': randomPlan(1_874),
-  'reused-port-after-tun-restart': randomPlan(11_470),
-  'reused-port-of-tunnelled-flow': { ...randomPlan(11_720), steps: randomPlan(11_720).steps.slice(0, 1) },
+  'reused-port-of-tunnelled-flow': plan(
+    {
+      ...BY_REQUESTS,
+      mode: 'floating-ip',
+      nodes: 4,
+      datapath: 'tun',
+      services: ['web', 'voice'],
+      delivery: 'node-ip',
+      moves: { moveMs: 6_000, blackoutMs: 1_000 },
+      confirmsEarly: true,
+    },
+    [['gossip', 'h3', 0, 24.108]],
+    11_720,
+  ),
   'vip-stays-on-one-side': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
   'server-recovers-in-partition': plan({ nodes: 2 }, [
     ['dead-server', 'h2', 0, 3.3],
@@ -135,7 +137,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['partition', 'h3', 0, 8],
     ['join', 'h3', 0.5, 0],
   ]),
-  'new-node-leaves-floating-ip': randomPlan(862_656),
   'new-node-reaches-no-seed': plan({ mode: 'node-ip' }, [
     ['no-receive', 'h3', 0, 25],
     ['join', 'h3', 1, 0],
@@ -174,9 +175,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stop', 'h1', 0, 36],
     ['power-loss', 'h1', 2.6, 0.2],
   ]),
-  'sticky-clients-when-vip-rejoins-table': randomPlan(902_529),
-  'failback-after-reboot-in-partial-partition': randomPlan(902_770),
-  'status-just-after-stall': randomPlan(903_152),
   'reboot-ends-drain': plan({ nodes: 2 }, [
     ['drain', 'h1', 0, 30],
     ['power-loss', 'h1', 1, 1],
@@ -192,4 +190,5 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['dead-port', 'h3', 0.7, 3.1],
     ['isolation', 'h2', 3.9, 2.8],
   ]),
+  ...RECORDED,
 }
