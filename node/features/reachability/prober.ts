@@ -34,6 +34,8 @@ export const PROBES_PER_SECOND = {
   'floating-ip': 128,
   /** 256 ports in turn and 48 others every second, with their next hops and requests to the router. */
   'client-path': 512,
+  /** Four ports of 12 addresses every 50 ms, with requests to the router. */
+  'address-watch': 1_280,
 } as const
 
 export type Purpose = keyof typeof PROBES_PER_SECOND
@@ -165,8 +167,9 @@ export class Prober {
     address: string,
     port: number,
     timeoutMs: number,
+    purpose: Purpose = 'client-path',
   ): Promise<AddressReply> {
-    if (!this.#admit('client-path')) return 'failed'
+    if (!this.#admit(purpose)) return 'failed'
     this.#addresses ??= this.#probes.addresses()
     return this.#addresses.ask(
       { ifindex: link.ifindex, nextHop: parseMac(nextHopMac), source, address, port },

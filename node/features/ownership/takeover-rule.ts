@@ -1,0 +1,84 @@
+/**
+ * The rule for a VIP or floating IP whose holder cannot be asked (docs/design/ownership.md): write once, and never take
+ * an address that still serves. To *write* is to point the router or the provider at this side. Pure.
+ */
+import type { Member } from '../../../gossip/types.ts'
+import type { Coverage } from '../../routing/backends.ts'
+import { shareOf, votersOf } from '../../state/quorum.ts'
+import type { AddressView } from '../reachability/address-watch.ts'
+
+/**
+ * Lets a majority move first, and gossip reconnect after an outage. A last survivor needs about 6 s to declare its peers
+ * dead, and must still take the address within 15 s.
+ */
+export const BRIEF_WAIT_MS = 8_000
+/** Long enough for a short partition to end. */
+export const HOLD_DOWN_MS = 60_000
+/** A node that has been dead for this long is not expected to move first. */
+const JUST_LOST_MS = 30_000
+
+/** What has happened since this node last had contact with the holder. */
+export interface LossOfContact {
+  /** When this node found the address at the unreachable holder. */
+  sinceMs: number
+  /** Whether this side has taken the address. */
+  hasWritten: boolean
+  /** Whether the holder has taken the address from this side, which shows that it was alive. */
+  isOverwritten: boolean
+  /** Whether this node was itself cut off or stalled, which explains the holder's takeover. */
+  wasAway: boolean
+}
+
+export interface Situation extends LossOfContact {
+  members: readonly Member[]
+  view: AddressView
+  /** See `hasExpired`. */
+  isExpired: boolean
+  coverage: Coverage
+  /** Whether `hooks.notifyMaster` is set, which may start the servers. */
+  hasMasterHook: boolean
+  nowMs: number
+}
+
+/**
+ * Whether a holder's daemon is dead or hung. Its kernel still answers, but follows no health checks. The caller waits for
+ * the restart lease.
+ * @param lacksOnlyGossip whether the holder answers path probes, so that only a firewall refuses the gossip
+ */
+export function hasExpired({ deadReason, dial }: Member, lacksOnlyGossip: boolean): boolean {
+  return dial === 'no-handshake' || ((deadReason === 'daemon-only' || dial === 'refused') && !lacksOnlyGossip)
+}
+
+/** Returns from when this node may take the address; Infinity if the address stays until the situation changes. */
+export function takeoverAtMs(situation: Situation): number {
+  const { view, isExpired, sinceMs } = situation
+  if (isExpired && view.is !== 'stopped') return sinceMs + waitMs('silent', situation)
+  // Silence is as old as the loss of contact, however late the watch has started.
+  return (view.is === 'silent' ? sinceMs : Math.max(sinceMs, view.sinceMs)) + waitMs(view.is, situation)
+}
+
+function waitMs(view: AddressView['is'], situation: Situation): number {
+  const { members, coverage, hasMasterHook, hasWritten, isOverwritten, wasAway, nowMs } = situation
+  const share = shareOf(votersOf(members))
+  // A majority will promote a primary, and a hook may start a server. The move must not wait for either.
+  const willServe = (share === 'majority' || hasMasterHook) && !members.find(({ self }) => self)!.record.draining
+  if (view === 'pending' || (coverage === 'none' && !willServe)) return Infinity
+  if (view === 'serves') {
+    // A server that fails its health check may still accept a probe. A minority's primary may have been replaced.
+    const servesMore = (coverage === 'more' || coverage === 'only') && share !== 'minority'
+    return servesMore && !hasWritten && !isOverwritten ? 0 : Infinity
+  }
+  if (view === 'stopped' || (view === 'serves-less' && !hasWritten)) return share === 'minority' ? BRIEF_WAIT_MS : 0
+  if (wasAway) return BRIEF_WAIT_MS
+  if (!hasWritten && !isOverwritten) return minorityWaitMs(members, nowMs)
+  // There is only one majority, so its repeated writes cannot alternate with another side's.
+  return share === 'majority' || (share === 'half' && !hasWritten) ? HOLD_DOWN_MS : Infinity
+}
+
+/** Returns how long a side waits before its first write, if it has just lost most of the nodes. */
+export function minorityWaitMs(members: readonly Member[], nowMs: number): number {
+  // Suspects count as lost, because the holder may be the first of many peers to be declared dead.
+  const counts = ({ status, statusSinceMs }: Member): boolean =>
+    status !== 'dead' || nowMs - statusSinceMs < JUST_LOST_MS
+  return shareOf(votersOf(members, counts)) === 'minority' ? BRIEF_WAIT_MS : 0
+}

@@ -1,0 +1,80 @@
+/**
+ * Probes an address as a client behind the gateway would, and compares its holder with what this side could serve. An
+ * address without a gateway or without a TCP port cannot be probed.
+ */
+import type { HostInterfaces } from '../../host/interfaces.ts'
+import { healthyNodesOf, servableAt, servicesAt } from '../../routing/backends.ts'
+import type { ClusterState } from '../../state/cluster-state.ts'
+import { shareOf, votersOf } from '../../state/quorum.ts'
+import { groupAt, type ServiceState } from '../../state/service-state.ts'
+import { singlePorts } from '../../state/services/service.ts'
+import { ClientRoutes } from '../health/evidence/client-routes.ts'
+import type { HolderAnswer } from './address-watch.ts'
+import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
+
+/** Both ends are on one LAN, or in one region of a provider. */
+const REPLY_MS = 400
+/** Services per probe. Those with a primary come first, and then those that this side can serve. */
+const SERVICES_MAX = 4
+/** For how long a gateway's ARP reply is used. Switches limit the rate of ARP. */
+const GATEWAY_MS = 1_000
+
+export class HolderProbe {
+  readonly #prober: Prober
+  readonly #clusterState: () => ClusterState
+  readonly #routes: ClientRoutes
+  readonly #gateways = new Map<string, { mac: string; atMs: number }>()
+
+  constructor(interfaces: HostInterfaces, prober: Prober, clusterState: () => ClusterState) {
+    this.#prober = prober
+    this.#clusterState = clusterState
+    this.#routes = new ClientRoutes(interfaces)
+  }
+
+  /** Never rejects. */
+  async ask(address: string): Promise<HolderAnswer> {
+    const cluster = this.#clusterState()
+    const vip = cluster.addresses.find((one) => one.address === address)
+    const route = vip && this.#routes.to(vip, cluster)
+    const servable = new Set(servableAt(cluster, address))
+    const rank = (state: ServiceState): number =>
+      2 * Number(state.group.selection !== undefined) + Number(servable.has(state))
+    const services = servicesAt(cluster, address)
+      .filter(({ service }) => service.protocol === 'tcp' && singlePorts(service).length > 0)
+      .sort((a, b) => rank(b) - rank(a))
+      .slice(0, SERVICES_MAX)
+    if (route === undefined || services.length === 0) return undefined
+    const mac = await this.#gatewayOf(route, cluster.nowMs)
+    if (mac === undefined) return undefined
+    const replies = await Promise.all(
+      services.map(({ service }) =>
+        this.#prober.syn(route, mac, address, singlePorts(service)[0]!, REPLY_MS, 'address-watch'),
+      ),
+    )
+    const [open, closed] = ['open', 'closed'].map((reply) => services.filter((_, i) => replies[i] === reply))
+    // One silent port proves nothing, because an access list or a firewall may drop only the probe.
+    if (open!.length + closed!.length === 0) return replies.includes('failed') ? undefined : 'silent'
+    const lacksOurs = closed!.some((state) => servable.has(state) && !mayRedirect(cluster, state, address))
+    return lacksOurs && open!.every((state) => servable.has(state)) ? 'serves-less' : 'serves'
+  }
+
+  async #gatewayOf({ link, router }: ClientRoute, nowMs: number): Promise<string | undefined> {
+    if (router === undefined) return undefined
+    const key = `${link.ifindex} ${router}`
+    const known = this.#gateways.get(key)
+    if (known !== undefined && nowMs - known.atMs < GATEWAY_MS) return known.mac
+    const reply = await this.#prober.neighbour('address-watch', link, router, HOST_ARP_TIMEOUT_MS)
+    if (reply.is !== 'answers') return undefined
+    this.#gateways.set(key, { mac: reply.mac, atMs: nowMs })
+    return reply.mac
+  }
+}
+
+/** A probe tests only the holder's own server. Returns whether another node on its side may serve its clients. */
+function mayRedirect(cluster: ClusterState, state: ServiceState, address: string): boolean {
+  const voters = votersOf(cluster.members)
+  // The primary is on this side, unless a majority on the other side has replaced it.
+  if (state.group.selection !== undefined) return shareOf(voters) === 'minority'
+  const lost = voters.filter(({ status }) => status !== 'alive')
+  return lost.length > 1 && healthyNodesOf(cluster, groupAt(state, address)).some(({ status }) => status !== 'alive')
+}
