@@ -3,7 +3,8 @@
  * chaos test record a history, and invariants.ts judges it. All times are in ms of one clock.
  */
 import type { ConditionJson } from '../../node/base/conditions/condition.ts'
-import type { Outage } from './outages.ts'
+import type { Guarantee } from './guarantees.ts'
+import type { Outage, Span } from './outages.ts'
 
 /** A TCP connection or UDP session that a backend has answered. */
 export interface Connection {
@@ -22,6 +23,8 @@ export interface Connection {
   receivedMs: number
   /** The longest time for which a client that expects data got none. */
   stall?: { fromMs: number; toMs: number }
+  /** The outages of the path between its entry node and its backend node. */
+  pathOutages?: Outage[]
   /** Only `closed` is no failure. `moved`: other backends answer a UDP session. */
   end?: { atMs: number; how: 'closed' | 'reset' | 'hung' | 'moved' }
 }
@@ -72,6 +75,8 @@ export interface Move {
   atMs: number
   subject: string
   to: string
+  /** The previous holder, if it still served, and the new one could see that but not ask it. */
+  takenFrom?: string
 }
 
 /** A look at `dpr status --cluster` on all running daemons. */
@@ -113,6 +118,14 @@ export class History {
   /** By the name of a fault or an operation. */
   readonly allowances = new Map<string, Allowance>()
   readonly outages: Outage[] = []
+  /** The times in which the network kept two nodes from exchanging gossip. */
+  readonly separations: (Span & { nodes: readonly [string, string] })[] = []
+  /** The times in which a node had no running daemon. */
+  readonly absences: (Span & { node: string })[] = []
+  /** The ARP requests for a VIP that two nodes answered. */
+  readonly doubleOwners: { atMs: number; address: string; nodes: readonly [string, string] }[] = []
+  /** What DPR guarantees for the first step, which holds until a second one begins. */
+  single: { guarantee: Guarantee; untilMs: number } | undefined
   readonly moves: Move[] = []
   readonly statuses: StatusReading[] = []
   readonly alarms: Alarm[] = []
@@ -120,7 +133,7 @@ export class History {
   readonly logLines: LogLine[] = []
   /** The services that have one active node and `shutdown-sessions`. */
   readonly exclusiveServices = new Set<string>()
-  /** Time that a target needs in addition to `SERVED_WITHIN_MS`, such as a provider's time for a move. */
+  /** Time that a target needs in addition to the guaranteed one, such as a provider's time for a move. */
   readonly extraMs = new Map<string, number>()
   readonly #now: () => number
 
@@ -157,4 +170,8 @@ export class History {
   periods(): (Change & { toMs: number })[] {
     return this.changes.map((change, i) => ({ ...change, toMs: this.changes[i + 1]?.atMs ?? this.#now() }))
   }
+}
+
+export function byTarget(attempts: readonly Attempt[]): Attempt[][] {
+  return [...Map.groupBy(attempts, ({ service, target }) => `${service} ${target}`).values()]
 }

@@ -1,24 +1,20 @@
-/** The invariants of docs/design/testing.md, as pure functions of a history. */
-import { isIP } from 'node:net'
+/** The invariants of docs/design/simulator.md, as pure functions of a history. */
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { headline } from '../../node/interfaces/display/headline.ts'
 import { problems } from '../../node/interfaces/display/problems.ts'
-import type { Alarm, Attempt, Connection, History, Move } from './history.ts'
+import { SERVED_WITHIN_MS } from './guarantees.ts'
+import { type Alarm, type Attempt, byTarget, type Connection, type History } from './history.ts'
 import { unloggedEnds, unloggedOutages } from './logged-outages.ts'
-import { isExcused, type Outage, outagesOf } from './outages.ts'
+import { excessFailures, isDisturbed, lateRecoveries, unservedTargets } from './new-connections.ts'
+import { isExcused, type Outage, outagesOf, type Span } from './outages.ts'
+import { excessMoves, needlessMoves, secondOwners, secondWriters, splitSessions } from './ownership.ts'
 
-/** Invariant 2. It covers the restart lease of 10 s, followed by a failover. */
-export const SERVED_WITHIN_MS = 15_000
 /** Invariant 3: for how long connections may fail before the status must show a problem. */
 export const SHOWN_WITHIN_MS = 15_000
-/** Clients try once per second, so they may miss a shorter outage. A slower attempt has lost a SYN. */
-const NOTICED = { outageMs: 3_000, attemptMs: 900 }
+/** Clients try at least once per second, so they may miss a shorter outage. */
+const NOTICED_MS = 3_000
 /** Invariant 4. While a fault lasts, nodes may wait 30 s for a host that could be beyond a partition. */
 export const RESET_WITHIN_MS = { afterFault: 15_000, duringFault: 40_000 }
-/** Invariant 5. */
-const ONE_NODE_WITHIN_MS = 15_000
-/** An old owner that has not yet heard of the new claim may defend its VIP once (RFC 5227, 2.4). */
-const DEFENSE_MS = 50
 /** Sticky clients move back to a node within this time after its return. */
 const RETURN_MS = 15_000
 
@@ -27,9 +23,9 @@ export type Violation = { fromMs: number; atMs: number; text: string } & (
   | { invariant: 'connections survive' | 'sticky clients stay'; connection: Connection }
   | { invariant: 'new connections succeed' | 'the status shows failures'; service: string; target: string }
   | { invariant: 'dead connections are reset'; connection: Connection; outage: Outage }
-  | { invariant: 'drained nodes are avoided' | 'sessions are on one node'; service: string }
+  | { invariant: 'drained nodes are avoided' | 'one node is active' | 'few connects fail'; service: string }
   | { invariant: 'alarms are true' | 'alarms end'; alarm: Alarm }
-  | { invariant: 'moves are bounded'; subject: string }
+  | { invariant: 'moves are bounded' | 'serving addresses stay' | 'one node is the owner'; subject: string }
   | { invariant: 'outages are logged' }
 )
 
@@ -39,12 +35,17 @@ export function violationsOf(history: History): Violation[] {
     stalledConnections,
     movedClients,
     unservedTargets,
+    lateRecoveries,
+    excessFailures,
     ignoredDrains,
     hiddenFailures,
     falseAlarms,
     persistentAlarms,
     missedResets,
     splitSessions,
+    secondWriters,
+    secondOwners,
+    needlessMoves,
     excessMoves,
     unloggedOutages,
     unloggedEnds,
@@ -74,11 +75,11 @@ function hasLostRole(history: History, { service, backend, receivedMs, end }: Co
   const served = history.attempts.filter((one) => one.service === service && one.backend !== undefined)
   const untilMs = served.find(({ startedMs }) => startedMs > end!.atMs)?.startedMs ?? end!.atMs
   return served.some(
-    (one) => one.backend !== backend && one.endedMs > receivedMs - NOTICED.outageMs && one.startedMs <= untilMs,
+    (one) => one.backend !== backend && one.endedMs > receivedMs - NOTICED_MS && one.startedMs <= untilMs,
   )
 }
 
-/** 1. A connection is also lost if it stalls for long, unless a fault allows that or faults overlap. */
+/** 1. A connection is also lost if it stalls for long, unless its own outage, a fault or an overlap allows that. */
 function* stalledConnections(history: History): Generator<Violation> {
   const excuses = history
     .periods()
@@ -88,6 +89,7 @@ function* stalledConnections(history: History): Generator<Violation> {
     // TCP doubles its timeout, so an outage stalls a connection for up to twice as long.
     if (toMs - fromMs <= SERVED_WITHIN_MS + 2 * (history.extraMs.get(connection.address) ?? 0)) continue
     if (excuses.some((period) => period.atMs < toMs && period.toMs + SERVED_WITHIN_MS > fromMs)) continue
+    if (outagesOf({ ...connection, receivedMs: fromMs, failedMs: toMs }, history.outages).length > 0) continue
     const text = `${connection.label}: stalled for ${Math.round((toMs - fromMs) / 1_000)} s`
     yield { invariant: 'connections survive', fromMs, atMs: toMs, text, connection }
   }
@@ -103,28 +105,20 @@ function* movedClients(history: History): Generator<Violation> {
     const entries = [session.startedMs, startedMs, endedMs].map(
       (atMs) => session.entry ?? history.holderOf(session.address, atMs),
     )
-    const mayMove = ({ host, fromMs, toMs = Infinity }: Outage): boolean =>
-      [session.backend, ...entries].some((node) => (node ?? host) === host) &&
-      fromMs <= endedMs &&
-      session.startedMs <= toMs + RETURN_MS
-    if ((session.end?.atMs ?? Infinity) <= endedMs || outages.some(mayMove)) continue
+    const isRecent = ({ fromMs, toMs = Infinity }: Span): boolean =>
+      fromMs <= endedMs && session.startedMs <= toMs + RETURN_MS
+    const isEntry = (host: string): boolean => entries.some((node) => (node ?? host) === host)
+    const mayMove =
+      outages.some((one) => isRecent(one) && (one.host === session.backend || isEntry(one.host))) ||
+      history.separations.some(
+        (one) =>
+          isRecent(one) &&
+          one.nodes.includes(session.backend) &&
+          one.nodes.some((node) => node !== session.backend && isEntry(node)),
+      )
+    if ((session.end?.atMs ?? Infinity) <= endedMs || mayMove) continue
     const text = `${session.label}: the client's next connection went to ${backend}`
     yield { invariant: 'sticky clients stay', fromMs: startedMs, atMs: endedMs, text, connection: session }
-  }
-}
-
-/** 2. If a node could serve an address and DPR is able to send the clients there, new connections succeed. */
-function* unservedTargets(history: History): Generator<Violation> {
-  for (const attempts of byTarget(history.attempts)) {
-    const { service, target } = attempts[0]!
-    const limitMs = SERVED_WITHIN_MS + (history.extraMs.get(target) ?? 0)
-    for (const { atMs, toMs } of history.periods()) {
-      const due = attempts.filter((one) => one.isServable && one.startedMs >= atMs + limitMs && one.endedMs <= toMs)
-      const failed = due.filter(({ backend }) => backend === undefined)
-      if (failed.length === 0) continue
-      const text = `${failed.length} of ${due.length} connections to ${service} at ${target} failed, over ${limitMs / 1_000} s after the last change`
-      yield { invariant: 'new connections succeed', fromMs: atMs, atMs: failed[0]!.startedMs, text, service, target }
-    }
   }
 }
 
@@ -185,18 +179,14 @@ function* falseAlarms({ attempts, alarms }: History): Generator<Violation> {
     const { atMs, node, code, about, severity, subject, forMs } = alarm
     const isOutage =
       (severity === 'critical' && about !== 'node' && code !== 'split-brain') || code === 'address-silent'
-    if (!isOutage || (forMs ?? Infinity) < NOTICED.outageMs) continue
+    if (!isOutage || (forMs ?? Infinity) < NOTICED_MS) continue
     const fromMs = atMs - SHOWN_WITHIN_MS
     const own = attempts.filter(({ service, target }) => subject === service || subject === target)
-    const near = own.filter(({ startedMs, endedMs }) => endedMs > fromMs && startedMs < atMs + NOTICED.outageMs)
+    const near = own.filter(({ startedMs, endedMs }) => endedMs > fromMs && startedMs < atMs + NOTICED_MS)
     if (near.length === 0 || near.some(isDisturbed) || near.every(({ startedMs }) => startedMs < atMs)) continue
     const text = `${node} showed ${code} for ${subject}, although all clients were served: ${alarm.text}`
     yield { invariant: 'alarms are true', fromMs, atMs, text, alarm }
   }
-}
-
-function isDisturbed({ backend, startedMs, endedMs }: Attempt): boolean {
-  return backend === undefined || endedMs - startedMs > NOTICED.attemptMs
 }
 
 /** 3. No warning remains after planned work. */
@@ -234,76 +224,4 @@ function* missedResets(history: History): Generator<Violation> {
       break
     }
   }
-}
-
-/** 5. After a fault has ended, a service with one active node and `shutdown-sessions` has sessions on one node. */
-function* splitSessions(history: History): Generator<Violation> {
-  for (const service of history.exclusiveServices) {
-    for (const { atMs: fromMs, toMs, active } of history.periods()) {
-      const atMs = fromMs + ONE_NODE_WITHIN_MS
-      if (active.length > 0 || atMs > toMs) continue
-      const backends = [
-        ...history.connections.filter(({ startedMs, receivedMs }) => startedMs < atMs && receivedMs > atMs),
-        ...history.attempts.filter(({ startedMs, endedMs }) => startedMs > atMs && endedMs < toMs),
-      ].flatMap((one) => (one.service === service ? (one.backend ?? []) : []))
-      const nodes = [...new Set(backends)].toSorted()
-      const text = `${service} has sessions on ${nodes.join(' and ')}, ${ONE_NODE_WITHIN_MS / 1_000} s after the last fault`
-      if (nodes.length > 1) yield { invariant: 'sessions are on one node', fromMs, atMs, text, service }
-    }
-  }
-}
-
-/** 6. One fault moves an address or a role a bounded number of times. Faults in quick succession share their bounds. */
-function* excessMoves(history: History): Generator<Violation> {
-  for (const [subject, all] of Map.groupBy(history.moves, (move) => move.subject)) {
-    const kind = isIP(subject) === 0 ? 'role' : 'address'
-    // The first entry only says where the subject started.
-    const moves = (kind === 'role' ? withoutDefenses(all) : withoutRepeatedDrains(history, withoutDefenses(all))).slice(
-      1,
-    )
-    let [fromMs, limit, before] = [history.changes[0]?.atMs ?? 0, 0, 0]
-    for (const { atMs, toMs, active } of history.periods()) {
-      if (active.length > before) limit += history.allowances.get(active.at(-1)!)!.moves[kind]
-      before = active.length
-      const made = moves.filter((move) => move.atMs >= fromMs && move.atMs < toMs)
-      if (made.length > limit) {
-        const text = `${subject} may move ${limit} times, but went to ${made.map(({ to }) => to).join(', ')}`
-        yield { invariant: 'moves are bounded', fromMs: atMs, atMs: made[limit]!.atMs, text, subject }
-        break
-      }
-      if (active.length === 0 && toMs - atMs > SERVED_WITHIN_MS) [fromMs, limit] = [toMs, 0]
-    }
-  }
-}
-
-/** Omits the second handover of a drained node that has taken an address back, once for each outage of the new owner. */
-function withoutRepeatedDrains({ changes, allowances, outages, extraMs }: History, moves: readonly Move[]): Move[] {
-  const unused = new Set(outages)
-  const isYielding = (node: string, { atMs }: Move): boolean =>
-    changes
-      .findLast((change) => change.atMs <= atMs)
-      ?.active.some((name) => allowances.get(name)!.yielding === node) === true
-  return moves.filter((departure, i) => {
-    const [before, arrival] = [moves[i - 2], moves[i - 1]]
-    if (!before || !arrival || isYielding(before.to, arrival)) return true
-    if (!isYielding(arrival.to, arrival) || !isYielding(arrival.to, departure)) return true
-    const startedMs = arrival.atMs - (extraMs.get(arrival.subject) ?? 0)
-    const cause = unused
-      .values()
-      .find(({ host, fromMs, toMs = Infinity }) => host === before.to && fromMs <= arrival.atMs && toMs >= startedMs)
-    return cause === undefined || !unused.delete(cause)
-  })
-}
-
-function withoutDefenses(moves: readonly Move[]): Move[] {
-  const kept: Move[] = []
-  for (const move of moves) {
-    if (kept.at(-2)?.to === move.to && move.atMs - kept.at(-2)!.atMs < DEFENSE_MS) kept.pop()
-    else kept.push(move)
-  }
-  return kept
-}
-
-function byTarget(attempts: readonly Attempt[]): Attempt[][] {
-  return [...Map.groupBy(attempts, ({ service, target }) => `${service} ${target}`).values()]
 }

@@ -11,18 +11,26 @@ const SURVIVED_AFTER_MS = 10_000
 /** Time that a restarted daemon gets to report its UDP sessions. */
 const SYNC_MS = 10_000
 
-export interface Outage {
+export interface Span {
+  fromMs: number
+  /** Undefined while it lasts. */
+  toMs: number | undefined
+}
+
+export function overlaps(span: Span, fromMs: number, toMs: number): boolean {
+  return span.fromMs <= toMs && (span.toMs ?? Infinity) >= fromMs
+}
+
+export interface Outage extends Span {
   host: string
   /**
    * `server`: the backend server was killed. `host`: the host was off or isolated. `stop`: `dpr node stop`.
+   * `path`: the entry node of one connection and this host, its backend node, could exchange no packets.
    * `ineligible`: peers had a reason to send the node no new connections, which excuses no lost one.
    */
-  what: 'server' | 'host' | 'stop' | 'ineligible'
+  what: 'server' | 'host' | 'stop' | 'path' | 'ineligible'
   /** The affected services, if not all. */
   services?: readonly string[]
-  fromMs: number
-  /** Undefined while the outage lasts. */
-  toMs: number | undefined
 }
 
 export interface FlowHistory {
@@ -33,18 +41,19 @@ export interface FlowHistory {
   startedMs: number
   /** When data from the backend last arrived. */
   receivedMs: number
+  pathOutages?: readonly Outage[]
   /** When the connection failed. */
   failedMs: number
 }
 
-/** Whether an outage of its backend or entry node explains the failure of a connection. */
+/** Whether an outage of its backend, entry node or path explains the failure of a connection. */
 export function isExcused(flow: FlowHistory, outages: readonly Outage[]): boolean {
   return outagesOf(flow, outages).length > 0
 }
 
 /** Returns the outages that can explain the failure of a connection. */
 export function outagesOf(flow: FlowHistory, outages: readonly Outage[]): Outage[] {
-  return outages.filter(
+  return [...outages, ...(flow.pathOutages ?? [])].filter(
     (outage) =>
       affects(outage, flow) &&
       outage.fromMs <= flow.failedMs &&

@@ -1,12 +1,13 @@
 /** Runs a plan: starts the site and its traffic, takes the steps, waits for the recovery, and judges the history. */
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
-import { failingTargets, isGreen, SERVED_WITHIN_MS, type Violation, violationsOf } from '../invariants/invariants.ts'
-import { watchIsolations } from './isolation-watch.ts'
+import { SERVED_WITHIN_MS } from '../invariants/guarantees.ts'
+import { failingTargets, isGreen, type Violation, violationsOf } from '../invariants/invariants.ts'
 import type { SimulatedNode } from './machine/node.ts'
 import { describeFrame } from './network/frames.ts'
+import { watchOwners } from './owner-watch.ts'
 import { describeStep, type Plan, type Step, STEP_TYPES } from './plan.ts'
 import { simulate, type Site } from './site.ts'
-import { allowanceOf } from './steps/allowances.ts'
+import { allowanceOf, guaranteeOf } from './steps/allowances.ts'
 import { logLineOf } from './timeline.ts'
 import { ATTEMPT_MS } from './traffic/client-machine.ts'
 import { Workload } from './traffic/workload.ts'
@@ -38,7 +39,7 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
     await site.pass(FORM_MS)
     world.history.changes.push({ atMs: FORM_MS, active: [] })
     const workload = new Workload(site)
-    watchIsolations(site)
+    watchOwners(site)
     // No status can show that clients try the node IP of a host that has not joined.
     const joins = taking.filter((_, i) => plan.steps[i]!.kind === 'join' && plan.site.mode === 'node-ip')
     void Promise.all(joins).then((joined) => readStatuses(site, joined))
@@ -60,6 +61,8 @@ async function take(site: Site, step: Step): Promise<TakenStep> {
   await site.pass(FORM_MS + OPEN_MS + step.atMs)
   const [text, fromMs] = [describeStep(step), scheduler.now()]
   timeline.add('step', `BEGIN ${text}`)
+  if (history.single === undefined) history.single = { guarantee: guaranteeOf(step), untilMs: Infinity }
+  else history.single.untilMs = Math.min(history.single.untilMs, fromMs)
   const end = history.begin(text, allowanceOf(step, site.world.spec))
   install?.()
   await STEP_TYPES[step.kind]

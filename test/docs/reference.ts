@@ -1,5 +1,5 @@
 /**
- * Generates the tables in docs/reference and the size limits from the source code. A generated table is placed between two markers, and all
+ * Generates the tables in docs/reference, the size limits and the guarantees from the source code. A generated table is placed between two markers, and all
  * other text is written by hand:
  *
  *     <!-- table: keys gossip -->
@@ -13,13 +13,14 @@ import { overrideFlags } from '../../cli/override-flags.ts'
 import { LOOP_LATE, METRIC_GROUPS, METRICS, RESPONSE_TIME } from '../../node/interfaces/api/metrics-table.ts'
 import { KEYS, type Key } from '../../node/base/config/keys.ts'
 import { ERROR_GROUPS } from '../../node/base/error-codes.ts'
+import { GUARANTEES } from '../../lab/invariants/guarantees.ts'
 import { LIMITS } from './limits.ts'
 import { DERIVED_CONDITIONS, RAISED_CONDITIONS } from '../../node/base/conditions/table.ts'
 
 const DIRECTORY = join(import.meta.dirname, '../../docs/reference')
 const TABLE = /(?<=^<!-- table: (.+) -->\n)[^]*?(?=^<!-- end -->$)/gmu
 
-export const PAGES = [...readdirSync(DIRECTORY), '../limitations.md']
+export const PAGES = [...readdirSync(DIRECTORY), '../limitations.md', '../failures.md']
   .filter((name) => name.endsWith('.md'))
   .map((name) => join(DIRECTORY, name))
 
@@ -37,6 +38,16 @@ const METRIC_TABLES: Record<
 export const TABLES: Readonly<Record<string, string>> = {
   ...tablesOf('keys', Map.groupBy(KEYS, sectionOf), keyTable),
   limits: table(['what', 'maximum'], LIMITS),
+  guarantees: table(
+    ['event', 'connections lost', 'new ones succeed within', 'failed connects', 'moves'],
+    Object.values(GUARANTEES).map(({ event, loses, servedWithinMs: ms, failedConnects, moves }) => [
+      event,
+      loses,
+      ms === undefined ? 'a retransmission' : `${ms / 1_000} s`,
+      String(failedConnects),
+      String(moves),
+    ]),
+  ),
   variables: table(
     ['variable', 'flag of `dpr node start`', 'key'],
     [

@@ -2,8 +2,6 @@
  * The violations that DPR still has, each recognized by its cause. Every entry has a scenario of the same name in
  * scenarios.ts that must fail, and a line in docs/limitations.md. Remove all three with the fix.
  */
-import { isIP } from 'node:net'
-import type { Attempt } from '../../lab/invariants/history.ts'
 import type { Violation } from '../../lab/invariants/invariants.ts'
 import { ISOLATION_MS_MAX, isUnreported } from '../../lab/invariants/outages.ts'
 import type { StepKind } from '../../lab/world/plan.ts'
@@ -16,15 +14,27 @@ export interface KnownProblem {
 
 type Of<Name, V = Violation> = V extends { invariant: infer I } ? (Name extends I ? V : never) : never
 
+interface Scope<Name> {
+  invariants: readonly Name[]
+  /** The violation must occur during such a step, or within `withinS` of its end. */
+  causes: readonly StepKind[]
+  withinS: number
+  /** Whether one fault is enough. The table in docs/failures.md must then name the problem. */
+  isSingle?: true
+}
+
 function problem<const Name extends Violation['invariant']>(
   name: string,
-  invariants: readonly Name[],
+  { invariants, causes, withinS, isSingle }: Scope<Name>,
   explains: (violation: Of<Name>, run: Run) => boolean,
 ): KnownProblem {
   return {
     name,
     explains: (violation, run) =>
-      invariants.includes(violation.invariant as Name) && explains(violation as Of<Name>, run),
+      invariants.includes(violation.invariant as Name) &&
+      (isSingle === true || run.steps.length > 1) &&
+      stepsIn(run, causes, violation.atMs - withinS * 1_000, violation.atMs).length > 0 &&
+      explains(violation as Of<Name>, run),
   }
 }
 
@@ -32,7 +42,6 @@ function problem<const Name extends Violation['invariant']>(
 const STARTUP_MS = 5_500
 /** The longest time from a UDP session's first datagram until the standbys have a copy. */
 const UDP_COPIED_MS = 3_000
-const ANNOUNCING_MS = 3_100
 const CLIENT_LATENCY_MS = 5
 const SYN_RETRY_MS = 1_000
 
@@ -49,39 +58,20 @@ function hasLogged({ world }: Run, text: string, fromMs: number, toMs: number): 
   return world.timeline.entries.some((entry) => entry.atMs >= fromMs && entry.atMs <= toMs && entry.text.includes(text))
 }
 
-function attemptAt({ world }: Run, startedMs: number): Attempt {
-  return world.history.attempts.find((one) => one.startedMs === startedMs)!
-}
-
-/** Whether a VIP went back and forth during a step. */
-function hasFlapped({ world: { history } }: Run, { fromMs, toMs }: TakenStep): boolean {
-  return history.moves.some(
-    ({ subject, to, atMs }, i) =>
-      atMs > fromMs &&
-      atMs < toMs &&
-      history.moves
-        .slice(0, i)
-        .filter((move) => move.subject === subject)
-        .at(-2)?.to === to,
-  )
-}
-
-/** Whether VIPs moved during a step only while a new owner sent its initial announcements. */
-function followsClaims(run: Run, { fromMs, toMs }: TakenStep): boolean {
-  return run.world.history.moves
-    .filter(({ subject, atMs }) => isIP(subject) !== 0 && atMs > fromMs && atMs < toMs)
-    .every(({ subject, atMs }) => hasLogged(run, `claimed  ${subject}:`, atMs - ANNOUNCING_MS, atMs))
-}
-
 const LISTING_MS = 3_000
 
 /** Returns when a peer has listed a connection, which takes `LISTING_MS` of contact between two daemons. */
 function listedMs(run: Run, backend: string, startedMs: number): number {
   const obstacles = [
-    ...stepsIn(run, ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'], 0, Infinity),
     ...stepsIn(
       run,
-      ['isolation', 'no-transmit', 'no-receive', 'stall', 'crash', 'restart', 'join'],
+      ['partition', 'blind-partition', 'split', 'split-switch', 'partial', 'one-way', 'gossip', 'gossip-and-ping'],
+      0,
+      Infinity,
+    ),
+    ...stepsIn(
+      run,
+      ['isolation', 'carrier-loss', 'no-transmit', 'no-receive', 'stall', 'crash', 'restart', 'join'],
       0,
       Infinity,
     ).filter(({ node }) => node === backend || run.world.spec.nodes === 2),
@@ -117,89 +107,62 @@ function startsCutOff(run: Run, backend: string, lostMs: number, movedMs: number
 }
 
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
-  // A partition from the primary looks like its power loss, after which the other services must stay available.
-  problem('address-partitioned-from-primary', ['new connections succeed', 'moves are bounded'], (violation, run) => {
-    const { mode, nodes, services, database, moves } = run.world.spec
-    const { atMs } = violation
-    if (!services.includes('db') || database !== 'single-primary') return false
-    const kinds: StepKind[] = nodes === 2 ? ['partition', 'one-way'] : ['partition', 'split']
-    if ('target' in violation) {
-      const isHolderAble = attemptAt(run, atMs).able!.includes(holderOf(run, violation.target, atMs) ?? '')
-      return violation.service === 'db' && mode !== 'node-ip' && !isHolderAble && stepsIn(run, kinds, atMs).length > 0
-    }
-    // The primary's side takes a floating IP back.
-    const isFloatingIp = mode === 'floating-ip' && isIP(violation.subject) !== 0
-    return isFloatingIp && stepsIn(run, kinds, atMs - moves.moveMs - STARTUP_MS, atMs).length > 0
-  }),
   // No running node knows the connection: its host died before it could list it, or together with the list's keeper.
-  problem('idle-clients-not-listed', ['dead connections are reset'], ({ connection, atMs }, run) => {
-    const { address, backend, startedMs } = connection
-    if (arrivesWithoutDpr(run, address, startedMs)) return false
-    const ends = stepsIn(run, ['power-loss', 'stop'], startedMs - STARTUP_MS, atMs)
-    return ends.some(
-      ({ node, fromMs }) =>
-        node === backend &&
-        (fromMs < listedMs(run, backend, startedMs) ||
-          stepsIn(run, ['power-loss', 'stop'], fromMs - STARTUP_MS - LISTING_MS, atMs).some(
-            (other) => other.node !== backend,
-          )),
-    )
-  }),
-  // Without ARP, ping and the gossip port, only a service port shows a live host, and a suspended TUN datapath blocks it.
-  problem('host-answers-no-probe', ['connections survive'], ({ connection, atMs }, run) => {
-    const { mode, datapath } = run.world.spec
-    if (datapath !== 'tun' || (mode !== 'node-ip' && mode !== 'floating-ip')) return false
-    return stepsIn(run, ['stall'], connection.startedMs, atMs).some(
-      ({ node, fromMs, toMs }) =>
-        (node === connection.backend || node === connection.entry) &&
-        stepsIn(run, ['gossip-and-ping'], fromMs, toMs).some(
-          (block) => Math.min(block.toMs, toMs + STARTUP_MS, atMs) - Math.max(block.fromMs, fromMs) > ISOLATION_MS_MAX,
-        ),
-    )
-  }),
-  // The death of a peer that got a floating IP during a partition looks like the partition, so recovery takes 30 to 45 s.
-  problem('partitioned-holder-dies', ['new connections succeed'], ({ target, atMs }, run) =>
-    hasLogged(
-      run,
-      `${target}: it was assigned to ${holderOf(run, target, atMs)} after this node lost contact`,
-      0,
-      atMs,
-    ),
-  ),
-  // Each side of a partition has an owner. Their initial announcements can overlap, and they repeat after a minute.
   problem(
-    'vip-on-both-sides',
-    ['moves are bounded', 'dead connections are reset', 'new connections succeed'],
-    ({ invariant, atMs }, run) =>
-      run.world.spec.mode === 'floating-vip' &&
-      !run.world.spec.hooks &&
-      stepsIn(
-        run,
-        ['partition', 'split', 'partial', 'one-way'],
-        invariant === 'moves are bounded' ? 0 : atMs,
-        atMs,
-      ).some((step) => hasFlapped(run, step) && (step.toMs - step.fromMs > 60_000 || followsClaims(run, step))),
-  ),
-  // The old owner cannot tell that the new one has died, and has backed off its gratuitous ARP.
-  problem(
-    'partitioned-vip-owner-dies',
-    ['new connections succeed'],
-    ({ target, atMs }, run) =>
-      run.world.spec.mode === 'floating-vip' &&
-      stepsIn(run, ['power-loss', 'stop', 'isolation', 'no-transmit', 'no-receive'], atMs).some(
+    'idle-clients-not-listed',
+    { invariants: ['dead connections are reset'], causes: ['power-loss', 'stop'], withinS: 45, isSingle: true },
+    ({ connection, atMs }, run) => {
+      const { address, backend, startedMs } = connection
+      if (arrivesWithoutDpr(run, address, startedMs)) return false
+      const ends = stepsIn(run, ['power-loss', 'stop'], startedMs - STARTUP_MS, atMs)
+      return ends.some(
         ({ node, fromMs }) =>
-          node === holderOf(run, target, atMs) &&
-          stepsIn(run, ['partition', 'split', 'one-way'], fromMs).some(
-            (step) => holderOf(run, target, step.fromMs) !== node,
+          node === backend &&
+          (fromMs < listedMs(run, backend, startedMs) ||
+            stepsIn(run, ['power-loss', 'stop'], fromMs - STARTUP_MS - LISTING_MS, atMs).some(
+              (other) => other.node !== backend,
+            )),
+      )
+    },
+  ),
+  // Without ARP, ping and the gossip port, only a service port shows a live host, and a suspended TUN datapath blocks it.
+  problem(
+    'host-answers-no-probe',
+    { invariants: ['connections survive'], causes: ['stall'], withinS: 30 },
+    ({ connection, atMs }, run) => {
+      const { mode, datapath } = run.world.spec
+      if (datapath !== 'tun' || (mode !== 'node-ip' && mode !== 'floating-ip')) return false
+      return stepsIn(run, ['stall'], connection.startedMs, atMs).some(
+        ({ node, fromMs, toMs }) =>
+          (node === connection.backend || node === connection.entry) &&
+          stepsIn(run, ['gossip-and-ping'], fromMs, toMs).some(
+            (block) =>
+              Math.min(block.toMs, toMs + STARTUP_MS, atMs) - Math.max(block.fromMs, fromMs) > ISOLATION_MS_MAX,
           ),
-      ),
+      )
+    },
   ),
   // The flow became a session after its backend node's daemon was lost, so no other node has a copy. Or it was
   // not yet a session when its backend node became ineligible, so it moved like a one-off request. Or its new
   // entry node has had no contact with the backend node since it started, so it has no copy.
   problem(
     'udp-session-not-reported',
-    ['connections survive'],
+    {
+      invariants: ['connections survive'],
+      causes: [
+        'stall',
+        'crash',
+        'stop',
+        'power-loss',
+        'join',
+        'isolation',
+        'carrier-loss',
+        'no-transmit',
+        'no-receive',
+      ],
+      withinS: 45,
+      isSingle: true,
+    },
     ({ connection: { end, backend, startedMs, receivedMs }, atMs }, run) =>
       end?.how === 'moved' &&
       (startsCutOff(run, backend, receivedMs, atMs) ||
@@ -211,24 +174,32 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // All datagrams reached the host while it had no datapath, so not even its next daemon can report the session.
   problem(
     'udp-session-during-tun-crash',
-    ['connections survive'],
+    { invariants: ['connections survive'], causes: ['crash'], withinS: 45, isSingle: true },
     ({ connection: { end, backend, startedMs, receivedMs } }, run) =>
       end?.how === 'moved' &&
       run.world.spec.datapath === 'tun' &&
       stepsIn(run, ['crash'], startedMs).some(({ node, toMs }) => node === backend && receivedMs <= toMs),
   ),
   // A node that has left is not monitored, because an alarm would follow every planned removal of a host.
-  problem('stopped-host-not-monitored', ['the status shows failures'], ({ target, atMs }, run) =>
-    stepsIn(run, ['stop'], atMs).some(({ node, fromMs }) =>
-      [`${target}: ${node} is not serving it, and a node IP`, `${node}: left`].every((text) =>
-        hasLogged(run, text, fromMs, atMs),
+  problem(
+    'stopped-host-not-monitored',
+    { invariants: ['the status shows failures'], causes: ['stop'], withinS: 0 },
+    ({ target, atMs }, run) =>
+      stepsIn(run, ['stop'], atMs).some(({ node, fromMs }) =>
+        [`${target}: ${node} is not serving it, and a node IP`, `${node}: left`].every((text) =>
+          hasLogged(run, text, fromMs, atMs),
+        ),
       ),
-    ),
   ),
   // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
   problem(
     'receiver-without-dpr-resets',
-    ['connections survive', 'dead connections are reset'],
+    {
+      invariants: ['connections survive', 'dead connections are reset'],
+      causes: ['power-loss', 'stop'],
+      withinS: 30,
+      isSingle: true,
+    },
     ({ invariant, connection: { end, address, backend, startedMs }, atMs }, run) => {
       if (invariant !== 'connections survive') return arrivesWithoutDpr(run, address, startedMs)
       // The address can arrive while a packet is in flight, or between a lost SYN and its retransmission.

@@ -1,8 +1,5 @@
 /** Observes the floating VIPs of a simulated site on the wire. */
-import { ARP_REQUEST, parseArp, whoHas } from '../../datapath/packet/arp.ts'
-import { ROUTER } from '../../lab/world/network/router.ts'
-import type { Port } from '../../lab/world/network/switch.ts'
-import { parseIpv4 } from '../../system/ip/ip-text.ts'
+import { answeringNodes } from '../../lab/world/owner-watch.ts'
 import type { Cluster } from './cluster.ts'
 
 /** Returns the VIP of which a node is the preferred owner. */
@@ -11,20 +8,7 @@ export const VIP = vipOf('h1')
 
 /** Sends ARP requests from the router's place. @returns the nodes that reply for each address, such as `h1 h2` */
 export async function allOwners(c: Cluster, addresses: readonly string[] = c.names.map(vipOf)): Promise<string[]> {
-  const lan = c.node('h1').stack.nics[0]!.switch
-  const replies = new Map(addresses.map((address) => [parseIpv4(address), new Set<string>()]))
-  const port: Port = {
-    owner: ROUTER,
-    mac: Uint8Array.of(2, 0, 0, 0xfc, 0, 0),
-    receive(frame, from) {
-      const arp = parseArp(frame)
-      if (arp !== undefined && arp.operation !== ARP_REQUEST && from !== ROUTER) replies.get(arp.sender)?.add(from)
-    },
-  }
-  lan.plug(port)
-  for (const address of replies.keys()) lan.send(port, whoHas(port.mac, parseIpv4('10.1.0.250'), address))
-  await c.pass(2)
-  return [...replies.values()].map((names) => [...names].toSorted().join(' '))
+  return (await answeringNodes(c.site, addresses, 2)).map((names) => names.join(' '))
 }
 
 export async function owners(c: Cluster, address = VIP): Promise<string> {

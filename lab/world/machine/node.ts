@@ -78,6 +78,11 @@ export class SimulatedNode {
     return this.stack.hasPower && this.#world.topology.reachesRouter(this.name)
   }
 
+  /** Whether the daemon has started, and is neither stalled nor gone. */
+  get hasDaemon(): boolean {
+    return this.daemon?.isReady === true && this.daemon.process.state === 'running'
+  }
+
   /** Keeps a unit from starting. @returns a function that lets it start again */
   hold(unit: 'power' | 'daemon' | 'server'): () => void {
     this.#holds[unit]++

@@ -1,10 +1,46 @@
-/** What the manual lets each step cost: moves of addresses and roles, and stalls of open connections. */
+/** What the manual lets each step cost: failed connects, moves of addresses and roles, and stalls of open connections. */
+import { type Guarantee, GUARANTEES } from '../../invariants/guarantees.ts'
 import { type Allowance, FAULT_ALLOWANCE } from '../../invariants/history.ts'
 import type { Step, StepKind } from '../plan.ts'
 import type { SiteSpec } from '../spec.ts'
 
-/** Steps that no client should notice. */
-const UNNOTICED: readonly StepKind[] = ['restart', 'reload', 'api-down', 'remove-service']
+const ROWS: Readonly<Record<StepKind, keyof typeof GUARANTEES>> = {
+  restart: 'unnoticed',
+  reload: 'unnoticed',
+  'remove-service': 'unnoticed',
+  'api-down': 'unnoticed',
+  'api-wrong': 'unnoticed',
+  join: 'maintenance',
+  drain: 'maintenance',
+  deploy: 'maintenance',
+  reassign: 'host',
+  stop: 'stop',
+  switchover: 'switchover',
+  'old-primary': 'switchover',
+  'power-loss': 'host',
+  isolation: 'host',
+  'carrier-loss': 'host',
+  'no-transmit': 'port',
+  'no-receive': 'port',
+  'dead-port': 'port',
+  'split-switch': 'port',
+  crash: 'daemon',
+  stall: 'daemon',
+  'dead-server': 'server',
+  'hung-server': 'hungServer',
+  'dead-router': 'router',
+  'client-loss': 'router',
+  'packet-loss': 'loss',
+  jitter: 'loss',
+  gossip: 'gossip',
+  'gossip-and-ping': 'gossip',
+  partition: 'partition',
+  split: 'partition',
+  partial: 'partition',
+  'one-way': 'partition',
+  'blind-partition': 'blindPartition',
+}
+
 const PLANNED: readonly StepKind[] = [
   'restart',
   'reload',
@@ -15,23 +51,24 @@ const PLANNED: readonly StepKind[] = [
   'stop',
   'switchover',
 ]
-/** An address stays on a node whose server fails. */
-const OF_SERVERS: readonly StepKind[] = ['dead-server', 'hung-server', 'switchover', 'old-primary', 'client-loss']
 
-export function allowanceOf({ kind, node }: Step, { mode, datapath, hooks, nodes }: SiteSpec): Allowance {
-  const isPlanned = PLANNED.includes(kind)
-  if (UNNOTICED.includes(kind)) return { moves: { address: 0, role: 0 }, mayStall: false, isPlanned }
-  // With hooks, neither half of a cluster may take a VIP.
-  const stays = OF_SERVERS.includes(kind) || (kind === 'split' && hooks && nodes === 4)
-  // A floating IP does not fail back.
-  const address = stays ? 0 : mode === 'floating-ip' ? 1 : FAULT_ALLOWANCE.moves.address
+export function guaranteeOf({ kind }: Step): Guarantee {
+  return GUARANTEES[ROWS[kind]]
+}
+
+export function allowanceOf(step: Step, { mode, datapath }: SiteSpec): Allowance {
+  const { kind, node } = step
+  const row = ROWS[kind]
+  const { moves } = guaranteeOf(step)
   // A VIP's new owner forwards unknown packets to the kernel of the previous one.
-  const keepsForwarding = (kind === 'crash' || kind === 'stall') && mode === 'floating-vip' && datapath === 'bpf'
-  const isSeamless = kind === 'drain' || kind === 'deploy' || kind === 'join'
+  const keepsForwarding = row === 'daemon' && mode === 'floating-vip' && datapath === 'bpf'
   return {
-    moves: { ...FAULT_ALLOWANCE.moves, address },
-    mayStall: !isSeamless && !keepsForwarding,
-    isPlanned,
+    moves: {
+      address: mode === 'floating-ip' ? Math.min(moves, 1) : moves,
+      role: row === 'unnoticed' ? 0 : FAULT_ALLOWANCE.moves.role,
+    },
+    mayStall: !keepsForwarding && !['unnoticed', 'maintenance', 'gossip', 'partition'].includes(row),
+    isPlanned: PLANNED.includes(kind),
     ...(kind === 'drain' && { drained: node }),
     ...((kind === 'drain' || kind === 'deploy') && mode === 'floating-ip' && { yielding: node }),
   }

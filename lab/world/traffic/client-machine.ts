@@ -3,7 +3,7 @@ import { formatIpv4, parseIpv4 } from '../../../system/ip/ip-text.ts'
 import type { Attempt, Connection } from '../../invariants/history.ts'
 import type { Random } from '../../simulate/random.ts'
 import { Stack } from '../machine/stack.ts'
-import type { Tuple } from '../network/frames.ts'
+import { NO_DATA, type Tuple, udpFrame } from '../network/frames.ts'
 import { nodesOf, PORTS, type ServiceName } from '../spec.ts'
 import type { World } from '../world.ts'
 import { REQUEST } from './server.ts'
@@ -25,6 +25,7 @@ export class ClientMachine {
   readonly world: World
   readonly stack: Stack
   readonly random: Random
+  readonly open = new Map<Connection, Tuple>()
   /** The ports that can be used again, by service. */
   readonly #freePorts = new Map<number, number[]>()
   #nextPort = FIRST_PORT
@@ -45,6 +46,14 @@ export class ClientMachine {
   /** Frees the port of a connection that both ends have closed. */
   release({ localPort, remotePort }: Tuple): void {
     this.stack.after(REUSE_MS, () => this.#freePorts.getOrInsert(remotePort, []).push(localPort))
+  }
+
+  /** Returns the node to which the router sends a connection's packets now. */
+  entryOf(tuple: Tuple): string | undefined {
+    const { spec, history, topology } = this.world
+    const next = spec.mode === 'anycast' ? topology.router.nextHop(udpFrame(tuple, NO_DATA), 'client') : tuple.remote
+    const node = nodesOf(spec).find(({ publicAddress }) => parseIpv4(publicAddress) === next)
+    return node?.name ?? history.holderOf(formatIpv4(tuple.remote))
   }
 
   /** Makes one request on a new connection. */
@@ -100,10 +109,12 @@ export class ClientMachine {
       receivedMs: scheduler.now(),
     }
     history.connections.push(connection)
+    this.open.set(connection, tuple)
     return connection
   }
 
   ended(connection: Connection, how: NonNullable<Connection['end']>['how']): void {
+    this.open.delete(connection)
     connection.end = { atMs: this.world.scheduler.now(), how }
     if (how !== 'closed') this.world.timeline.add('client', `${connection.label}: ${how}`)
   }

@@ -2,9 +2,6 @@
  * Records the moves of a service's active node from the answers to new connections. Each side of a partition may have an
  * active node, so a client that only changes sides has seen no move. An entry node that changes its choice has.
  */
-import { parseIpv4 } from '../../../system/ip/ip-text.ts'
-import { type Tuple, udpFrame, NO_DATA } from '../network/frames.ts'
-import { nodesOf } from '../spec.ts'
 import type { World } from '../world.ts'
 
 /** Time for an entry node to learn of a move once it can reach the new active node, including a reconnection. */
@@ -12,23 +9,13 @@ const LEARN_MS = 5_000
 
 export class RoleObserver {
   readonly #world: World
-  readonly #address: string
   readonly #subject: string
   /** The entry nodes that may not know the latest move: their active node, and since when they could have learned. */
   readonly #behind = new Map<string, { backend: string; sinceMs: number }>()
 
   constructor(world: World, service: string, address: string) {
     this.#world = world
-    this.#address = address
     this.#subject = `${service} at ${address}`
-  }
-
-  /** Returns the node to which the router sends a connection's packets now. */
-  entryOf(tuple: Tuple): string | undefined {
-    const { spec, history, topology } = this.#world
-    const next = spec.mode === 'anycast' ? topology.router.nextHop(udpFrame(tuple, NO_DATA), 'client') : tuple.remote
-    const node = nodesOf(spec).find(({ publicAddress }) => parseIpv4(publicAddress) === next)
-    return node?.name ?? history.holderOf(this.#address)
   }
 
   answered(entry: string | undefined, backend: string): void {

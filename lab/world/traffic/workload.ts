@@ -1,7 +1,9 @@
 /** The steady traffic of a run: sessions that are replaced when they end, and a stream of new connections. */
+import { CONNECTS_PER_S, RESUMED_MS, SERVED_WITHIN_MS } from '../../invariants/guarantees.ts'
 import type { Attempt } from '../../invariants/history.ts'
 import { isExcused } from '../../invariants/outages.ts'
 import type { SimulatedNode } from '../machine/node.ts'
+import { watchNetwork } from '../network-watch.ts'
 import { ableNodes, canMeetPeer } from '../servable.ts'
 import type { Site } from '../site.ts'
 import { addressesOf, DNS_NAME, type ServiceName } from '../spec.ts'
@@ -28,6 +30,8 @@ export class Workload {
   readonly #site: Site
   readonly #machine: ClientMachine
   readonly #sessions = new Set<Session>()
+  /** When no node could last serve each service at each target. */
+  readonly #unservableMs = new Map<string, number>()
   #unjoined: readonly SimulatedNode[]
   #isFinishing = false
 
@@ -37,6 +41,7 @@ export class Workload {
     this.#site = site
     this.#unjoined = site.nodes.filter(({ daemon }) => daemon === undefined)
     this.#machine = new ClientMachine(site.world)
+    watchNetwork(site, this.#machine)
     const addresses = addressesOf(spec)
     for (const service of spec.services) {
       for (const [kind, count] of SESSIONS[service]) {
@@ -109,10 +114,12 @@ export class Workload {
     const next = (): void => {
       const address = target === DNS_NAME ? api.record[Math.floor(random() * api.record.length)]! : target
       const client = Math.floor(random() ** 2 * 8)
-      const done = (attempt: Attempt): void => note(attempt, entry, role?.entryOf(tuple))
+      const done = (attempt: Attempt): void => note(attempt, entry, this.#machine.entryOf(tuple))
       const tuple = this.#machine.attempt({ service, address, client }, this.#premise(service, target), done)
-      const entry = role?.entryOf(tuple)
-      this.#after(ATTEMPT_EVERY_MS * (0.5 + random()), next)
+      const entry = this.#machine.entryOf(tuple)
+      const isAfterChange = world.scheduler.now() < (world.history.changes.at(-1)?.atMs ?? 0) + SERVED_WITHIN_MS
+      const rate = isAfterChange ? Math.max(1, CONNECTS_PER_S / addressesOf(world.spec).length) : 1
+      this.#after((ATTEMPT_EVERY_MS / rate) * (0.5 + random()), next)
     }
     next()
   }
@@ -126,7 +133,9 @@ export class Workload {
   #premise(service: ServiceName, target: string): Pick<Attempt, 'target' | 'isServable' | 'able'> {
     this.#unjoined = this.#unjoined.filter((node) => !canMeetPeer(this.#site, node))
     const able = ableNodes(this.#site, service, target, this.#unjoined)
-    return { target, isServable: able.length > 0, able }
+    const [key, nowMs] = [`${service} ${target}`, this.#site.world.scheduler.now()]
+    if (able.length === 0) this.#unservableMs.set(key, nowMs)
+    return { target, isServable: nowMs - (this.#unservableMs.get(key) ?? -Infinity) > RESUMED_MS, able }
   }
 
   #after(ms: number, task: () => void): void {
