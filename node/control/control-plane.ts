@@ -42,7 +42,7 @@ import { SlotAssigner } from '../routing/slots.ts'
 import type { ClaimState } from '../state/inputs.ts'
 import { hashesOf } from '../state/name-hashes.ts'
 import type { WireguardMesh } from '../features/tunnels/wireguard/mesh.ts'
-import { DeadHosts } from '../features/flows/resets/dead-hosts.ts'
+import { DeadHosts, type DeadHostsOptions } from '../features/flows/resets/dead-hosts.ts'
 import type { HostAttachment, LeftoverAddresses } from '../host/links/host-facts.ts'
 import type { MemberIndexFile } from '../state/member-index.ts'
 import { ownLinks, RouterWatch, type OwnLinks, readRouters } from '../host/links/own-links.ts'
@@ -52,7 +52,6 @@ import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/sna
 import { RoundPace } from './round-pace.ts'
 import { UntrackedUdp } from './untracked-udp.ts'
 import { VipRollout } from './vip-rollout.ts'
-import type { Prober } from '../features/reachability/prober.ts'
 
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
@@ -121,8 +120,7 @@ export interface ControlPlaneOptions {
   /** WireGuard mesh of this node; undefined if encryption is off. */
   mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot' | 'provenPeers'> | undefined
   encryptionStage?: RecordPublisherOptions['encryptionStage']
-  /** Probes whether the hosts of peers are up. */
-  prober: Pick<Prober, 'host'>
+  reachability: DeadHostsOptions['reachability']
   /**
    * Lists this host's sockets. When a redirected handshake fails, the entry node asks whether this host answered it.
    */
@@ -219,8 +217,9 @@ export class ControlPlane {
     this.#links = ownLinks(this.#routes, attachments)
     this.#ranges = config.publishedRanges.map((text) => parseIpBlock(text)!)
     this.#endpointVerifier = new EndpointVerifier(membership.ask.bind(membership))
-    const probing = { prober: options.prober, gatewaysOf: routes.gatewaysOf, nowMs }
-    this.hosts = new DeadHosts(probing, config.resetAfterMs, (event) => emit(event, 'warn'))
+    const { reachability } = options
+    const { resetAfterMs } = config
+    this.hosts = new DeadHosts({ reachability, resetAfterMs, emit: (event) => emit(event, 'warn'), nowMs })
     this.#maker = new ClusterStateBuilder({
       startedMs,
       slowStartMs: config.policy.slowStartMs,
@@ -454,13 +453,9 @@ export class ControlPlane {
     const { nowMs } = clusterState
     const isRestarting = (id: string) => this.#leases.isRestarting(id, nowMs)
     const flowMissesWait = this.#handoff?.isWaiting ?? false
-    const linksUp = this.record.attachments.filter(({ up }) => up)
-    const hasLocalClients =
-      clusterState.services.table.hasGates || clusterState.self.member.record.localClients === true
-    const hasStickyClients = clusterState.services.table.hasAffinity
-    if (
-      this.hosts.evaluate(clusterState, { flowMissesWait, hasLocalClients, hasStickyClients, isRestarting }, linksUp)
-    ) {
+    const { hasGates, hasAffinity } = clusterState.services.table
+    const hasUncountedClients = hasGates || hasAffinity || clusterState.self.member.record.localClients === true
+    if (this.hosts.evaluate(clusterState, { flowMissesWait, hasUncountedClients, isRestarting })) {
       // Flows to a dead node must now be handled differently. Run another control loop round immediately to apply the
       // change.
       this.requestRound()

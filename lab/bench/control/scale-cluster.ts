@@ -6,6 +6,7 @@ import type { Member, Membership } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/base/config/config.ts'
 import type { Config } from '../../../node/base/config/keys.ts'
 import { ControlPlane } from '../../../node/control/control-plane.ts'
+import { Hosts } from '../../../node/features/reachability/hosts.ts'
 import { OwnLoad } from '../../../node/features/health/load/own-load.ts'
 import type { KubeNode } from '../../../node/features/kubernetes/nodes.ts'
 import type { KubeService, KubeSlice } from '../../../node/features/kubernetes/objects.ts'
@@ -68,6 +69,7 @@ export class ScaleCluster {
       onAsk: () => () => undefined,
       ask: () => Promise.resolve(new Uint8Array()),
     } satisfies Partial<Membership>
+    const hosts = new Hosts()
     this.control = new ControlPlane({
       routes: linuxInterfaces.routes,
       config: this.#config,
@@ -79,7 +81,11 @@ export class ScaleCluster {
       load: new OwnLoad({ config: this.#config, reader: () => undefined, nowMs: nowMs() }),
       nowMs,
       leases: new RestartLeases(),
-      prober: { host: async () => ({ onLink: 'silent', witnessed: false, routed: 'failed' }) },
+      reachability: {
+        hosts,
+        followHosts: (state, isWanted) =>
+          void hosts.update({ ...state, isWanted, pathReplyMs: () => 0, servesClients: () => false }),
+      },
     })
     this.control.setAccepted(this.#vips)
     this.control.runRound()

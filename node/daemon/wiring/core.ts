@@ -2,6 +2,7 @@
 import { ControlPlane } from '../../control/control-plane.ts'
 import { PinnedClients } from '../../features/flows/affinity/pinned-clients.ts'
 import { Prober } from '../../features/reachability/prober.ts'
+import { Reachability } from '../../features/reachability/reachability.ts'
 import { OwnLoad } from '../../features/health/load/own-load.ts'
 import { OwnSockets } from '../../features/health/load/own-sockets.ts'
 import { mustStayDrained } from '../../features/maintenance/deploy/deploy.ts'
@@ -26,6 +27,12 @@ export function wireCore(wiring: Wiring) {
   const saved = openSavedState(wiring)
   const prober = new Prober(host.probes, boottimeMs)
   undo.add('prober', () => prober.close())
+  const reachability: Reachability = new Reachability({
+    prober,
+    interfaces: host.interfaces,
+    clusterState: () => control.clusterState,
+    nowMs: boottimeMs,
+  })
   const openSocketReader = host.sockets.readers(choice.transparent?.table, (link, target, timeoutMs) =>
     prober.neighbour('dnat-server', link, target, timeoutMs, 'in-use'),
   )
@@ -71,7 +78,7 @@ export function wireCore(wiring: Wiring) {
     indexFile: saved.indexFile,
     mesh,
     encryptionStage: wiring.encryption.stage,
-    prober,
+    reachability,
     routes: host.interfaces.routes,
     nowMs: boottimeMs,
     sockets: socketReader,
@@ -101,6 +108,7 @@ export function wireCore(wiring: Wiring) {
   return {
     datapath,
     prober,
+    reachability,
     openSocketReader,
     load,
     leases,

@@ -22,6 +22,7 @@ import { ServiceStore } from '../../../node/state/services/store.ts'
 import { serviceTableOf } from '../../../node/state/services/table.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
+import { Reachability } from '../../../node/features/reachability/reachability.ts'
 import { fakeProber } from '../fake-prober.ts'
 
 const P = '10.1.0.101'
@@ -110,7 +111,7 @@ load: { fullAt: 100 }
     'c.yaml',
   )
   const fakeSockets = new FakeSockets()
-  const control = new ControlPlane({
+  const control: ControlPlane = new ControlPlane({
     config,
     services: new ServiceStore(serviceTableOf(config).all),
     attachments: [{ ...HOST_ATTACHMENT, interface: 'none0' }],
@@ -119,7 +120,12 @@ load: { fullAt: 100 }
     datapath,
     load: new OwnLoad({ config, reader: () => undefined, nowMs: boottimeMs() }),
     leases: new RestartLeases(),
-    prober: fakeProber(),
+    reachability: new Reachability({
+      prober: fakeProber(),
+      interfaces: linuxInterfaces,
+      clusterState: () => control.clusterState,
+      nowMs: nowMs ?? boottimeMs,
+    }),
     routes: {
       ...linuxInterfaces.routes,
       ipv6: (interfaces) => ({ toClients: interfaces.length > 0 && routesIpv6?.(interfaces) === true, gateways: [] }),

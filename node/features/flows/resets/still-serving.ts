@@ -3,7 +3,7 @@
  * daemon, but peers stop forwarding packets to a member that they have forgotten. Pure.
  */
 import type { ClusterState } from '../../../state/cluster-state.ts'
-import { HOLD_AFTER_REFUSAL_MS } from './host-watch.ts'
+import { AMBIGUOUS_MS } from '../../reachability/hosts.ts'
 
 /** Returns why the host of a dead member may still serve connections, or undefined. */
 export function whyServing(
@@ -18,7 +18,6 @@ export function whyServing(
     return `sends no gossip, but its host answers and serves ${flows} of this node's flows`
   // Other nodes may forward flows to the host, and a supervisor restarts a crashed daemon within seconds.
   const { deadReason, statusSinceMs, report } = found.member
-  if (deadReason !== 'daemon-only' || report.load === 0 || nowMs - statusSinceMs >= HOLD_AFTER_REFUSAL_MS)
-    return undefined
+  if (deadReason !== 'daemon-only' || report.load === 0 || nowMs - statusSinceMs >= AMBIGUOUS_MS) return undefined
   return `stopped gossiping ${Math.ceil((nowMs - statusSinceMs) / 1_000)} s ago, but its host answered`
 }

@@ -2,10 +2,10 @@ import { describe, expect, it } from 'vitest'
 import { aliasAddressOf } from '../../../../../system/ip/alias-address.ts'
 import { confirmedSuccessorsOf, successorsOf } from '../../../../../gossip/replaced.ts'
 import type { Member, MemberRecord } from '../../../../../gossip/types.ts'
-import { HostWatch } from '../../../../../node/features/flows/resets/host-watch.ts'
 import { peersOf } from '../../../../../node/features/tunnels/wireguard/peers.ts'
 import { clusterStateOf } from '../../../cluster-states.ts'
 import { memberOf } from '../../../members.ts'
+import { HostsBench } from './hosts-bench.ts'
 
 const IP = '10.1.0.2'
 const VIP = '10.1.0.102'
@@ -93,20 +93,17 @@ describe('the old id of a reinstalled host', () => {
     ['are not reset while it is suspect', old({ status: 'suspect' }), false, 'forward'],
     ['are not reset while the cluster state is stale', old(), true, 'forward'],
   ])('its flows %s', (_name, former, isStale, expected) => {
-    const watch = new HostWatch(5_000)
-    const members = [SELF, former, successor()]
+    const bench = new HostsBench(5_000)
     const input = {
-      members,
+      members: [SELF, former, successor()],
       pathReplyMs: () => 100,
-      flowsAt: () => 1,
-      flowMissesWait: false,
       isRestarting: () => true,
       isStale,
       nowMs: 100,
     }
-    watch.update(input)
-    watch.found('old', 'answers', 100, 100)
-    watch.update(input)
-    expect([watch.existing('old'), watch.existing('new')]).toEqual([expected, 'forward'])
+    bench.update(input)
+    bench.hosts.found('old', 'answers', 100, 100)
+    bench.update(input)
+    expect(['old', 'new'].map(bench.deadHosts.existing)).toEqual([expected, 'forward'])
   })
 })

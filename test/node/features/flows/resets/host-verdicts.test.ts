@@ -2,19 +2,15 @@ import { describe, expect, it } from 'vitest'
 import { UNDECIDED_MAX_MS } from '../../../../../node/base/constants.ts'
 import type { Member, MemberRecord } from '../../../../../gossip/types.ts'
 import {
+  AMBIGUOUS_MS,
   ASKED_MAX,
   ASKED_MAX_PER_HOST,
-  HOLD_AFTER_MASS_MS,
-  HOLD_AFTER_REFUSAL_MS,
-  HOLD_UNVOUCHED_MS,
-  HostWatch,
   PATH_REPLY_FRESH_MS,
   PROBE_LIVE_EVERY_MS,
-  UNDECIDED_SILENT_MS,
   type HostFinding,
-} from '../../../../../node/features/flows/resets/host-watch.ts'
-import { HOST_ATTACHMENT, memberOf } from '../../../members.ts'
-import { findingOf, planHostProbe } from '../../../../../node/features/flows/resets/dead-hosts.ts'
+} from '../../../../../node/features/reachability/hosts.ts'
+import { memberOf } from '../../../members.ts'
+import { HostsBench } from './hosts-bench.ts'
 
 const RESET_AFTER_MS = 5_000
 const LATEST_MS = RESET_AFTER_MS + 1_000
@@ -22,7 +18,8 @@ type State = Partial<Pick<Member, 'status' | 'deadReason' | 'reportVersion'>>
 
 /** A cluster seen from h1, in virtual time: the state of each member, and what asking brings. */
 class Scene {
-  readonly watch: HostWatch
+  readonly bench: HostsBench
+  readonly watch: HostsBench['deadHosts']
   readonly #states = new Map<string, State>()
   readonly names: string[]
   nowMs = 100_000
@@ -31,6 +28,7 @@ class Scene {
   isLazy = false
   flowMissesWait = false
   failoverMs = -Infinity
+  servesClients = false
   restarting = new Set<string>()
   /** Findings about hosts that are asked; undefined: the answer is still out. */
   findings = new Map<string, HostFinding | undefined>()
@@ -45,7 +43,8 @@ class Scene {
   #out: { id: string; finding: HostFinding; askedMs: number; dueMs: number }[] = []
 
   constructor(size: number, resetAfterMs = RESET_AFTER_MS) {
-    this.watch = new HostWatch(resetAfterMs)
+    this.bench = new HostsBench(resetAfterMs)
+    this.watch = this.bench.deadHosts
     this.names = Array.from({ length: size }, (_, i) => `h${i + 1}`)
     for (const name of this.names) this.flows.set(`id-${name}`, 10)
     this.run(1_000)
@@ -76,7 +75,7 @@ class Scene {
       }
       const due = this.#out.filter(({ dueMs }) => dueMs <= this.nowMs)
       this.#out = this.#out.filter(({ dueMs }) => dueMs > this.nowMs)
-      for (const { id, finding, askedMs } of due) this.watch.found(id, finding, askedMs, this.nowMs)
+      for (const { id, finding, askedMs } of due) this.bench.hosts.found(id, finding, askedMs, this.nowMs)
     }
   }
 
@@ -87,12 +86,13 @@ class Scene {
       return memberOf(name, this.record, { self: i === 0, ...(isHeard && { reportVersion: this.nowMs }), ...state })
     })
     if (this.nowMs % 1_000 === 0) for (const name of this.tunnels) this.#replyMs.set(`id-${name}`, this.nowMs)
-    return this.watch.update({
+    return this.bench.update({
       pathReplyMs: (id) => this.#replyMs.get(id) ?? 0,
       members,
       flowsAt: (id) => this.flows.get(id) ?? 0,
       flowMissesWait: this.flowMissesWait,
-      failoverMs: () => this.failoverMs,
+      failoverMs: this.failoverMs,
+      servesClients: () => this.servesClients,
       isRestarting: (id) => this.restarting.has(id),
       isStale: this.isStale,
       nowMs: this.nowMs,
@@ -152,13 +152,13 @@ describe('flow misses that may belong to a dead node', () => {
   it('trigger host probes and are held until the host is confirmed down', () => {
     const scene = new Scene(5)
     scene.flows.clear()
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+    expect(scene.watch.isAnyUndecided()).toBe(false)
     scene.cut('h3')
     scene.run(10_000)
-    expect([scene.asked.length, scene.watch.isAnyUndecided(scene.nowMs)]).toEqual([0, true])
+    expect([scene.asked.length, scene.watch.isAnyUndecided()]).toEqual([0, true])
     scene.flowMissesWait = true
     scene.run(3_000)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+    expect(scene.watch.isAnyUndecided()).toBe(false)
     expect(new Set(scene.asked.map(({ id }) => id))).toEqual(new Set(['id-h3']))
   })
 
@@ -172,9 +172,9 @@ describe('flow misses that may belong to a dead node', () => {
     scene.flowMissesWait = flowMissesWait
     scene.set('h2', { status: 'dead', deadReason })
     scene.run(120_000)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(true)
+    expect(scene.watch.isAnyUndecided()).toBe(true)
     scene.run(UNDECIDED_MAX_MS - 119_000)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+    expect(scene.watch.isAnyUndecided()).toBe(false)
   })
 
   it('are held briefly after a long isolation of this node, because its peers may be about to return', () => {
@@ -184,9 +184,9 @@ describe('flow misses that may belong to a dead node', () => {
     scene.run(60_000)
     scene.flowMissesWait = true
     scene.run(1_500)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(true)
+    expect(scene.watch.isAnyUndecided()).toBe(true)
     scene.run(1_000)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+    expect(scene.watch.isAnyUndecided()).toBe(false)
   })
 
   it('are held for a short time after the last response of a host that cannot be confirmed down', () => {
@@ -195,10 +195,10 @@ describe('flow misses that may belong to a dead node', () => {
     scene.run(60_000)
     scene.findings.set('id-h2', 'unknown')
     scene.flowMissesWait = true
-    scene.run(UNDECIDED_SILENT_MS - 6_000)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(true)
+    scene.run(AMBIGUOUS_MS - 6_000)
+    expect(scene.watch.isAnyUndecided()).toBe(true)
     scene.run(6_100)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+    expect(scene.watch.isAnyUndecided()).toBe(false)
   })
 
   it('are not held for a node that has returned', () => {
@@ -206,7 +206,7 @@ describe('flow misses that may belong to a dead node', () => {
     scene.cut('h3')
     scene.set('h3', { status: 'alive' })
     scene.run(100)
-    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+    expect(scene.watch.isAnyUndecided()).toBe(false)
   })
 })
 
@@ -238,8 +238,8 @@ describe('an unreachable host', () => {
     // One better witness does not make up for the others.
     scene.findings.set('id-h2', 'silent')
     expect(scene.untilReset('h2', 60_000)).toBeDefined()
-    expect(scene.nowMs - cutMs).toBeGreaterThanOrEqual(HOLD_UNVOUCHED_MS)
-    expect(scene.nowMs - cutMs).toBeLessThanOrEqual(HOLD_UNVOUCHED_MS + 1_000)
+    expect(scene.nowMs - cutMs).toBeGreaterThanOrEqual(AMBIGUOUS_MS)
+    expect(scene.nowMs - cutMs).toBeLessThanOrEqual(AMBIGUOUS_MS + 1_000)
   })
 
   it.each([
@@ -252,6 +252,16 @@ describe('an unreachable host', () => {
     scene.findings.set('id-h2', 'unvouched')
     scene.run(RESET_AFTER_MS)
     expect(scene.watch.existing('id-h2')).toBe(existing)
+  })
+
+  it('is not down while its address answers its clients', () => {
+    const scene = new Scene(2)
+    scene.servesClients = true
+    scene.cut('h2')
+    scene.run(120_000)
+    expect([scene.existing('h2'), scene.watch.isAnyUndecided()]).toEqual(['hold', true])
+    scene.servesClients = false
+    expect(scene.untilReset('h2', LATEST_MS)).toBe(RESET_AFTER_MS)
   })
 
   it('has its flows reset until it returns, and forwarded immediately if the boot id is unchanged', () => {
@@ -414,8 +424,8 @@ describe('a dead daemon on a live host', () => {
     // The host falls silent: that may be its switch port, and the daemon may be restarted.
     scene.findings.set('id-h3', 'silent')
     const tookMs = scene.untilReset('h3', 60_000)!
-    expect(tookMs).toBeGreaterThanOrEqual(HOLD_AFTER_REFUSAL_MS - 600)
-    expect(tookMs).toBeLessThanOrEqual(HOLD_AFTER_REFUSAL_MS + 1_000)
+    expect(tookMs).toBeGreaterThanOrEqual(AMBIGUOUS_MS - 600)
+    expect(tookMs).toBeLessThanOrEqual(AMBIGUOUS_MS + 1_000)
   })
 
   it('gets the time for a daemon restart if the host dies later', () => {
@@ -423,8 +433,8 @@ describe('a dead daemon on a live host', () => {
     scene.set('h3', { status: 'dead', deadReason: 'daemon-only', reportVersion: 1 })
     scene.findings.set('id-h3', 'silent')
     const tookMs = scene.untilReset('h3', 60_000)!
-    expect(tookMs).toBeGreaterThanOrEqual(HOLD_AFTER_REFUSAL_MS)
-    expect(tookMs).toBeLessThanOrEqual(HOLD_AFTER_REFUSAL_MS + 1_000)
+    expect(tookMs).toBeGreaterThanOrEqual(AMBIGUOUS_MS)
+    expect(tookMs).toBeLessThanOrEqual(AMBIGUOUS_MS + 1_000)
     expect(scene.existing('h2')).toBe('forward')
   })
 })
@@ -446,7 +456,7 @@ describe('nodes that fail together', () => {
     scene.cut(...scene.names.slice(-cut))
     expect(scene.untilReset(`h${size}`, 60_000)).toBeDefined()
     const tookMs = scene.nowMs - startMs
-    const fromMs = later ? HOLD_AFTER_MASS_MS : RESET_AFTER_MS
+    const fromMs = later ? AMBIGUOUS_MS : RESET_AFTER_MS
     expect(tookMs).toBeGreaterThanOrEqual(fromMs)
     expect(tookMs).toBeLessThanOrEqual(fromMs + 1_000)
   })
@@ -482,7 +492,7 @@ describe('nodes that fail together', () => {
   })
 
   it.each([
-    ['stops responding too', ['h2', 'h3'], HOLD_AFTER_MASS_MS],
+    ['stops responding too', ['h2', 'h3'], AMBIGUOUS_MS],
     ['still responds', ['h2'], RESET_AFTER_MS],
   ])('include an earlier dead node only if its host fails: it %s', (_, cut, fromMs) => {
     const scene = new Scene(3)
@@ -531,111 +541,6 @@ it('the version increases only on a change', () => {
   expect(scene.watch.version).toBe(version + 2)
 })
 
-const LAN_A = (number: number) => ({
-  segment: 'lan-a',
-  address: `10.1.0.${number}`,
-  mac: '02:00:00:00:00:0a',
-  mtu: 1_500,
-})
-const LAN_B = (number: number) => ({
-  segment: 'lan-b',
-  address: `10.2.0.${number}`,
-  mac: '02:00:00:00:00:0b',
-  mtu: 1_500,
-})
-
-describe('a host probe', () => {
-  const self = memberOf('h1', {}, { self: true })
-  const ask = (target: Member, others: Member[], publishNodeAddress = false) =>
-    planHostProbe(target, [self, target, ...others], [HOST_ATTACHMENT], () => ['10.1.0.254'], { publishNodeAddress })
-
-  it('on a shared segment targets the address on that segment, with routers and live peers as witnesses', () => {
-    const others = ['h3', 'h4', 'h5', 'h6', 'h7'].map((name) => memberOf(name))
-    others[0] = memberOf('h3', {}, { status: 'dead' })
-    others[1] = memberOf('h4', {}, { status: 'suspect' })
-    const question = ask(memberOf('h2'), [...others, memberOf('h8', { attachments: [LAN_B(8)] })])
-    expect(question.link).toMatchObject({
-      ours: { address: '10.1.0.1' },
-      target: '10.1.0.2',
-      witnesses: ['10.1.0.254', '10.1.0.5', '10.1.0.6', '10.1.0.7'],
-    })
-    expect(question.across).toBeUndefined()
-  })
-
-  it('of a host with several interfaces includes a routed probe', () => {
-    const question = ask(memberOf('h2', { attachments: [LAN_A(2), LAN_B(2)] }), [])
-    expect([question.link?.target, question.across]).toEqual(['10.1.0.2', { address: '10.1.0.2', port: 7_600 }])
-  })
-
-  it.each<[name: string, own: MemberRecord['own'], publishNodeAddress: boolean]>([
-    ['this host', undefined, true],
-    ['the other one', [{ address: '198.51.100.2', inner: '240.0.0.2' }], false],
-  ])('is routed if %s uses node-IP mode, because equal segment names do not prove a shared link', (_, own, told) => {
-    const gone = memberOf('h2', { gossipAddress: '198.51.100.2', ...(own && { own }) })
-    const dead = memberOf('h3', {}, { status: 'dead' })
-    const across = { address: '198.51.100.2', port: 7_600 }
-    const elsewhere = memberOf('h4', { attachments: [LAN_B(4)] })
-    expect(ask(gone, [dead, elsewhere], told)).toMatchObject({ link: undefined, across, isVouched: true })
-  })
-
-  it.each<[witnessed: boolean, across: Parameters<typeof findingOf>[3], HostFinding]>([
-    [true, 'silent', 'unvouched'],
-    [false, 'silent', 'unknown'],
-    [true, 'refuses', 'refuses'],
-    [true, 'failed', 'unknown'],
-  ])('in a two-node cluster: local router replies %s, routed probe %s: %s', (witnessed, across, finding) => {
-    const question = ask(memberOf('h2'), [memberOf('h3', {}, { status: 'left' })], true)
-    expect(question.link).toMatchObject({ target: undefined, witnesses: ['10.1.0.254'] })
-    expect(findingOf(question, undefined, witnessed, across)).toBe(finding)
-  })
-
-  it('does not use a local router as witness if all peers are unresponsive, because the uplink may be down', () => {
-    expect(ask(memberOf('h2'), [memberOf('h3', {}, { status: 'dead' })], true).link).toBeUndefined()
-  })
-
-  const far = memberOf('h2', { attachments: [LAN_B(2)], gossipAddress: '10.2.0.2' })
-  it.each<[name: string, others: Member[], vouched: boolean]>([
-    ["no other node is on its segment: any live peer is a witness", [memberOf('h3')], true],
-    ["no peer reports", [memberOf('h3', {}, { status: 'dead' })], false],
-    ["the only report is old", [memberOf('h3', {}, { report: { ageMs: 3_000 } })], false],
-    ["a peer on its segment reports", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] })], true],
-    ["the peers on its segment are dead too: the segment is unreachable", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] }, { status: 'dead' })], false],
-    ["the peer on its segment has left", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] }, { status: 'left' })], true],
-  ])('across: %s', (_, others, vouched) => {
-    const question = ask(far, others)
-    expect(question).toMatchObject({ link: undefined, across: { address: '10.2.0.2', port: 7_600 }, isVouched: vouched })
-  }) // prettier-ignore
-
-  it('across: the router is the witness of two nodes', () => {
-    expect(ask(far, [])).toMatchObject({ link: { target: undefined, witnesses: ['10.1.0.254'] }, isVouched: false })
-  })
-
-  it.each<[link: Parameters<typeof findingOf>[1], witnessed: boolean, across: Parameters<typeof findingOf>[3], HostFinding]>([
-    ['answers', true, undefined, 'answers'],
-    ['answers', false, undefined, 'answers'],
-    ['silent', true, undefined, 'silent'],
-    ['silent', false, undefined, 'unknown'],
-    ['failed', false, undefined, 'unknown'],
-    ['failed', true, undefined, 'unknown'],
-    ['silent', true, 'answers', 'answers'],
-    ['silent', true, 'refuses', 'refuses'],
-    ['silent', true, 'silent', 'silent'],
-    ['failed', false, 'silent', 'unknown'],
-  ])("ARP %s, witnessed %s, routed %s: %s", (link, witnessed, across, finding) => {
-    expect(findingOf(ask(memberOf('h2'), []), link, witnessed, across)).toBe(finding)
-  }) // prettier-ignore
-
-  it.each<[across: Parameters<typeof findingOf>[3], vouched: boolean, HostFinding]>([
-    ['answers', false, 'answers'],
-    ['refuses', false, 'refuses'],
-    ['silent', true, 'silent'],
-    ['silent', false, 'unknown'],
-    ['failed', true, 'unknown'],
-  ])('routed %s, witnessed by reports %s: %s', (across, isVouched, finding) => {
-    expect(findingOf({ ...ask(far, []), isVouched }, undefined, false, across)).toBe(finding)
-  })
-})
-
 describe('a dead peer whose host probes time out', () => {
   function gossipCut(): Scene {
     const scene = new Scene(4)
@@ -656,7 +561,7 @@ describe('a dead peer whose host probes time out', () => {
     scene.tunnels.clear()
     scene.run(PATH_REPLY_FRESH_MS)
     expect(scene.existing('h2')).toBe('hold')
-    scene.run(HOLD_AFTER_REFUSAL_MS - PATH_REPLY_FRESH_MS - 1_000)
+    scene.run(AMBIGUOUS_MS - PATH_REPLY_FRESH_MS - 1_000)
     expect(scene.existing('h2')).toBe('hold')
     scene.run(2_000)
     expect(scene.existing('h2')).toBe('reset')
@@ -690,12 +595,10 @@ it('probes a peer in node-IP mode until it is confirmed down, even without flows
 })
 
 it('forwards to a peer that is dead when first seen, until a probe goes unanswered', () => {
-  const watch = new HostWatch(RESET_AFTER_MS)
+  const bench = new HostsBench(RESET_AFTER_MS)
   const members = [memberOf('h2', {}, { status: 'dead', deadReason: 'silent' })]
-  const input = { members, flowsAt: () => 1, pathReplyMs: () => 0, isRestarting: () => false }
-  const update = (nowMs: number) => watch.update({ ...input, flowMissesWait: false, isStale: false, nowMs })
-  expect([update(1_000), watch.existing('id-h2')]).toEqual([['id-h2'], 'forward'])
-  watch.found('id-h2', 'silent', 1_000, 1_400)
-  update(1_400)
-  expect(watch.existing('id-h2')).toBe('hold')
+  expect([bench.update({ members, nowMs: 1_000 }), bench.deadHosts.existing('id-h2')]).toEqual([['id-h2'], 'forward'])
+  bench.hosts.found('id-h2', 'silent', 1_000, 1_400)
+  bench.update({ members, nowMs: 1_400 })
+  expect(bench.deadHosts.existing('id-h2')).toBe('hold')
 })
