@@ -253,6 +253,8 @@ export interface SnapshotTable {
    * lease has expired. If no backend node is available, the flow is refused.
    */
   isRemote?: true
+  /** True if the table gives new flows to nodes that are not `eligible`, because no better node is left. */
+  hasLastResort?: true
   /**
    * True if local clients leave this node: it must not serve them, or it is not eligible and a peer is. The table then
    * also outlasts the lease, for all clients.

@@ -5,7 +5,7 @@
  *     offers:  entry size (1 byte), then the entries in order of id. Later versions may append fields to an entry.
  *     entry:   id (5 bytes), digest (3), state (1), share (2); big-endian
  *     state:   bits 0 and 1: health; bits 2 and 3: IPv6 health; bit 4: the member runs the service; bit 5: hung;
- *              bit 6: withdrawn
+ *              bit 6: withdrawn; bit 7: stopping
  *
  * Every bit pattern of an entry is valid, so only the length needs validation.
  */
@@ -28,6 +28,8 @@ export interface Offer {
   isHung?: true
   /** Set if the service was removed, and stays only until its connections end. */
   isWithdrawn?: true
+  /** Set while a stop or a deploy may end the service here at any moment, before a health check can notice. */
+  isStopping?: true
   /** The member's fixed share of new connections, in thousandths. Absent if the policy determines its share. */
   share?: number
 }
@@ -44,6 +46,7 @@ const HEALTH: readonly Health[] = ['healthy', 'failing', 'refused', 'refused']
 const RUNS = 16
 const HUNG = 32
 const WITHDRAWN = 64
+const STOPPING = 128
 const NO_SHARE = 0xffff
 
 export function packOffers(offers: readonly Offer[]): Uint8Array {
@@ -53,7 +56,11 @@ export function packOffers(offers: readonly Offer[]): Uint8Array {
     const at = 1 + i * ENTRY_BYTES
     bytes.writeUIntBE(offer.id, at, OFFER_ID_BYTES)
     bytes.writeUIntBE(offer.digest, at + DIGEST, OFFER_DIGEST_BYTES)
-    const flags = (offer.runs ? RUNS : 0) | (offer.isHung ? HUNG : 0) | (offer.isWithdrawn ? WITHDRAWN : 0)
+    const flags =
+      (offer.runs ? RUNS : 0) |
+      (offer.isHung ? HUNG : 0) |
+      (offer.isWithdrawn ? WITHDRAWN : 0) |
+      (offer.isStopping ? STOPPING : 0)
     bytes[at + STATE] = HEALTH.indexOf(offer.health) | (HEALTH.indexOf(offer.ipv6) << 2) | flags
     bytes.writeUInt16BE(offer.share ?? NO_SHARE, at + SHARE)
   }
@@ -115,6 +122,7 @@ function readOffer(offers: Uint8Array, at: number, id: number): Offer {
     ipv6: HEALTH[(state >> 2) & 3]!,
     ...((state & HUNG) !== 0 && { isHung: true }),
     ...((state & WITHDRAWN) !== 0 && { isWithdrawn: true }),
+    ...((state & STOPPING) !== 0 && { isStopping: true }),
     ...(share <= SHARE_WHOLE && { share }),
   }
 }

@@ -1,7 +1,8 @@
 /**
  * Eligibility rules shared by all policies: which nodes are in service, and which may receive new flows from this node.
+ * preference.ts has already put a drained or lost node into service if it is the best that this node has.
  *
- *     dead, left ── not eligible, but see `withLostPeers`
+ *     dead, left ── not eligible
  *     draining ──── finishes existing flows and gets no new ones
  *     refused ───── the service port returns a TCP RST; always excluded
  *     failing ───── timeout or 5xx, possibly a faulty check or overload; excluded only while the healthy nodes can
@@ -49,29 +50,6 @@ export function eligibilityOf(readings: readonly Reading[]): Eligibility {
     one === service.self ? one : { ...one, capacity: one.capacity * (one.member.share ?? 1) },
   )
   return { ...service, eligible, hashTargets, settled }
-}
-
-/**
- * Counts the peers that lack only gossip, or whose daemon is restarting, as in service if no other server answers. Their
- * last health report may be stale, but the clients would otherwise fail for certain.
- */
-export function withLostPeers(members: readonly PolicyMember[]): readonly PolicyMember[] {
-  if (members.some(mayAnswer)) return members
-  return members.map((member) => {
-    const { forwarding, lacksOnlyGossip, draining, health } = member
-    const mayServe = forwarding === 'starting' || (lacksOnlyGossip && forwarding && !draining)
-    return mayServe && health === 'healthy' ? asInService(member) : member
-  })
-}
-
-export function asInService(member: PolicyMember): PolicyMember {
-  return { ...member, status: 'alive', draining: false, reachable: true, eligibleForMs: Infinity }
-}
-
-/** A draining node serves its own clients if no node is eligible. */
-function mayAnswer({ self, status, reachable, draining, health, isHung }: PolicyMember): boolean {
-  const isLive = status === 'alive' || status === 'suspect'
-  return (self || (isLive && reachable && !draining)) && health !== 'refused' && !isHung
 }
 
 function refusedIfEjected(reading: Reading): Reading {

@@ -2,6 +2,7 @@
  * Restricts a service to some of its nodes: the primary, the active node, or the regular nodes before the backups. The
  * result depends only on what the nodes advertise, and not on paths or ejections, so that all entry nodes agree on it.
  */
+import { bestOf, tierOf } from './preference.ts'
 import type { PolicyMember, PolicyView, Selection } from './types.ts'
 
 /** Returns the nodes that get new flows. It is empty if no node can serve, or none may. */
@@ -9,15 +10,13 @@ export function selectedNodes(
   members: readonly PolicyMember[],
   { failsClosed, isSingle, isSticky, needsTerm }: Selection,
 ): PolicyMember[] {
-  const up = members.filter(isUp)
-  const tiers = (failsClosed ? ['healthy'] : ['healthy', 'failing', 'hung']).flatMap((health) => {
-    const alike = up.filter((member) => (member.isHung ? 'hung' : member.health) === health)
-    const claimants = needsTerm ? alike.filter(({ role }) => role?.term) : []
-    return [claimants, alike].flatMap((some) => [some.filter(wantsFlows), some])
-  })
+  const able = members.filter(({ health }) => (failsClosed ? health === 'healthy' : health !== 'refused'))
+  const up = able.filter(isUp)
+  const claimants = needsTerm ? bestOf(up, healthTier).filter(({ role }) => role?.term) : []
   // The last verdict of a node without gossip is safe to use, because its gate enforces the current one.
-  if (failsClosed) tiers.push(members.filter(({ health, lacksOnlyGossip }) => lacksOnlyGossip && health === 'healthy'))
-  const pool = (tiers.find((tier) => tier.length > 0) ?? []).toSorted(byRank)
+  const lost = failsClosed ? able.filter(({ lacksOnlyGossip }) => lacksOnlyGossip) : []
+  const candidates = [claimants, up].find((some) => some.length > 0) ?? lost
+  const pool = bestOf(candidates, (member) => tierOf(member, isDrained(member))).toSorted(byRank)
   const claimant = isSticky
     ? pool.filter(({ role }) => role?.term).toSorted((a, b) => b.role!.term - a.role!.term)[0]
     : undefined
@@ -45,9 +44,14 @@ function isUp({ status, forwarding, isLeased }: PolicyMember): boolean {
   return status === 'alive' || status === 'suspect' || (forwarding !== undefined && isLeased === true)
 }
 
-/** A starting daemon advertises that it is draining. */
-function wantsFlows({ draining, forwarding, fixedShare }: PolicyMember): boolean {
-  return (!draining || forwarding === 'starting' || forwarding === 'joining') && fixedShare !== 0
+/** A primary keeps its claim until its check fails, even if it is drained or about to stop. */
+function healthTier({ health, isHung }: PolicyMember): number {
+  return tierOf({ health, ...(isHung && { isHung }) }, false)
+}
+
+/** A starting daemon also advertises that it is draining. */
+function isDrained({ draining, forwarding, fixedShare }: PolicyMember): boolean {
+  return (draining && forwarding !== 'starting' && forwarding !== 'joining') || fixedShare === 0
 }
 
 function byRank(a: PolicyMember, b: PolicyMember): number {

@@ -7,10 +7,11 @@
  *     fixed shares ▶ these nodes get their shares first, and the policy places the rest on the other nodes
  *     otherwise ───▶ the policy
  */
-import { asInService, eligibilityOf, type Eligibility } from './eligibility.ts'
+import { eligibilityOf, type Eligibility } from './eligibility.ts'
 import { byEndpoints, BUSY_LOAD } from './endpoint-weights.ts'
 import { maglevTables } from './hash-table.ts'
 import { policies } from './policies.ts'
+import { asInService } from './preference.ts'
 import { readView, totalCapacity, type Reading } from './readings.ts'
 import { rendezvousTable } from './rendezvous.ts'
 import { NOT_FIXED, type Policy, type PolicyMember, type PolicySettings, type PolicyView } from './types.ts'
@@ -21,8 +22,7 @@ const FIXED_SLOTS_MAX = 1_000
 /** A remaining share below this value is a rounding error. */
 const SHARE_MIN = 1e-9
 
-export const servicePolicy: Policy = (given, settings, seed) => {
-  const view = given.isRemote === true ? withLastResort(given, settings) : given
+export const servicePolicy: Policy = (view, settings, seed) => {
   if (view.hasAffinity === true) return byClientAddress(view, settings, seed)
   if (view.members.some(({ endpoints }) => endpoints !== undefined)) return byEndpoints(view, settings, seed)
   return view.members.some(isFixed) ? withFixedShares(view, settings, seed) : byPolicy(view, settings, seed)
@@ -54,23 +54,12 @@ function isFixed({ fixedShare }: PolicyMember): boolean {
   return fixedShare !== undefined
 }
 
-/**
- * A node without an eligible backend node normally serves new flows itself. If it does not run the service, it uses the
- * nodes that are draining or have no daemon instead, because their servers may still work.
- */
-function withLastResort(view: PolicyView, settings: PolicySettings): PolicyView {
-  if (eligibilityOf(readView(view, settings)).eligible.length > 0) return view
-  return {
-    ...view,
-    members: view.members.map((member) => (member.forwarding ? asInService({ ...member, share: 1 }) : member)),
-  }
-}
-
 const byClientAddress: Policy = (view, settings, seed) => {
   // Without loads, panic mode starts only when no node is healthy. An ejected node's clients move to their second
   // choice, which is the same on every entry node.
   const members = view.members.map((member): PolicyMember => {
-    const steady = { ...(member.forwarding === 'starting' ? asInService(member) : member), load: 0, share: 1 }
+    const isRestarting = member.forwarding === 'starting' && !member.isStopping
+    const steady = { ...(isRestarting ? asInService(member) : member), load: 0, share: 1 }
     return member.share === 0 ? { ...steady, health: 'refused' } : steady
   })
   const service = weighted(eligibilityOf(readView({ members }, settings)))

@@ -23,6 +23,8 @@ export interface PolicyMember {
   health: 'healthy' | 'failing' | 'refused'
   /** Set if the server is `failing`, and its sockets show that it answers no client either. */
   isHung?: true
+  /** See `Offer.isStopping`. */
+  isStopping?: true
   draining: boolean
   /**
    * Whether this node can forward packets to the member, according to path probes or the configuration. Always true for

@@ -141,9 +141,8 @@ export class UdpFlows {
     const existing = this.#routing.existing[destination]
     // A one-off request can be retried on another node, but a confirmed session or QUIC connection cannot move.
     if (this.#isSession(entry, nowMs)) return existing !== EXISTING_RESET
-    // Tables with affinity or without a local server may place flows on ineligible nodes.
-    const mayServe = this.#routing.eligible[destination] === 1 || table.affinity === true || table.isRemote === true
-    return existing === EXISTING_FORWARD && mayServe
+    const usesIneligible = table.affinity === true || table.isRemote === true || table.hasLastResort === true
+    return existing === EXISTING_FORWARD && (this.#routing.eligible[destination] === 1 || usesIneligible)
   }
 
   #isSession(entry: number, nowMs: number): boolean {

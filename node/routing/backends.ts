@@ -1,8 +1,9 @@
 /** Finds the backend nodes of an address's services, and whether this node reaches them. Pure. */
 import type { Member } from '../../gossip/types.ts'
+import { bestOf, TIER } from '../../policy/preference.ts'
 import { present } from '../state/claims.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
-import { groupAt, type ServiceGroup, type ServiceState } from '../state/service-state.ts'
+import { groupAt, tierIn, type ServiceGroup, type ServiceState } from '../state/service-state.ts'
 import { selectedOf } from './group-table.ts'
 
 type View = Pick<ClusterState, 'known' | 'services' | 'nowMs'>
@@ -18,10 +19,11 @@ export function healthyNodesOf({ known }: Pick<View, 'known'>, { backends }: Ser
 
 /** Returns the nodes to which an entry node with working paths could send a group's new connections. */
 export function backendsOf(view: View, group: ServiceGroup): KnownMember[] {
-  const selected = group.selection && selectedOf(view, group)
-  return healthyNodesOf(view, group).filter(
-    (one) => selected?.includes(one) ?? (one.member.self || (one.status !== 'dead' && !one.drains)),
-  )
+  const healthy = healthyNodesOf(view, group)
+  if (group.selection) return selectedOf(view, group).filter((one) => healthy.includes(one))
+  const usable = healthy.filter((one) => one.status !== 'dead' && tierIn(group, one) <= TIER.drained)
+  const best = new Set(bestOf(usable, (one) => tierIn(group, one)))
+  return healthy.filter((one) => one.member.self || best.has(one))
 }
 
 /** Returns the services at an address for which this node reaches a healthy backend node, which may be itself. */

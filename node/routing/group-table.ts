@@ -1,7 +1,8 @@
 /** Computes the routing table of one service group, in the datapath's format. Pure. */
 import { isDeepStrictEqual } from 'node:util'
 import type { SnapshotTable } from '../../datapath/snapshot.ts'
-import { eligibilityOf, withLostPeers } from '../../policy/eligibility.ts'
+import { eligibilityOf } from '../../policy/eligibility.ts'
+import { withBestTier } from '../../policy/preference.ts'
 import { readView } from '../../policy/readings.ts'
 import { selectedNodes, withSelection } from '../../policy/selection.ts'
 import { loadThreshold, servicePolicy } from '../../policy/service-policy.ts'
@@ -46,8 +47,8 @@ export function viewOf(restricted: RestrictedGroup, view: PolicyView, nowMs: num
   const members = selected.members.map((member): PolicyMember =>
     backends.get(member.index)?.lacksVip ? { ...member, health: 'refused' } : member,
   )
-  // A lost peer may be a standby. A node that does not run the service has a wider last resort in `servicePolicy`.
-  return { ...selected, members: selection || selected.isRemote ? members : withLostPeers(members) }
+  // A lost peer may be a standby.
+  return selection && !selected.isRemote ? { ...selected, members } : withBestTier({ ...selected, members })
 }
 
 /** Returns the nodes that get the new flows of a group with a selection: its primary, active or regular nodes. */
@@ -80,6 +81,7 @@ function wholeView({ group, restrictions }: RestrictedGroup, view: PolicyView, n
     const own: PolicyMember = { ...member, health: backend?.health ?? 'refused' }
     if (backend !== undefined) own.eligibleForMs = Math.min(member.eligibleForMs, nowMs - backend.sinceMs)
     if (backend?.isHung) own.isHung = true
+    if (backend?.isStopping) own.isStopping = true
     if (backend?.share !== undefined) own.fixedShare = backend.share
     if (backend?.endpoints !== undefined) own.endpoints = backend.endpoints
     if (backend?.role !== undefined) own.role = backend.role
@@ -110,10 +112,14 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
       ({ id, health, isHung }) => health === 'refused' || (isHung && avoidsHung) || restrictions?.get(id)?.isRefusing,
     )
     .map(({ index }) => index)
+  const hasLastResort = view.members.some(
+    ({ self, draining }, at) => !self && !draining && inputs.view.members[at]!.draining,
+  )
   const known = before?.table
   const table: SnapshotTable = {
     ...options,
     ...(view.isRemote && { isRemote: true }),
+    ...(hasLastResort && { hasLastResort }),
     ...(sendsLocalClients(view, settings, refusing, hashTable) && {
       sendsLocalClients: true,
       ...(view.members.some(({ self, health }) => self && health !== 'healthy') && { sendsLocalSessions: true }),

@@ -2,7 +2,8 @@
  * Decides which anycast addresses this node announces. A routing daemon advertises the routes to the routers. No I/O.
  *
  *   this node                        withdraws its route if
- *   is drained                       a peer announces the address, and serves it at least as well
+ *   is drained                       a peer announces the address and serves it at least as well, unless this node
+ *                                    is the last resort (policy/preference.ts)
  *   is unfit (fitness.ts)            a fitter peer announces the address
  *   reaches no server at all         a peer with a server announces the address, or did before this node lost its majority
  *   stalls (route-watchdog.ts)       a peer can serve the address
@@ -11,12 +12,13 @@
  * node that has lost its peers may be the last survivor.
  */
 import type { RoutePlan } from '../../datapath/host/plan.ts'
+import { TIER } from '../../policy/preference.ts'
 import type { ClusterState, KnownMember } from './cluster-state.ts'
 import { FailbackDelays } from './failback-delays.ts'
 import { FITNESS, fitnessOf, isFitter } from './fitness.ts'
 import { lastPathReplyMs } from './path-choice.ts'
 import { shareOf, votersOf } from './quorum.ts'
-import { groupAt } from './service-state.ts'
+import { groupAt, tierIn } from './service-state.ts'
 import { servesAny } from './services/advertised.ts'
 
 /** A fault that affects all nodes makes each look worse than its peers until their member records arrive. */
@@ -40,7 +42,7 @@ export class AnycastRoutes {
     for (const { address } of view.addresses) {
       if (!config.anycast.includes(address)) continue
       const isWaiting = !before.has(address) && this.#failback.isWaiting(address, nowMs)
-      const holdMs = withdrawalHoldMs(view, address, view.own.drained || isWaiting)
+      const holdMs = withdrawalHoldMs(view, address, (view.own.drained && !isLastResort(view, address)) || isWaiting)
       const sinceMs = holdMs === undefined ? Infinity : Math.min(nowMs, before.get(address) ?? -Infinity)
       if (nowMs < sinceMs + (holdMs ?? 0)) this.#announced.set(address, sinceMs)
     }
@@ -62,12 +64,28 @@ function withdrawalHoldMs(view: View, address: string, yields: boolean): number 
   const { record } = self.member
   const canTake = known.some((one) => isReached(one) && hasServer(view, one, address, own.drained))
   if (canTake && !yields && fitnessOf(record, address) === FITNESS.fit) return undefined
-  const peers = known.filter((one) => one !== self && !one.policy.draining && routeOf(one, address)?.announced === true)
+  const isBetter = (one: KnownMember): boolean =>
+    tierAt(view, one, address) < tierAt(view, self, address) || isFitter(one.member.record, record, address)
+  const announcing = known.filter((one) => one !== self && routeOf(one, address)?.announced === true)
+  const peers = announcing.filter((one) => !one.policy.draining || (one.drains && isBetter(one)))
   const serving = peers.filter((one) => one.status === 'alive' && canEnter(view, one, address))
   const asFit = serving.filter(({ member }) => !isFitter(record, member.record, address))
   if (asFit.some((one) => yields || (!canTake && hasServer(view, one, address)))) return 0
   if (serving.some(({ member }) => isFitter(member.record, record, address))) return UNFIT_HOLD_MS
   return !canTake && peers.some(isLost) && mayOtherSideServe(view, address) ? LOST_PEER_HOLD_MS : undefined
+}
+
+/** Returns a node's best tier among the services at an address. */
+function tierAt({ services }: View, node: KnownMember, address: string): number {
+  const states = services.states.filter(({ service }) => service.vips?.includes(address) !== false)
+  return Math.min(...states.map((state) => tierIn(groupAt(state, address), node)))
+}
+
+/** Whether this drained node has a healthy server at the address, and no other node has one that is not drained. */
+function isLastResort(view: View, address: string): boolean {
+  const isPreferred = (one: KnownMember): boolean =>
+    (isRunning(one) || one.status === 'suspect') && tierAt(view, one, address) === TIER.healthy
+  return tierAt(view, view.self, address) === TIER.drained && !view.known.some(isPreferred)
 }
 
 /** Whether clients are better off without this route during a stall. A drained peer announces its route again. */

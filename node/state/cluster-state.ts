@@ -23,7 +23,7 @@ import {
 import type { EncryptionStage, Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember } from '../../policy/types.ts'
 import type { StoredServices } from './services/store.ts'
-import { type ServiceContext, type ServingNode, shownHealth } from './service-state.ts'
+import { type ServiceContext, type ServiceState, type ServingNode, shownHealth, stateOn } from './service-state.ts'
 import type { ServiceStates } from './service-states.ts'
 import type { AnnouncedAddress, VipOwnerChange, VipOwners } from './vip-owners.ts'
 import { commonSegment, isClaimed, vipView, sharedAddresses, type Rendezvous } from './claims.ts'
@@ -403,7 +403,9 @@ export function concludeMembers(
   if (self === undefined) throw new Error('this node is missing from the membership list')
   const hasHealthyService = (id: string): boolean => {
     const node = known.find((one) => one.id === id)
-    return node !== undefined && services.states.some((state) => shownHealth(state, node).health === 'healthy')
+    if (node === undefined) return false
+    const isStopping = (state: ServiceState): boolean => node.drains && stateOn(state, node)?.isStopping === true
+    return services.states.some((state) => shownHealth(state, node).health === 'healthy' && !isStopping(state))
   }
   const openModes = known.map(({ path }) => (path?.open === true ? path.mode : ''))
   return { self, known, hasHealthyService, pathsKey: `${facts.engine.paths?.version} ${openModes.join()}` }
@@ -451,7 +453,7 @@ function conclude(
     mode !== undefined &&
     !isBarred(allowedPaths, mode) &&
     existingFlows === 'forward' &&
-    (isStarting || isSlowToStart || (isUsable && acceptsOurs))
+    (isStarting || isReturning || isSlowToStart || (isUsable && acceptsOurs))
   const lacksOnlyGossip = status === 'dead' && isOpen && lastPathReplyMs(path) > member.statusSinceMs
   const isLeased =
     status === 'dead' && (isReturning || isUnmetPeer || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)

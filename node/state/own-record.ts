@@ -46,6 +46,8 @@ export interface OwnState {
   isJoining?: boolean | undefined
   /** Whether the operator has drained this node. */
   drained: boolean
+  /** Whether the drain precedes a stop. */
+  isStopping?: boolean
   /** Service addresses that the host currently accepts and steers. */
   accepts: readonly string[]
   /** Anycast addresses that this node currently announces. */
@@ -91,6 +93,7 @@ export interface OwnState {
 export interface DrainedServices {
   readonly paused: readonly string[]
   readonly withdrawn: readonly string[]
+  readonly stopping?: readonly string[] | 'all'
   readonly isDeploying?: true
 }
 
@@ -171,7 +174,7 @@ export function ownRecord(
       : [],
     accepts: [...accepts],
     ...(config.labels !== undefined && { labels: config.labels }),
-    ...advertise(services.all, config, own, shares, withdrawn),
+    ...advertise(services.all, config, own, shares, withdrawn, own.isStopping ? 'all' : own.drainedServices?.stopping),
     ...(own.hasPrograms === true && hasLocalClients(config, services) && { localClients: true }),
     ...(routesIpv6 === true && { routesIpv6 }),
     hasSourceFilter: own.hasSourceFilter === true,

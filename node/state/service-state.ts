@@ -6,6 +6,7 @@
  * A node is `refused`, and so in no group, if it does not run the service, cannot serve the address family, or has no
  * server at the VIP. Whether a node is alive or draining does not matter here.
  */
+import { TIER, tierOf } from '../../policy/preference.ts'
 import type { Role, Selection } from '../../policy/types.ts'
 import { failsClosed, hasGate } from '../base/config/gates.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
@@ -55,6 +56,7 @@ export interface ServiceContext {
 export interface Backend {
   readonly health: Exclude<Health, 'refused'>
   readonly isHung?: true
+  readonly isStopping?: true
   /** Time of the service's recovery on the node while slow start lasts; otherwise -Infinity. */
   readonly sinceMs: number
   readonly share: number | undefined
@@ -140,6 +142,12 @@ export function groupAt({ group, ipv6Group = group, byVip }: ServiceState, addre
   return byVip.get(address) ?? (isIpv6Text(address) ? ipv6Group : group)
 }
 
+/** Returns a node's place in the order of preference. */
+export function tierIn({ backends }: ServiceGroup, { index, drains }: { index: number; drains: boolean }): number {
+  const backend = backends.get(index)
+  return backend === undefined ? TIER.none : tierOf(backend, drains)
+}
+
 /** Returns a node's last change of health in the group of an address. */
 export function changeAt({ changes, byVip }: ServiceState, address: string, id: string): Change | undefined {
   return changes.get(byVip.has(address) ? address : isIpv6Text(address) ? 'IPv6' : 'IPv4')?.get(id)
@@ -214,16 +222,18 @@ export function deriveService(
         own === 'healthy' ? Math.max(healthySinceMs(changed, id), healthySinceMs(pauses, id)) : -Infinity
       const isRamping = nowMs < recoveredMs + slowStartMs
       if (isRamping) staleMs = Math.min(staleMs, recoveredMs + slowStartMs)
-      const { share } = states[place]!
+      const { share, isStopping } = states[place]!
       // Client affinity ignores the numbers of endpoints.
       const endpoints = affinity === undefined ? states[place]!.endpoints : undefined
-      const isPlain = own === 'healthy' && !isRamping && share === undefined && endpoints === undefined
+      const isPlain = own === 'healthy' && !isRamping && !isStopping && share === undefined && endpoints === undefined
       const sinceMs = isRamping ? recoveredMs : -Infinity
       const isHung = own === 'failing' && states[place]!.isHung
-      const backend = isPlain ? HEALTHY : { health: own, sinceMs, share, endpoints, ...(isHung && { isHung }) }
+      const backend = isPlain
+        ? HEALTHY
+        : { health: own, sinceMs, share, endpoints, ...(isHung && { isHung }), ...(isStopping && { isStopping }) }
       const role = selection && { ...rankOf(entryOf(service), record), term: states[place]!.term ?? 0 }
       members.set(index, role ? { ...backend, role } : backend)
-      key.push(isPlain ? index : `${index} ${isHung ? 'hung' : own} ${sinceMs} ${share} ${endpoints}`)
+      key.push(isPlain ? index : `${index} ${isHung ? 'hung' : own} ${sinceMs} ${share} ${endpoints} ${isStopping}`)
       if (role !== undefined) key.push(JSON.stringify(role))
       if (vip === undefined || !missingVips.includes(vip)) return
       members.set(index, { ...members.get(index)!, lacksVip: true })

@@ -1,5 +1,6 @@
 /** Client affinity, fixed shares and services that this node does not run, on top of each policy. */
 import { describe, expect, it } from 'vitest'
+import { withBestTier } from '../../policy/preference.ts'
 import { servicePolicy } from '../../policy/service-policy.ts'
 import { NOT_FIXED, POLICY_NAMES } from '../../policy/types.ts'
 import type { PolicyMember, PolicyName, PolicyView, RoutingTable } from '../../policy/types.ts'
@@ -8,11 +9,43 @@ import { settingsWith, slotsOf, viewOf } from './views.ts'
 type Members = Partial<PolicyMember>[]
 
 function tableOf(members: Members, name: PolicyName = 'above-average', options: Partial<PolicyView> = {}) {
-  return servicePolicy({ ...viewOf(...members), ...options }, settingsWith({ name, maglevSlots: 16_381 }), 7)
+  return servicePolicy(
+    withBestTier({ ...viewOf(...members), ...options }),
+    settingsWith({ name, maglevSlots: 16_381 }),
+    7,
+  )
 }
 
 const shareOf = (slots: readonly number[], index: number): number => (slotsOf(slots).get(index) ?? 0) / slots.length
 const nodesOf = (slots: readonly number[]): number[] => [...slotsOf(slots).keys()].toSorted((a, b) => a - b)
+
+const STOPPING = { draining: true, isStopping: true } as const
+
+describe('the order of preference', () => {
+  const [drained, failing, refused] = [{ draining: true }, { health: 'failing' }, { health: 'refused' }] as const
+  const hung = { ...failing, isHung: true } as const
+  const restarting = { status: 'dead', reachable: false, forwarding: 'starting' } as const
+  const lost = { status: 'dead', forwarding: 'yes', lacksOnlyGossip: true } as const
+
+  it.each<[string, Members, number[]]>([
+    ['healthy before drained', [refused, drained, {}], [2]],
+    ['restarting before drained', [refused, drained, restarting], [2]],
+    ['drained before failing', [failing, drained, failing, drained], [1, 3]],
+    ['drained before unreachable', [refused, drained, { reachable: false }], [1]],
+    ['failing before failing and drained', [refused, { ...failing, ...drained }, failing], [2]],
+    ['failing and drained before hung', [hung, { ...failing, ...drained }], [1]],
+    ['failing before lost', [refused, lost, failing], [2]],
+    ['lost before hung', [hung, lost], [1]],
+    ['failing before stopping', [refused, STOPPING, failing], [2]],
+    ['failing before a deploy of one service', [refused, { fixedShare: 0, isStopping: true }, failing], [2]],
+    ['no stopping node', [refused, STOPPING], []],
+    ['no drained node whose server has stopped', [refused, { ...drained, ...refused }], []],
+  ])('%s', (_, members, nodes) => {
+    const names = POLICY_NAMES.filter((name) => name !== 'local')
+    const tables = [...names.map((name) => tableOf(members, name)), tableOf(members, 'ring', { hasAffinity: true })]
+    expect(tables.map(({ ring }) => nodesOf(ring))).toEqual(tables.map(() => nodes))
+  })
+})
 
 describe.each(['ring', 'hash'] as const)('panic mode with policy %s', (name) => {
   const full = { load: 1 }
@@ -128,9 +161,9 @@ describe.each(POLICY_NAMES)('a service that this node does not run, with policy 
     expect([localLimit, nodesOf(ring), nodesOf(hashTable)]).toEqual([0, [1, 3], [1, 3]])
   })
 
-  it('uses a draining node or a host without a daemon as the last resort', () => {
+  it('uses a stopping node or a host without a daemon instead of refusing the clients', () => {
     const { ring } = remote(
-      { draining: true, forwarding: 'yes' },
+      { ...STOPPING, forwarding: 'yes' },
       { status: 'dead', forwarding: 'yes' },
       { status: 'dead' },
     )

@@ -17,7 +17,7 @@ export function drainedHost(
   untakenIps: () => string[] = () => [],
 ): DrainParts['control'] {
   return {
-    drain: (drained) => control.record.setDrained(drained),
+    drain: (drained, isStopping) => control.record.setDrained(drained, isStopping),
     isDrained: () => control.clusterState.own.drained,
     sockets: () => sockets.list(),
     isCheck: (client, vip) => isCheckSocket(control.record.scope?.own, client, vip),

@@ -1,4 +1,5 @@
 /** Wires the health of the local servers: their checks, the delivery of their packets, and their gates. */
+import { isDeepStrictEqual } from 'node:util'
 import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import { HealthWatch } from '../../features/health/checks/health-watch.ts'
@@ -11,11 +12,13 @@ import { Saver } from '../../host/files/saver.ts'
 import type { DatapathChoice } from '../../host/forwarding.ts'
 import type { Host } from '../../host/host.ts'
 import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
+import { hasGate } from '../../base/config/gates.ts'
 import { Memo } from '../../base/memo.ts'
 import { ServiceGates, type ServiceGatesParts } from '../../features/ownership/roles/service-gates.ts'
 import { SessionSockets } from '../../features/ownership/roles/session-sockets.ts'
-import { advertisedOf, writeVerdicts, type Verdict } from '../../features/ownership/roles/verdict-file.ts'
+import { advertisedOf, unhealthyOf, writeVerdicts, type Verdict } from '../../features/ownership/roles/verdict-file.ts'
 import { shownBy } from '../../state/claims.ts'
+import type { Serving } from '../../state/services/advertised.ts'
 import type { Service } from '../../state/services/service.ts'
 import { arrivingNodeIps } from '../../state/own-record.ts'
 import type { Core } from './core.ts'
@@ -30,7 +33,8 @@ export function wireHealth(wiring: Wiring, core: Core) {
   const { record } = control
   const { boottimeMs } = host.clock
   const delivery = choice.transparent
-  const gates = new GateStates(saved.verdicts, choice.delivery?.slots, boottimeMs)
+  const verdicts = wireVerdictFile(wiring, core)
+  const gates = new GateStates(verdicts.inherited, choice.delivery?.slots, boottimeMs)
   const nodeIpv6 = nodeIpv6Lookup(host, control)
   const deliveryWatch =
     delivery &&
@@ -82,7 +86,12 @@ export function wireHealth(wiring: Wiring, core: Core) {
     config,
     services: reloader.services.current.table,
     control,
-    record,
+    record: {
+      setHealth(serving) {
+        record.setHealth(serving)
+        verdicts.setHealth(serving)
+      },
+    },
     id: membership.id,
     log,
     shownBy: () => shownBy(control.clusterState.addresses),
@@ -100,7 +109,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
     evidence,
     nodeIpv6,
     gateStates: gates,
-    gates: wireGates(wiring, core, { health, gates, nodeIpv6 }),
+    gates: wireGates(wiring, core, { health, gates, nodeIpv6 }, verdicts.setGated),
   }
 }
 
@@ -124,24 +133,41 @@ function wireEvidence(
   return evidence
 }
 
-function wireGates(
-  wiring: Wiring,
-  { control, saved, prober, openSocketReader, endConnections, localClients }: Core,
-  { health, gates, nodeIpv6 }: Pick<ServiceGatesParts, 'health' | 'gates' | 'nodeIpv6'>,
-): ServiceGates {
-  const { host, choice, exits, undo, eventLog, log, warnings } = wiring
-  const { files, bootId } = host
-  const { record } = control
-  let latest: readonly Verdict[] = saved.verdicts
-  const write = () => writeVerdicts(files, record.config.runtimeDirectory, bootId, latest)
+function wireVerdictFile({ host: { files, bootId }, exits, undo, log, warnings }: Wiring, { control, saved }: Core) {
+  const { config, services } = control.clusterState
+  const gatedNames = new Set(services.table.all.filter(hasGate).map(({ name }) => name))
+  let gated: readonly Verdict[] = saved.verdicts.filter(({ service }) => gatedNames.has(service))
+  let others = saved.verdicts.filter(({ service }) => !gatedNames.has(service))
+  // If a service is in both lists, the later entry applies.
+  const write = () => writeVerdicts(files, config.runtimeDirectory, bootId, [...others, ...gated])
   const harm = 'peers may see a failed check while the daemon restarts'
   const saver = new Saver({ write, about: 'verdicts-file', harm, log, warnings })
-  const close = async (): Promise<void> => {
+  undo.add('verdicts', async () => {
     await saver.stop({ once: true })
-    if (exits.request?.exit === 'stop') await writeVerdicts(files, record.config.runtimeDirectory, bootId, [])
+    if (exits.request?.exit === 'stop') await writeVerdicts(files, config.runtimeDirectory, bootId, [])
+  })
+  return {
+    inherited: gated,
+    setGated: (verdicts: readonly Verdict[]): void => {
+      gated = verdicts
+      void saver.save()
+    },
+    setHealth(serving: Serving): void {
+      const before = others
+      others = unhealthyOf(serving).filter((one) => gated.every(({ service }) => service !== one.service))
+      if (!isDeepStrictEqual(others, before)) void saver.save()
+    },
   }
-  undo.add('verdicts', close)
+}
 
+function wireGates(
+  wiring: Wiring,
+  { control, prober, openSocketReader, endConnections, localClients }: Core,
+  { health, gates, nodeIpv6 }: Pick<ServiceGatesParts, 'health' | 'gates' | 'nodeIpv6'>,
+  save: (verdicts: readonly Verdict[]) => void,
+): ServiceGates {
+  const { host, choice, eventLog, log } = wiring
+  const { record } = control
   const sessions = new SessionSockets(
     wiring.reloader.services.current.table.all,
     () => record.config,
@@ -189,8 +215,7 @@ function wireGates(
     countSessions,
     endSessions,
     publish(verdicts) {
-      latest = verdicts
-      void saver.save()
+      save(verdicts)
       record.setTerms(advertisedOf(verdicts).terms)
     },
     nowMs: host.clock.boottimeMs,

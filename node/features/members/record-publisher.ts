@@ -243,9 +243,9 @@ export class RecordPublisher {
   }
 
   /** Drains or undrains this node. Existing flows are not affected. */
-  setDrained(drained: boolean): void {
-    if (drained === this.#own.drained) return
-    this.#publishChange({ drained })
+  setDrained(drained: boolean, isStopping = false): void {
+    if (drained === this.#own.drained && !isStopping) return
+    this.#publishChange({ drained, isStopping })
     this.#options.changed()
   }
 

@@ -45,6 +45,7 @@ export type ServingRecord = ServiceFields & Selectable & Pick<MemberRecord, 'tra
  * Returns the service fields of this node's record.
  * @param shares this node's fixed shares by service name, 0 to 1
  * @param withdrawn services that the node advertises as not running, so that entry nodes move their UDP flows
+ * @param stopping see `Offer.isStopping`
  */
 export function advertise(
   services: readonly Service[],
@@ -52,6 +53,7 @@ export function advertise(
   serving: Partial<Serving>,
   shares: ReadonlyMap<string, number> = new Map(),
   withdrawn: readonly string[] = [],
+  stopping: readonly string[] | 'all' = [],
 ): ServiceFields {
   const stated = services.filter(isGossiped).map((service) => {
     const runs = runsOn(service, node) && !withdrawn.includes(service.name)
@@ -71,6 +73,7 @@ export function advertise(
       ipv6,
       ...(serving.hung?.includes(service.name) && { isHung: true }),
       ...(service.isWithdrawn && { isWithdrawn: true }),
+      ...((stopping === 'all' || stopping.includes(service.name)) && { isStopping: true }),
       ...(share !== undefined && { share: toThousandths(share) }),
     }
   })
@@ -208,6 +211,7 @@ export interface MemberService {
   readonly refusedAt: readonly string[]
   /** See `Offer.isHung`. */
   readonly isHung?: true
+  readonly isStopping?: true
   /** Fixed share of new connections, 0 to 1. */
   readonly share?: number
   readonly endpoints?: number
@@ -243,6 +247,7 @@ export function serviceOn(record: ServingRecord, service: Service, backends?: Ba
     ipv6,
     refusedAt,
     ...(offer.isHung && { isHung: offer.isHung }),
+    ...(offer.isStopping && { isStopping: offer.isStopping }),
     ...(term !== undefined && { term }),
   }
   return offer.share === undefined ? state : { ...state, share: offer.share / SHARE_WHOLE }

@@ -6,6 +6,7 @@ import { serviceOn } from '../../../node/state/services/advertised.ts'
 import { runsOn, type Health, type Service } from '../../../node/state/services/service.ts'
 import type { ClusterState } from '../../../node/state/cluster-state.ts'
 import { poolKey } from '../../../node/state/inputs.ts'
+import { withBestTier } from '../../../policy/preference.ts'
 import { servicePolicy } from '../../../policy/service-policy.ts'
 import type { PolicyView } from '../../../policy/types.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
@@ -92,7 +93,7 @@ export function fullRouting(
           hasSmallHashTable: backends !== undefined || service.nodes !== undefined,
         }
         const view = { members, isRemote, hasAffinity: service.affinity && true } as PolicyView
-        const { ring, hashTable, fixed, ...options } = servicePolicy(view, settings, 0)
+        const { ring, hashTable, fixed, ...options } = servicePolicy(withBestTier(view), settings, 0)
         const refusing = members.filter(({ id, health: one }) => one === 'refused' || restrictions?.get(id)?.isRefusing)
         return { ...options, isRemote, ring, hashTable, fixed, refusing: refusing.map(({ index }) => index) }
       }

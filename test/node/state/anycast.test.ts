@@ -61,6 +61,8 @@ it.each<[what: string, nodes: Node[], afterMs: number | undefined]>([
   ['is drained', [DRAINED, {}], 0],
   ['is drained, and its peer only redirects', [DRAINED, NO_SERVER, BACKEND_ONLY], 0],
   ['is drained, and has the only server', [DRAINED, NO_SERVER], undefined],
+  ['is drained, and has the only healthy server', [DRAINED, FAILING], undefined],
+  ['has no server, and no path to a drained one', [NO_SERVER, DRAINED], 0],
   ['is drained, and may be the last survivor', [DRAINED, LOST], undefined],
   ['is drained, like its peer', [DRAINED, DRAINED], undefined],
   ['is drained, and its peer has no route yet', [DRAINED, routes(false)], undefined],

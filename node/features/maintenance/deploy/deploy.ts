@@ -109,9 +109,11 @@ function scopeOf(record: DeployRecord): DeployScope {
   const { phase, failure, services, failedServices } = record
   const failed = failure === null ? [] : failedServices
   const own = DRAINED.includes(phase) ? services : []
+  const mayStop = phase === 'starting' || hasCommandRun(record)
   return {
     paused: [...new Set([...(failed ?? []), ...(own ?? [])])],
-    released: phase === 'starting' || hasCommandRun(record) ? own : failed,
+    released: mayStop ? own : failed,
+    ...(mayStop && { stopping: services ?? 'all' }),
     ...(DRAINED.includes(phase) && phase !== 'checking' && { isDeploying: true }),
   }
 }

@@ -41,7 +41,7 @@ const fileSchema = z.object({ version: z.literal(1), bootId: z.string(), sinceWa
 export interface DrainParts {
   datapath: Pick<Datapath, 'state'> & Pick<FlowAccess, 'exportFlows'>
   control: {
-    drain(drained: boolean): void
+    drain(drained: boolean, isStopping?: boolean): void
     isDrained(): boolean
     /** Lists the local sockets of the services. Returns undefined while the node is not serving. */
     sockets(): Promise<LocalSockets | undefined>
@@ -121,7 +121,7 @@ export class Drain {
     const sinceWallMs = this.#parts.wallMs()
     this.#parts.keep(sinceWallMs)
     this.#sinceWallMs = sinceWallMs
-    this.#parts.control.drain(true)
+    this.#parts.control.drain(true, this.#stopping)
   }
 
   /**
@@ -174,7 +174,7 @@ export class Drain {
   /** Starts the drain that precedes a stop. It cannot be canceled and is not persisted. */
   beginStop(): void {
     this.#stopping = true
-    this.#parts.control.drain(true)
+    this.#parts.control.drain(true, true)
   }
 
   /** VIPs that have not yet been handed over to a peer. */

@@ -22,7 +22,9 @@ export interface DeployScope {
   readonly paused: readonly string[]
   /** The services whose UDP flows and sticky clients must leave now; undefined for all. */
   readonly released: readonly string[] | undefined
-  /** Set while the command may stop a server at any moment. */
+  /** The services whose servers the command may have stopped. They are no last resort. */
+  readonly stopping?: readonly string[] | 'all'
+  /** Set from the drain until the command has ended. */
   readonly isDeploying?: true
 }
 
@@ -87,8 +89,8 @@ export class ServiceDrain {
     const isDue = ({ name }: Service): boolean => this.#quiet.has(name) || this.isReleased(name)
     const withdrawn = drained.filter(isDue).map(({ name }) => name)
     this.#withdrawnMs = new Map(withdrawn.map((name) => [name, this.#withdrawnMs.get(name) ?? nowMs()]))
-    const { paused, isDeploying } = this.#scope
-    advertise({ paused, withdrawn, ...(isDeploying && { isDeploying }) })
+    const { released: _released, ...scope } = this.#scope
+    advertise({ ...scope, withdrawn })
     return drained.filter((service) => !isDue(service))
   }
 

@@ -8,11 +8,12 @@
  *     changing     no         yes    failover or daemon restart
  *     unverified   no         yes    healthy node IP at which no peer has authenticated the node
  *     lost         no         until record-plan.ts has enough evidence
- *     down         no         no     draining or unhealthy
+ *     down         no         no     unhealthy, or drained while an undrained node's address works
  *     failed       no         no     node IP at which the witnesses no longer reach the node
  *     offline      no         no     node IP that its node has lost, or that has lost its default route
  */
 import type { Member, MemberRecord } from '../../../../gossip/types.ts'
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { isPublicIpv4 } from '../../../base/config/ip.ts'
 import { Quorum, votersOf, type Share } from '../../../state/quorum.ts'
 import { addressHealth, isAnswering, type AddressHealth, type DnsInput } from './dns-addresses.ts'
@@ -83,7 +84,16 @@ export class AddressStates {
     this.#isAlone = input.members.length === 1
     if (input.membershipState !== this.#membershipState) this.#readRecords(input.members)
     this.#membershipState = input.membershipState
-    this.#addresses = new Map(addressHealth(input).map((one) => [one.address, this.#track(one, isFirst)]))
+    const all = addressHealth(input)
+    const tracked = all.map((one) => this.#track(one, isFirst))
+    const preferred = tracked.filter(({ state }, at) => all[at]!.health !== 'drained' && MAY_WORK.has(state))
+    const families = new Set(preferred.map(({ address }) => isIpv6Text(address)))
+    this.#addresses = new Map(
+      all.map((one, at) => {
+        const isSpare = one.health === 'drained' && families.has(isIpv6Text(one.address))
+        return [one.address, isSpare ? this.#track({ ...one, health: 'down' }, isFirst) : tracked[at]!]
+      }),
+    )
   }
 
   #track({ health, ...facts }: AddressHealth, isFirst: boolean): TrackedAddress {
@@ -145,6 +155,7 @@ export class AddressStates {
 }
 
 const WORKING: ReadonlySet<AddressState> = new Set(['serving', 'changing'])
+const MAY_WORK: ReadonlySet<AddressState> = new Set([...WORKING, 'waiting', 'unverified'])
 
 /** A failover or restart neither adds an address to the record nor removes it. */
 function stateInChange(last: TrackedAddress | undefined, isNodeIp: boolean): AddressState {

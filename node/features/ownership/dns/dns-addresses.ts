@@ -8,6 +8,7 @@ import { wanConfig } from '../../../../gossip/config.ts'
 import type { Member } from '../../../../gossip/types.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import { isClaimed, segmentsFor, shownAddress, successors } from '../../../state/claims.ts'
+import { isDraining } from '../../../state/cluster-state.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { SUSPICION_MIN_MS } from '../../../base/constants.ts'
 
@@ -44,11 +45,12 @@ export interface AddressHealth {
   address: string
   /**
    * - `up`: a responsive node announces the VIP, or the node IP's node is healthy and not draining.
+   * - `drained`: the node IP's node is healthy but drained.
    * - `changing`: a failover or a daemon restart is in progress, and the address keeps working.
    * - `down`: a responsive node reports that it does not serve the address.
    * - `lost`: the address's node is unreachable. It may be down, or this node may be isolated.
    */
-  health: 'up' | 'changing' | 'down' | 'lost'
+  health: 'up' | 'drained' | 'changing' | 'down' | 'lost'
   isNodeIp: boolean
   /** The nodes that serve the address or served it last. */
   nodes: readonly Member[]
@@ -72,10 +74,12 @@ export function addressHealth(clusterState: DnsInput): AddressHealth[] {
   // The cached address rows may have an outdated count of the peers that suspect a node.
   const current = (member: Member): Member => hostOf(member)?.member ?? member
   const isThere = (member: Member): boolean => isAnswering(current(member), clusterState)
-  const serves = (node: Member): boolean =>
-    isThere(node) && !node.record.draining && clusterState.hasHealthyService(node.record.id)
+  const isHealthy = (node: Member): boolean => isThere(node) && clusterState.hasHealthyService(node.record.id)
   const healthOf = (row: DnsInputAddress, nodes: readonly Member[]): AddressHealth['health'] => {
-    if (row.own === undefined ? row.vipOwners.some(isThere) : row.preferredOwners.some(serves)) return 'up'
+    const healthy = row.own === undefined ? [] : row.preferredOwners.filter(isHealthy)
+    if (row.own === undefined ? row.vipOwners.some(isThere) : healthy.some(({ record }) => !record.draining))
+      return 'up'
+    if (healthy.some(({ record }) => isDraining(record))) return 'drained'
     const isMoving = (row.vipOwners.length > 0 || nowMs - row.sinceMs < MOVING_MS) && canMove(row, members)
     if (isMoving || nodes.some((node) => hostOf(node)?.isReturning === true)) return 'changing'
     const isMissing = (node: Member): boolean => node.status !== 'left' && !isThere(node)

@@ -80,7 +80,10 @@ describe('a deploy of single services', () => {
   test('drains and checks only those', () => {
     const runUntil = deploy(MAIL)
     runUntil('running')
-    expect([node.isDrained, node.scope]).toEqual([false, { paused: MAIL, released: MAIL, isDeploying: true }])
+    expect([node.isDrained, node.scope]).toEqual([
+      false,
+      { paused: MAIL, released: MAIL, stopping: MAIL, isDeploying: true },
+    ])
     runUntil('done')
     expect([node.checked, node.scope]).toEqual([MAIL, NO_SCOPE])
   })
