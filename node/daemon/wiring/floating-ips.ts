@@ -4,6 +4,7 @@ import { Saver } from '../../host/files/saver.ts'
 import { coverageOf } from '../../routing/backends.ts'
 import { FloatingIpProbes } from '../../features/ownership/floating-ips/probes.ts'
 import { FloatingIps } from '../../features/ownership/floating-ips/floating-ips.ts'
+import { HolderProbe } from '../../features/reachability/holder-probe.ts'
 import type { HostIdentity } from '../../host/floating-ips/provider.ts'
 import { JoinedFile, removeState, saveState } from '../../features/ownership/floating-ips/saved-state.ts'
 import type { ClusterView } from '../../features/ownership/floating-ips/takeover.ts'
@@ -49,6 +50,7 @@ export function wireFloatingIps(
   })
   // Loads the provider's modules during the start. `open` reports a failure.
   host.providers.floatingIps(settings).catch(() => undefined)
+  const holderProbe = new HolderProbe(host.interfaces, prober, () => control.clusterState)
   const failover = new FloatingIps({
     settings,
     nodeAddress: config.nodeAddress,
@@ -68,6 +70,7 @@ export function wireFloatingIps(
     },
     filter,
     probes: new FloatingIpProbes(host.interfaces, prober, () => control.clusterState),
+    askHolder: (address) => holderProbe.ask(address),
     handoff,
     publish(state) {
       latest = state
@@ -98,7 +101,6 @@ function viewOf(
     members,
     self: self.member,
     isActive: (own.serves || own.isHeldBack) && !isStale,
-    lastExchangeMs: clusterState.nowMs - clusterState.lastExchangeAgeMs,
     // A daemon that crashes advertises no lease.
     isRestarting: ({ record, deadReason, statusSinceMs }) =>
       record.restartLeaseMs > 0

@@ -63,12 +63,13 @@ function waitMs(view: AddressView['is'], situation: Situation): number {
   // A majority will promote a primary, and a hook may start a server. The move must not wait for either.
   const willServe = (share === 'majority' || hasMasterHook) && !members.find(({ self }) => self)!.record.draining
   if (view === 'pending' || (coverage === 'none' && !willServe)) return Infinity
-  if (view === 'serves') {
-    // A server that fails its health check may still accept a probe. A minority's primary may have been replaced.
-    const servesMore = (coverage === 'more' || coverage === 'only') && share !== 'minority'
-    return servesMore && !hasWritten && !isOverwritten ? 0 : Infinity
-  }
-  if (view === 'stopped' || (view === 'serves-less' && !hasWritten)) return share === 'minority' ? BRIEF_WAIT_MS : 0
+  // A server that fails its health check may still accept a probe. A minority's primary may have been replaced.
+  const servesMore = (coverage === 'more' || coverage === 'only') && share !== 'minority'
+  if (servesMore && !hasWritten && !isOverwritten) return 0
+  if (view === 'serves') return Infinity
+  if (view === 'stopped') return share === 'minority' ? BRIEF_WAIT_MS : 0
+  // The other side may be about to select an active node of its own, unless it is a minority.
+  if (view === 'serves-less' && !hasWritten) return share === 'majority' ? 0 : BRIEF_WAIT_MS
   if (wasAway) return BRIEF_WAIT_MS
   if (!hasWritten && !isOverwritten) return minorityWaitMs(members, nowMs)
   // There is only one majority, so its repeated writes cannot alternate with another side's.
@@ -76,7 +77,7 @@ function waitMs(view: AddressView['is'], situation: Situation): number {
 }
 
 /** Returns how long a side waits before its first write, if it has just lost most of the nodes. */
-export function minorityWaitMs(members: readonly Member[], nowMs: number): number {
+function minorityWaitMs(members: readonly Member[], nowMs: number): number {
   // Suspects count as lost, because the holder may be the first of many peers to be declared dead.
   const counts = ({ status, statusSinceMs }: Member): boolean =>
     status !== 'dead' || nowMs - statusSinceMs < JUST_LOST_MS

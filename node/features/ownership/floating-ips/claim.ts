@@ -16,7 +16,7 @@ import { outranks, previousOf, type Claimants, type PreviousVipOwner } from '../
 import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
-import { candidatesFor, minorityDelayMs, TURN_MS, yieldsTo } from './candidates.ts'
+import { candidatesFor, TURN_MS, yieldsTo } from './candidates.ts'
 import type { ClientPath } from './client-path.ts'
 import type { MoveRetries } from './move-retries.ts'
 import type { MoveTimer } from './move-timer.ts'
@@ -165,7 +165,7 @@ export class FloatingIpClaim {
     const isHere = receiver.isHere ? !self.record.draining : verdict?.do === 'keep'
     const isAdopting = isHere && owner === undefined
     const waitMs = isAdopting ? 0 : place * TURN_MS
-    const startMs = this.#need.sinceMs + (isAdopting ? 0 : minorityDelayMs(members, nowMs))
+    const startMs = this.#need.sinceMs
     this.readDueMs = Math.min(startMs + waitMs, this.#surpriseDueMs(reading))
     const mayShareOutage = isCutOff || (owner === undefined && line.length === 1)
     if (mayShareOutage && input.isApiLost && nowMs - this.#need.sinceMs >= RECONNECT_MS)
@@ -253,7 +253,7 @@ export class FloatingIpClaim {
     if (verdict === undefined) return
     held.isAssigned = verdict.do === 'keep'
     if (verdict.do === 'keep') {
-      if (held.from !== undefined) takeovers.took(held.from, input.members)
+      takeovers.confirmed(held.from, input.members)
       Object.assign(held, { from: undefined, attempts: 0 })
       this.problem = undefined
       if (retries.isDue) void this.#assignAgain(held, input)

@@ -1,6 +1,6 @@
 /**
  * Failover of the floating IPs (docs/design/floating-ips.md). Connects each address's decisions (claim.ts, receiver.ts)
- * to the provider's API, the tc filter, the flow sync and the member record. It has no timers of its own.
+ * to the provider's API, the tc filter, the flow sync and the member record.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { FloatingFilter } from '../../../../datapath/kernel/floating-filter.ts'
@@ -16,6 +16,7 @@ import { isDraining } from '../../../state/cluster-state.ts'
 import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
+import { AddressWatch, type HolderAnswer } from '../../reachability/address-watch.ts'
 import { FloatingIpClaim } from './claim.ts'
 import { ClientPath, type PathInput } from './client-path.ts'
 import { MoveRetries, type RetryInput } from './move-retries.ts'
@@ -42,8 +43,6 @@ const SYNC_MS = 5_000
 const TICK_MAX_MS = 500
 /** How long reads may fail or hang before stray packets replace them, and before the API counts as lost. */
 const API_MS = { slow: 500, lost: 2_000 }
-/** Intervals between the probes of an unreachable holder: while it answers, and at most. */
-const HOLDER_PROBE_MS = { min: 500, max: 2_000 }
 /** Intervals between the owner's pings of its peers: while no packets arrive, and otherwise. */
 const PEER_PROBE_MS = { quiet: 1_000, otherwise: 60_000 }
 
@@ -54,7 +53,8 @@ export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 
   initial: SavedState
   view: () => ClusterView
   filter: Pick<FloatingFilter, 'set' | 'takeArrivals'>
-  probes: Pick<FloatingIpProbes, 'arrival' | 'holder' | 'peers'>
+  probes: Pick<FloatingIpProbes, 'arrival' | 'peers'>
+  askHolder: (address: string) => Promise<HolderAnswer>
   handoff: Pick<FlowSync, 'begin' | 'end' | 'isPulledFromAll'> & { repeat(address: string): void }
   /** Advertises and saves the state. */
   publish: (state: SavedState) => void
@@ -72,7 +72,6 @@ interface Tracked {
   timer: MoveTimer
   path: ClientPath
   retries: MoveRetries
-  holderProbe: RepeatedProbe
   /** Time of the latest flow sync, while this node needs the flows. -Infinity if another is due. */
   syncedMs: number | undefined
 }
@@ -88,6 +87,7 @@ export class FloatingIps {
   readonly #calls: ProviderCalls
   readonly #tracked: Tracked[]
   readonly #peerProbe: RepeatedProbe
+  readonly #watch: AddressWatch
   #tickedMs = -Infinity
   #published: SavedState | undefined
   #isClosed = false
@@ -99,6 +99,7 @@ export class FloatingIps {
     this.#options = options
     this.#calls = new ProviderCalls({ ...options, server: initial.record.server, moveTimeoutMs, changed })
     this.#peerProbe = new RepeatedProbe(() => probes.peers())
+    this.#watch = new AddressWatch(options.askHolder, nowMs, changed)
     this.#tracked = initial.record.addresses.map(({ address, epoch, sighting, lastMoveMs, expectsPackets = false }) => {
       const receiver = new Receiver(address, self, moveTimeoutMs, sighting, nowMs())
       const takeovers = new Takeovers(address, initial.takeovers[address])
@@ -106,11 +107,10 @@ export class FloatingIps {
       const assign = (signal: AbortSignal, isRepair?: boolean) => this.#calls.assign(address, signal, isRepair)
       const [path, retries] = [new ClientPath(expectsPackets), new MoveRetries(moveTimeoutMs)]
       const parts = { address, receiver, takeovers, timer, path, retries }
-      const holderProbe = new RepeatedProbe(() => probes.holder(address))
       const claim = new FloatingIpClaim({ ...parts, assign, record, changed, nowMs }, epoch)
       const anchor = settings.anchors?.[address]
       const isAnchorPublic = anchor !== undefined && isPublicIpv4(anchor)
-      return { ...parts, anchor, isAnchorPublic, claim, holderProbe, syncedMs: undefined }
+      return { ...parts, anchor, isAnchorPublic, claim, syncedMs: undefined }
     })
   }
 
@@ -146,7 +146,7 @@ export class FloatingIps {
         return { address, anchor: rewritten, isAnchorNodeIp, isRemote, dropsResets }
       }),
     )
-    for (const one of this.#tracked) this.#probe(one, index.of(one.address), tick)
+    this.#probe(index, tick)
     this.#probePeers(nowMs)
     const state = this.#state(nowMs)
     if (!isDeepStrictEqual(state, this.#published)) publish((this.#published = state))
@@ -180,7 +180,7 @@ export class FloatingIps {
     )
     retries.update({ elapsedMs, packets: packetsOf(one, hasArrived, claimants), missesClients: path.missesClients })
     const hasFreeAnchor = this.#rivals(one, nowMs).length === 0
-    const evidence = { reading: this.#calls.reading, isApiLost: api !== 'answers', holderProbe: one.holderProbe.state }
+    const evidence = { reading: this.#calls.reading, isApiLost: api !== 'answers', addressView: this.#watch.viewOf(address) }
     claim.update({ ...view, ...evidence, claimants, hasFreeAnchor, nowMs })
     if (timer.update(receiver.isHere ? receiver.sighting : undefined, hasProbeArrived, nowMs)) {
       const how = receiver.sighting!.isProven ? 'packets arrive at this node' : 'the provider has confirmed the move'
@@ -196,22 +196,29 @@ export class FloatingIps {
   }
 
   /** Whether no unreachable receiver is known to serve, and a read would not bring the address here either. */
-  #trustsStrayPackets({ receiver, holderProbe }: Tracked, { first }: Claimants, { view, nowMs }: Tick): boolean {
+  #trustsStrayPackets({ address, receiver }: Tracked, { first }: Claimants, { view, nowMs }: Tick): boolean {
     const { unansweredSinceMs = nowMs } = this.#calls
     const last = view.members.find(({ record }) => record.id === receiver.sighting?.receiver)
-    const maySend = last?.status === 'dead' && (holderProbe.state === 'answers' || view.isRestarting(last))
+    const maySend = last?.status === 'dead' && (this.#watch.viewOf(address).is === 'serves' || view.isRestarting(last))
     return view.isActive && !maySend && (first !== undefined || nowMs - unansweredSinceMs >= API_MS.slow)
   }
 
-  #probe(one: Tracked, claimants: Claimants, { view, nowMs }: Tick): void {
-    const { address, receiver, timer, path, holderProbe } = one
-    if (isEntry(one, claimants) && timer.takeProbe(receiver.isContested || path.isCutOff, nowMs))
-      this.#options.probes.arrival(address)
-    // The probes start while the holder is only suspect, so that they delay no failover.
-    const ids = [claimants.first?.member.record.id, receiver.sighting?.receiver]
-    const hasLiveHolder = view.members.some(({ status, record }) => status === 'alive' && ids.includes(record.id))
-    if (hasLiveHolder || !view.isActive) holderProbe.reset()
-    else holderProbe.tick(HOLDER_PROBE_MS.min, HOLDER_PROBE_MS.max, nowMs)
+  #probe(index: ClaimIndex, { view, nowMs }: Tick): void {
+    const watched: string[] = []
+    for (const one of this.#tracked) {
+      const { address, receiver, timer, path } = one
+      const claimants = index.of(address)
+      const ids = [claimants.first?.member.record.id, receiver.sighting?.receiver]
+      const hasLiveHolder = view.members.some(({ status, record }) => status === 'alive' && ids.includes(record.id))
+      const isWatched = view.isActive && !hasLiveHolder
+      if (isWatched) watched.push(address)
+      // While a peer's move has not taken effect, this node answers the watch. An arrival probe shows that, and ends it.
+      const mayAnswer = isWatched && receiver.mayReceive(nowMs)
+      const isUrgent = mayAnswer || receiver.isContested || path.isCutOff
+      if ((mayAnswer || isEntry(one, claimants)) && timer.takeProbe(isUrgent, nowMs))
+        this.#options.probes.arrival(address)
+    }
+    this.#watch.follow(watched)
   }
 
   #probePeers(nowMs: number): void {
@@ -379,6 +386,7 @@ export class FloatingIps {
   /** Aborts the running API calls. Idempotent. */
   close(): void {
     this.#isClosed = true
+    this.#watch.close()
     this.#calls.close()
   }
 }

@@ -4,37 +4,21 @@
  *   this node's server ─────────────────────────────────▶ keep
  *   a draining or less fit node, or no server ──────────▶ take
  *   another live node ──────────────────────────────────▶ leave
- *   an unreachable node ─┬─ restarting ─────────────────▶ wait
- *                        ├─ got it since it was lost ───▶ leave, until `#recoveryMs` has passed
- *                        ├─ this side cannot serve ─────▶ wait
- *                        ├─ it answers probes ──────────▶ wait, unless this side is a majority that serves as much
- *                        └─ otherwise ──────────────────▶ take, once until that node is reachable again
+ *   a restarting node ──────────────────────────────────▶ wait
+ *   an unreachable node ────────────────────────────────▶ ../takeover-rule.ts
  *   a server outside the cluster ───────────────────────▶ take, once
  */
 import type { Member } from '../../../../gossip/types.ts'
-import { SUSPICION_MIN_MS } from '../../../base/constants.ts'
 import type { Coverage } from '../../../routing/backends.ts'
 import { present } from '../../../state/claims.ts'
 import { floatingIpOf, latestSighting } from '../../../state/floating-ips.ts'
-import { shareOf, votersOf, type Share } from '../../../state/quorum.ts'
+import { shareOf, votersOf } from '../../../state/quorum.ts'
+import type { AddressView } from '../../reachability/address-watch.ts'
+import { hasExpired, takeoverAtMs } from '../takeover-rule.ts'
 import { yieldsTo } from './candidates.ts'
-import type { ProbeState } from './repeated-probe.ts'
 
 /** Maximum number of remembered takeovers per address. The oldest is forgotten. */
 export const TAKEOVERS_MAX = 16
-/**
- * For how long an address that does not answer is left beyond a partition. A partition that drops the probes looks like
- * the holder's death, so without other evidence the delay is long enough for a short partition to end.
- */
-const RECOVERY_MS = { withEvidence: 2_000, majority: 30_000, half: 45_000, minority: Infinity }
-/** When an address stops answering, a minority gives the other side this long for its own failover. */
-const OTHER_SIDE_MS = 10_000
-/** An outage of this node explains the peers that it declares dead within this time. */
-const OUTAGE_MS = 8_000
-/** A load report that arrives this soon after an outage may have been queued during it. */
-const QUEUED_MS = 200
-/** A gossip exchange this recent shows that no outage separates this node from its peers. Every stall is longer. */
-const CONTACT_MS = SUSPICION_MIN_MS / 2
 
 /** What failover needs to know about the cluster. */
 export interface ClusterView {
@@ -42,8 +26,6 @@ export interface ClusterView {
   self: Member
   /** Whether this node may claim and move addresses: it has started, and its cluster state is not stale. */
   isActive: boolean
-  /** When a peer last answered a gossip probe. Replies that were queued during a stall do not count. */
-  lastExchangeMs: number
   /** Whether the node's daemon is down but expected back, while its kernel keeps serving. */
   isRestarting: (member: Member) => boolean
   /** Whether a dead node answers path probes, which only a daemon does. */
@@ -62,8 +44,7 @@ export interface ClusterView {
 }
 
 export interface TakeoverInput extends ClusterView {
-  /** Whether the address answers this node's probes while no live node receives it. */
-  holderProbe: ProbeState
+  addressView: AddressView
   nowMs: number
 }
 
@@ -85,14 +66,10 @@ export interface SavedTakeovers {
 export class Takeovers {
   readonly #address: string
   saved: SavedTakeovers
-  #answeredMs = -Infinity
-  #outageMs = -Infinity
-  /** The version of each peer's load report when the outage ended. A later report shows that contact had resumed. */
-  #reportsAfterOutage = new Map<string, number>()
-  /** The dead peers that this node has lost through an outage of its own, so no partition is known. */
-  #lostInOutage = new Set<string>()
-  /** The unreachable node to which the address is being left. */
-  #left: { id: string; sinceMs: number } | undefined
+  /** Whether this node had an outage as the owner, and the address has not been on its side since. */
+  #wasAway = false
+  /** The unreachable node that has taken the address from this side. */
+  #overwriter: { id: string; sinceMs: number } | undefined
   /** Epoch of the latest claim on this side for which the address has moved. */
   #movedEpoch: number | undefined
 
@@ -105,8 +82,7 @@ export class Takeovers {
    * Call it in every update. Forgets the takeovers from the nodes that are reachable again.
    * @param hasOutage whether this node is the owner, but is cut off, starting or stale
    */
-  see(input: TakeoverInput, owner: Member | undefined, hasOutage: boolean): void {
-    const { members, holderProbe, lastExchangeMs, nowMs } = input
+  see({ members }: ClusterView, owner: Member | undefined, hasOutage: boolean): void {
     const isBack = (key: string): boolean =>
       members.some(({ status, record }) => status === 'alive' && [record.id, record.floatingIps?.server].includes(key))
     const { takenFrom, hasSeenOwner } = this.saved
@@ -114,22 +90,13 @@ export class Takeovers {
       takenFrom: takenFrom.filter((key) => !isBack(key)),
       hasSeenOwner: hasSeenOwner || owner !== undefined,
     }
-    if (holderProbe === 'answers') this.#answeredMs = nowMs
-    if (nowMs - lastExchangeMs < CONTACT_MS) this.#outageMs = -Infinity
-    else if (hasOutage) this.#outageMs = nowMs
-    if (nowMs - this.#outageMs <= QUEUED_MS)
-      this.#reportsAfterOutage = new Map(members.map(({ record, reportVersion }) => [record.id, reportVersion]))
+    this.#wasAway = hasOutage || (this.#wasAway && (owner === undefined || owner.self || owner.status !== 'alive'))
     const dead = members.filter(({ status }) => status === 'dead')
-    const isExplained = ({ record, statusSinceMs, reportVersion }: Member): boolean =>
-      this.#lostInOutage.has(record.id) ||
-      (Math.abs(statusSinceMs - this.#outageMs) < OUTAGE_MS &&
-        reportVersion === this.#reportsAfterOutage.get(record.id))
-    this.#lostInOutage = new Set(dead.filter(isExplained).map(({ record }) => record.id))
     const claim = owner && floatingIpOf(owner.record, this.#address)
-    if (dead.every(({ record }) => record.id !== this.#left?.id)) this.#left = undefined
+    if (dead.every(({ record }) => record.id !== this.#overwriter?.id)) this.#overwriter = undefined
     if (claim?.lastMoveMs === undefined || claim.epoch === this.#movedEpoch) return
     this.#movedEpoch = claim.epoch
-    this.#left = undefined
+    this.#overwriter = undefined
     // A side without a majority has one takeover, not one for each pair of nodes.
     const isMajority = shareOf(votersOf(members)) === 'majority'
     // In a majority, the move has superseded the claims of the dead nodes, so no candidate may act on them again.
@@ -137,9 +104,10 @@ export class Takeovers {
     this.#remember((isMajority ? dead.filter(hasClaim) : dead).map(({ record }) => record.id))
   }
 
-  /** Records that the address has moved from a server to this node. */
-  took(server: string, members: readonly Member[]): void {
-    this.#remember([this.#holder(server, members)?.record.id ?? server])
+  /** Records that a read has shown the address on this node. @param from the server from which it has just moved */
+  confirmed(from: string | undefined, members: readonly Member[]): void {
+    this.#wasAway = false
+    if (from !== undefined) this.#remember([this.#holder(from, members)?.record.id ?? from])
   }
 
   #remember(keys: readonly string[]): void {
@@ -164,7 +132,7 @@ export class Takeovers {
 
   #fromUnreachable(holder: Member, view: TakeoverInput): Verdict {
     const { record } = holder
-    const { members, nowMs } = view
+    const { members, addressView, hasMasterHook, nowMs } = view
     const { epoch, sighting } = floatingIpOf(record, this.#address)!
     const wasReceiver = sighting?.receiver === record.id
     // After a crash during its move, a node's kernel cannot serve, because replies still go to the old receiver.
@@ -172,45 +140,26 @@ export class Takeovers {
     if (isExpected || (view.isAwaiting && holder.metAt === undefined)) return { do: 'wait' }
     // The record of a node that was lost during a move still names it as the receiver.
     const isLastReceiver = wasReceiver && sighting.sequence === latestSighting(this.#address, view.members)!.sequence
-    // A node that has just started cannot tell when the holder got the address, unless a peer has seen it move there.
-    const isWitness = (peer: Member): boolean =>
-      !peer.self && present(peer) && floatingIpOf(peer.record, this.#address)?.sighting?.receiver === record.id
-    const knowsHistory = this.saved.hasSeenOwner || (holder.metAt === undefined && members.some(isWitness))
-    const hadIt = epoch > 0 || isLastReceiver || !knowsHistory
-    const share = shareOf(votersOf(members))
+    const hasWritten = this.saved.takenFrom.includes(record.id)
+    // A host that has just booted cannot tell when the holder got the address.
+    const isOverwritten = hasWritten || (epoch === 0 && !isLastReceiver && this.saved.hasSeenOwner)
+    if (isOverwritten && this.#overwriter?.id !== record.id) this.#overwriter = { id: record.id, sinceMs: nowMs }
+    const sinceMs = isOverwritten ? this.#overwriter!.sinceMs : holder.statusSinceMs
+    const loss = { sinceMs, hasWritten, isOverwritten, wasAway: this.#wasAway && isOverwritten }
+    const isExpired = hasExpired(holder, view.lacksOnlyGossip(holder))
     const coverage = view.coverage(this.#address)
-    // A kernel without its daemon also answers, but follows no health checks.
-    const mayHaveDaemon = holder.deadReason !== 'daemon-only' || view.lacksOnlyGossip(holder)
-    const isAnswering = mayHaveDaemon && nowMs - this.#answeredMs <= (share === 'minority' ? OTHER_SIDE_MS : 0)
-    if (hadIt && !this.saved.takenFrom.includes(record.id)) {
-      // A majority will promote a primary, and the move should not wait for that.
-      const willServe = !view.self.record.draining && (share === 'majority' || view.hasMasterHook)
-      if (coverage === 'none' && (isAnswering || !willServe))
-        return {
-          do: 'wait',
-          holder,
-          why: `it stays on ${record.name}, because no reachable node has a healthy service`,
-        }
-      return isAnswering && (share !== 'majority' || coverage === 'fewer') ? { do: 'wait', holder } : { do: 'take' }
-    }
-    if (this.#left?.id !== record.id) this.#left = { id: record.id, sinceMs: nowMs }
-    if (!isAnswering && nowMs - this.#left.sinceMs >= this.#recoveryMs(holder, share, coverage, view))
+    if (nowMs >= takeoverAtMs({ ...loss, members, view: addressView, isExpired, coverage, hasMasterHook, nowMs }))
       return { do: 'take' }
+    const isSilent = addressView.sinceMs > -Infinity && ['silent', 'stopped'].includes(addressView.is)
+    if (!isOverwritten) {
+      const why = `it stays on ${record.name}, because no reachable node has a healthy service`
+      return { do: 'wait', holder, ...(isSilent && coverage === 'none' && { why }) }
+    }
     const why =
       `it was assigned to ${record.name} after this node lost contact with ${record.name}. ` +
       `${record.name} may still serve it. Only if the provider shows that ${record.name} is down, ` +
       `assign the address to another node at the provider, or run dpr peers forget ${record.name}`
-    return { do: 'leave', holder, why }
-  }
-
-  /** Returns when to take back a silent address from a node that was alive after this node had lost it. */
-  #recoveryMs({ record }: Member, share: Share, coverage: Coverage, { holderProbe }: TakeoverInput): number {
-    if (coverage === 'none') return Infinity
-    if (holderProbe === 'stopped') return RECOVERY_MS.withEvidence
-    if (share !== 'majority' && this.saved.takenFrom.includes(record.id)) return Infinity
-    if (this.#lostInOutage.has(record.id)) return RECOVERY_MS.withEvidence
-    // A minority never counts as better, because the majority may have replaced its primary.
-    return RECOVERY_MS[(coverage === 'more' || coverage === 'only') && share !== 'minority' ? 'withEvidence' : share]
+    return { do: 'leave', holder, ...(isSilent && !loss.wasAway && { why }) }
   }
 
   #fromForeign(server: string, { members, isAwaiting, isUnjoined, canServe }: ClusterView): Verdict {
