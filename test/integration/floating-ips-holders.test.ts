@@ -2,10 +2,10 @@
 import { expect, it } from 'vitest'
 import { API_ADDRESS } from '../../lab/cloud/rules.ts'
 import { powerOff } from '../../lab/power.ts'
-import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { eventually } from '../patience.ts'
 import { FLOATING_IP, FLOATING_IPV6, type CloudCluster } from './cloud-cluster.ts'
 import { cloudCluster, Traffic, untilMoveRequested } from './floating-ip-traffic.ts'
+import { countNames } from './nginx.ts'
 
 const destinations = ({ cloud }: CloudCluster) => cloud.network.moves.map(({ server }) => server)
 
@@ -52,10 +52,15 @@ it('connections survive a manual move while the API is unusable', async () => {
   await traffic.finish()
 })
 
-it('a node without gossip takes the address only when it no longer answers', async () => {
-  const cluster = await cloudCluster({ cloud: 'hetzner' })
+it('a majority takes the addresses of a partitioned owner only when they no longer answer', async () => {
+  const cluster = await cloudCluster({ cloud: 'hetzner', nodes: 3, addresses: [FLOATING_IP, FLOATING_IPV6] })
   const { api } = cluster.cloud
-  await dropOutput(cluster, 'h2', `tcp dport ${GOSSIP_PORT}`, `tcp sport ${GOSSIP_PORT}`)
+  const { hosts } = cluster.lab
+  const nodeIps = `{ ${hosts.map(({ address }) => address).join(', ')} }`
+  for (const host of cluster.hosts) {
+    const side = host === 'h1' ? hosts.slice(1) : hosts.slice(0, 1)
+    await dropOutput(cluster, host, ...side.map(({ address }) => `ip saddr ${nodeIps} ip daddr ${address}`))
+  }
   await eventually(
     'h2 has lost the owner',
     () => cluster.row('h2', FLOATING_IP),
@@ -69,5 +74,10 @@ it('a node without gossip takes the address only when it no longer answers', asy
   )
   expect(destinations(cluster)).toEqual([])
   await powerOff(cluster.lab, 'h1')
-  await untilReceives(cluster, 'h2')
+  await untilMoveRequested(cluster, 1)
+  for (const address of cluster.addresses) {
+    await cluster.untilSettled(address, ['h2', 'h3'])
+    expect(Object.keys(await countNames(cluster.lab, address, 4)).toSorted()).toEqual(['h2', 'h3'])
+  }
+  expect(destinations(cluster)).toHaveLength(2)
 })

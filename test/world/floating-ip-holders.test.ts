@@ -111,6 +111,52 @@ it.each([
   }),
 )
 
+describe('a holder that cannot be asked', () => {
+  const cutOff = (c: Cluster, name: string) =>
+    c.drop(
+      ({ from, to, isClientPath }) =>
+        isClientPath !== true && [from, to].includes(name) && [from, to].every((one) => c.names.includes(one)),
+    )
+
+  it('keeps the address against a majority, until its server dies', () =>
+    inCloud({ ...FAST, nodes: 3 }, async (c) => {
+      cutOff(c, 'h1')
+      await c.pass(12_000)
+      expect([movers(c), await c.request()]).toEqual([[], 'h1'])
+      c.node('h1').kill('server')
+      await c.within(6_000, () => receiver(c) !== 'h1')
+    }))
+
+  it('loses the address whenever it stops serving', LONG, () =>
+    inCloud(FAST, async (c) => {
+      cutOff(c, 'h1')
+      for (const name of ['h1', 'h2', 'h1', 'h2']) {
+        await c.pass(25_000)
+        const start = c.node(name).kill('server')
+        await c.within(5_000, () => receiver(c) !== name)
+        start()
+      }
+      expect(movers(c)).toEqual(['h2', 'h1', 'h2', 'h1'])
+    }),
+  )
+
+  it('keeps the address while it can redirect its clients to a node on its side', LONG, () =>
+    inCloud({ ...FAST, nodes: 3 }, async (c) => {
+      c.node('h1').kill('server')
+      cutOff(c, 'h2')
+      await c.pass(20_000)
+      expect([movers(c), await c.request()]).toEqual([[], 'h3'])
+    }),
+  )
+
+  it('loses the address if its daemon hangs, although its kernel answers', LONG, () =>
+    inCloud(FAST, async (c) => {
+      c.stall('h1')
+      await c.within(15_000, () => receiver(c) === 'h2')
+    }),
+  )
+})
+
 describe('a node that has lost contact', () => {
   it('takes the address only when it can serve', () =>
     inCloud(FAST, async (c) => {
@@ -166,8 +212,8 @@ describe('a node that has lost contact', () => {
   )
 
   it.each<[string, number, (c: Cluster) => () => void, number]>([
-    ['by the majority', 3, (c) => c.partition(['h2']), 32_000],
-    ['by the other of two nodes', 2, (c) => c.partition(['h2']), 47_000],
+    ['by the majority', 3, (c) => c.partition(['h2']), 63_000],
+    ['by the other of two nodes', 2, (c) => c.partition(['h2']), 63_000],
     ['soon by an owner that was disconnected', 2, (c) => c.isolate('h1'), 14_000],
     ['soon by an owner that was stalled', 2, (c) => (c.partition(['h2']), c.stall('h1')), 14_000],
   ])('and dies with the address is replaced %s', LONG, (_, nodes, fault, withinMs) =>

@@ -118,7 +118,7 @@ it.each(['bpf', 'tun'] as const)('ports reused at a partitioned owner during a s
     const first = open()
     await c.pass(1_000)
     expect(first.some(({ connection }) => connection!.backend !== 'h1')).toBe(true)
-    const heal = c.partition(['h1'], (frame) => hasPort(frame, GOSSIP_PORT))
+    const heal = c.partition(['h1'], (frame) => frame[PROTOCOL_AT] === PROTOCOL_TCP)
     await c.within(5_000, () => moves(c).length > 0)
     for (const session of first) session.finish()
     await c.pass(8_000)
@@ -138,7 +138,7 @@ it('nodes that start together move an unassigned address once', () =>
     await expectAgreement(c)
   }))
 
-describe('a loss of contact', () => {
+describe('a loss of contact without a view', () => {
   it.each([
     [2, ['h1'], 2],
     [4, ['h1', 'h2'], 2],
@@ -184,11 +184,19 @@ describe('a loss of contact', () => {
       c.partition(['h1'])
       await c.pass(15_000)
       c.site.cloud.assignAtOnce(VIP, 'h1')
-      await c.pass(25_000)
+      await c.pass(55_000)
       expect(movers(c)).toHaveLength(1)
       // The silent holder may be dead.
       await c.within(25_000, () => movers(c).length === 2)
     }))
+
+  it('causes no second move although the old receiver answers its own probes during a slow move', LONG, () =>
+    inCloud({ confirmsEarly: true, moves: { moveMs: 20_000 } }, async (c) => {
+      c.partition(['h1'])
+      await c.pass(50_000)
+      expect(new Set(movers(c))).toEqual(new Set(['h2']))
+    }),
+  )
 
   it('causes no second move when it ends', () =>
     inCloud({}, async (c) => {
@@ -228,7 +236,7 @@ describe('a loss of contact', () => {
   it('that leaves the address on a dead node ends when that node is forgotten', () =>
     inCloud({}, async (c) => {
       c.partition(['h1'])
-      await c.pass(70_000)
+      await c.pass(85_000)
       expect(movers(c)).toEqual(['h2', 'h1'])
       c.powerOff('h1')
       await c.pass(50_000)

@@ -180,7 +180,11 @@ export class FloatingIps {
     )
     retries.update({ elapsedMs, packets: packetsOf(one, hasArrived, claimants), missesClients: path.missesClients })
     const hasFreeAnchor = this.#rivals(one, nowMs).length === 0
-    const evidence = { reading: this.#calls.reading, isApiLost: api !== 'answers', addressView: this.#watch.viewOf(address) }
+    const evidence = {
+      reading: this.#calls.reading,
+      isApiLost: api !== 'answers',
+      addressView: this.#watch.viewOf(address),
+    }
     claim.update({ ...view, ...evidence, claimants, hasFreeAnchor, nowMs })
     if (timer.update(receiver.isHere ? receiver.sighting : undefined, hasProbeArrived, nowMs)) {
       const how = receiver.sighting!.isProven ? 'packets arrive at this node' : 'the provider has confirmed the move'
