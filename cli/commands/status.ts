@@ -28,6 +28,7 @@ import { clusterTable, dnsRows } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
 import { isWarning, withRemedy, type ConditionJson } from '../../node/base/conditions/condition.ts'
+import { UNKNOWN } from '../../node/base/conditions/table.ts'
 import { notes } from '../../node/interfaces/display/problems.ts'
 import { isOutageReport } from '../../node/interfaces/display/cluster-evidence.ts'
 
@@ -107,6 +108,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...memoryRows(status),
     ...(status.encryption === null ? [] : [['encryption', encryption(status.encryption, paint)] as [string, string]]),
     ['membership', membership(status, paint)],
+    ...unknownRows(status, paint),
     ['cluster key', keys(status)],
     ['announces', someOf(status.announces, ADDRESSES_MAX) || 'nothing'],
     ['preferred owner of', someOf(status.homes, ADDRESSES_MAX) || 'none'],
@@ -224,13 +226,14 @@ function sourceRows({ configuration }: StatusJson): [string, string][] {
 
 /** Returns a row for each service that selects among its nodes: `primary: db2 (single-primary, fail closed)`. */
 function selectionRows({ services, serviceSettings }: StatusJson, paint: Paint): [string, string][] {
-  return services.flatMap(({ service, activeNodes }, place): [string, string][] => {
+  return services.flatMap(({ service, activeNodes, unknown }, place): [string, string][] => {
     const settings = serviceSettings[place]
     if (activeNodes === undefined || settings === undefined) return []
     const names = someOf(activeNodes.map(({ name }) => name))
-    const active = activeText(settings, activeNodes) ?? `served by ${names || 'no node'}`
+    const active =
+      activeText(settings, activeNodes, unknown) ?? `served by ${names || (unknown ? 'no reachable node' : 'no node')}`
     const options = selectionText(settings)
-    const text = activeNodes.length === 0 ? paint('bad', active) : active
+    const text = activeNodes.length === 0 ? paint(unknown ? 'warning' : 'bad', active) : active
     return [[`service ${service}`, options === '' ? text : `${text} (${options})`]]
   })
 }
@@ -340,6 +343,11 @@ function packetCounts({ packets, counters }: StatusJson): string {
     `${counters.dropped} dropped`,
   ]
   return facts.filter(Boolean).join(', ')
+}
+
+function unknownRows({ members, awaitedMembers = 0 }: StatusJson, paint: Paint): [string, string][] {
+  const text = 'what the dead nodes serve and announce; dpr status --cluster shows what this node observes'
+  return members.dead > awaitedMembers ? [[UNKNOWN, paint('warning', text)]] : []
 }
 
 function membership(

@@ -4,6 +4,7 @@
  */
 import type { ServiceStatusJson } from './schema/cluster-api.ts'
 import type { ServiceJson, ServiceRole, ServiceSettingsJson } from './schema/control-api.ts'
+import { UNKNOWN } from './conditions/table.ts'
 import { someOf } from './format.ts'
 
 /** Whether a node gets none of a service's connections by design, so that a failing check is no fault. */
@@ -15,8 +16,10 @@ export function isPassive({ role, health }: { role?: ServiceRole | undefined; he
 export function activeText(
   { mode, backups }: Pick<ServiceSettingsJson, 'mode' | 'backups'>,
   active: readonly { name: string; backup?: true }[],
+  isUnknown = false,
 ): string | undefined {
   if (mode === undefined && backups === undefined) return undefined
+  if (active.length === 0 && isUnknown) return `${mode === 'single-primary' ? 'primary' : 'active node'} ${UNKNOWN}`
   if (active.length === 0) return mode === 'single-primary' ? 'no known primary' : 'no active node'
   const names = someOf(active.map(({ name }) => name))
   return `${mode === 'single-primary' ? 'primary' : 'active'}: ${names}${active[0]!.backup ? ' (backup)' : ''}`
@@ -27,6 +30,7 @@ export function activeTextOf(service: ServiceStatusJson): string | undefined {
   return activeText(
     service,
     service.nodes.filter(({ selected }) => selected),
+    service.nodes.some(({ status }) => status === 'dead'),
   )
 }
 

@@ -218,9 +218,11 @@ function statusOf(sources: Sources): StatusJson {
   const nowMs = host.clock.boottimeMs()
   const sinceMs = isNodeOverloaded(status) ? (sources.overloadedSinceMs ?? nowMs) : undefined
   sources.overloadedSinceMs = sinceMs
+  const clientsAt = parts.evidence.arriving
   const whole = {
     ...status,
     evidence: parts.evidence.json(),
+    ...(clientsAt.length > 0 && { clientsAt }),
     configuration: parts.documents.status(),
     overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs),
   }

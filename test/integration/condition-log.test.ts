@@ -4,7 +4,7 @@ import { SERVICE_PORT } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { untilPasses } from '../patience.ts'
-import { logLines, sh, untilConverged } from './hosts.ts'
+import { answerFrom, logLines, sh, untilConverged } from './hosts.ts'
 
 const name = uniqueName()
 afterAll(() => labDown(name))
@@ -14,13 +14,18 @@ test('the survivor logs that a service has lost its only node, and the end, with
   const lab = await labUp({ name, segments: 1, hostsPerSegment: 2, overrides: { h1: keys, h2: keys } })
   await untilConverged(lab, ['h1', 'h2'])
   const lines = () => logLines(lab, 'h1').filter((line) => line['subject'] === 'shop')
+  const unknown = { level: 'warn', event: 'condition-raised', code: 'service-unknown' }
   const start = { level: 'error', event: 'condition-raised', code: 'service-down', severity: 'critical' }
 
   await sh(lab, 'switch', 'ip link set h2 down')
-  await untilPasses(async () => expect(lines()).toMatchObject([start]))
+  await untilPasses(async () => expect(lines()).toMatchObject([unknown]))
+  await untilPasses(async () => {
+    await answerFrom(lab, lab.hosts[0]!.published[0]!, 1).catch(() => undefined)
+    expect(lines()).toContainEqual(expect.objectContaining(start))
+  })
   expect(await sh(lab, 'h1', 'dpr events')).toContain('service-down: shop')
 
   await sh(lab, 'switch', 'ip link set h2 up')
   const end = { level: 'info', event: 'condition-cleared', code: 'service-down' }
-  await untilPasses(async () => expect(lines().slice(0, 2)).toMatchObject([start, end]))
+  await untilPasses(async () => expect(lines()).toContainEqual(expect.objectContaining(end)))
 })

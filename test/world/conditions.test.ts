@@ -1,6 +1,8 @@
 /** Conditions of whole daemons, in the status, the cluster status, the events and the log. */
 import { expect, test } from 'vitest'
+import { addressesOf } from '../../lab/world/spec.ts'
 import { logLineOf } from '../../lab/world/timeline.ts'
+import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
 
@@ -53,11 +55,31 @@ function all(...ends: (() => void)[]): () => void {
   return () => ends.forEach((end) => end())
 }
 
+/** Connects once per second. @returns a function that ends this */
+function visit({ site: { world } }: Cluster, service: 'web' | 'db'): () => void {
+  const [machine, address] = [new ClientMachine(world), addressesOf(world.spec)[0]!]
+  const attempt = () =>
+    machine.attempt({ service, address, client: 0 }, { target: address, isServable: true }, () => undefined)
+  const timer = setInterval(attempt, 1_000)
+  return () => clearInterval(timer)
+}
+
 test.for<[string, Setup, (cluster: Cluster) => () => void, string[]]>([
-  ['the only server node dies', ON_H2, (c) => c.powerOff('h2'), ['error service-down web', 'error node-dead h2']],
+  ['the only server node dies', ON_H2, (c) => c.powerOff('h2'), ['warn service-unknown web', 'error node-dead h2']],
   ['the only server stops', ON_H2, (c) => c.node('h2').kill('server'), ['error service-down web']],
   ['a daemon crashes', {}, (c) => c.crash('h3'), ['error daemon-down h3']],
-  ['the primary dies', { services: ['db'], prepare: promoteH2 }, (c) => c.powerOff('h2'), ['error service-down db']],
+  [
+    'its clients have lost their only server',
+    ON_H2,
+    (c) => all(c.powerOff('h2'), visit(c, 'web')),
+    ['error service-down web'],
+  ],
+  [
+    'its clients have lost the primary',
+    { services: ['db'], prepare: promoteH2 },
+    (c) => all(c.powerOff('h2'), visit(c, 'db')),
+    ['error service-down db'],
+  ],
   [
     'the quorum is lost with the owner of a VIP',
     { hooks: true, moves: { moveMs: 300 }, vips: 2 },

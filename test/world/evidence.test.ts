@@ -130,7 +130,7 @@ it('an isolated node blames its own links for a silent VIP, and not the router',
 
 it.for([
   ['the replica', 'h2', 'announcing-passive', 'service-down'],
-  ['the primary', 'h1', 'service-down', 'announcing-passive'],
+  ['the primary', 'h1', 'service-unknown', 'announcing-passive'],
 ] as const)('a replica with a floating IP knows whether %s is isolated', { tags: 'long' }, ([, name, shown, omitted]) =>
   inCluster({ nodes: 2, mode: 'floating-ip', services: ['web', 'db'], database: 'single-primary' }, async (cluster) => {
     cluster.drop(({ from }) => from === name)

@@ -54,10 +54,6 @@ function holderOf({ world }: Run, address: string, atMs: number): string | undef
   return world.history.holderOf(address, atMs)
 }
 
-function hasLogged({ world }: Run, text: string, fromMs: number, toMs: number): boolean {
-  return world.timeline.entries.some((entry) => entry.atMs >= fromMs && entry.atMs <= toMs && entry.text.includes(text))
-}
-
 const LISTING_MS = 3_000
 
 /** Returns when a peer has listed a connection, which takes `LISTING_MS` of contact between two daemons. */
@@ -179,17 +175,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       end?.how === 'moved' &&
       run.world.spec.datapath === 'tun' &&
       stepsIn(run, ['crash'], startedMs).some(({ node, toMs }) => node === backend && receivedMs <= toMs),
-  ),
-  // A node that has left is not monitored, because an alarm would follow every planned removal of a host.
-  problem(
-    'stopped-host-not-monitored',
-    { invariants: ['the status shows failures'], causes: ['stop'], withinS: 0 },
-    ({ target, atMs }, run) =>
-      stepsIn(run, ['stop'], atMs).some(({ node, fromMs }) =>
-        [`${target}: ${node} is not serving it, and a node IP`, `${node}: left`].every((text) =>
-          hasLogged(run, text, fromMs, atMs),
-        ),
-      ),
   ),
   // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
   problem(

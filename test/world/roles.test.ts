@@ -267,7 +267,7 @@ describe('single-primary', () => {
     inCluster(SINGLE_PRIMARY, async (c) => {
       const open = clientOf(c)
       const isDown = async () =>
-        (await c.get<ClusterJson>('h3', 'cluster/status')).conditions!.some(({ code }) => code === 'service-down')
+        (await c.get<ClusterJson>('h3', 'cluster/status')).conditions!.some(({ code }) => code.startsWith('service-'))
       c.node('h1').isPrimary = false
       c.node('h2').isPrimary = true
       await c.pass(STARTED_MS)

@@ -4,6 +4,10 @@
  *
  * A remedy must be safe even if DPR's view is incomplete: a node that DPR cannot see may still run and serve clients.
  */
+
+/** Stands for any claim that depends on a node that cannot be asked. */
+export const UNKNOWN = 'unknown from here'
+
 export const SUBJECT_KINDS = ['node', 'address', 'service', 'cluster'] as const
 export type SubjectKind = (typeof SUBJECT_KINDS)[number]
 export type NamedKind = Exclude<SubjectKind, 'cluster'>
@@ -99,7 +103,7 @@ export const RAISED_CONDITIONS = {
   ),
   'address-unreached': warning(
     'address',
-    'Like `address-failing`, but an unreachable node may have taken the address',
+    'Like `address-failing`, but whether an unreachable node has taken the address is unknown from here',
     "an unreachable node may serve it, so test it from outside; if that fails, check the owner's public interface and firewalls",
     { headline: 'not answering', explainedBy: { 'address-failing': ['address'] } },
   ),
@@ -744,12 +748,17 @@ export const DERIVED_CONDITIONS = {
   }),
   'address-owner-unknown': warning(
     'address',
-    'No reachable node announces a VIP, but an unreachable node may',
+    'No reachable node announces an address, and whether another node does is unknown from here',
     'test the address from outside; `dpr events --cluster` shows why no node takes it over',
+  ),
+  'service-unknown': warning(
+    'service',
+    'No reachable node can serve a service or gets its clients, and whether another node does is unknown from here',
+    'test the service from outside, and view the cluster from another node',
   ),
   'service-down': critical(
     'service',
-    'No known node can serve a service',
+    'No node can serve a service, or its clients arrive at a node that reaches none',
     'check its backend servers; `dpr services` shows each node',
   ),
   'service-partly-down': warning(

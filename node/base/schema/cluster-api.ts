@@ -56,6 +56,8 @@ export interface HostJson {
   }[]
   /** The dead peers to which the node still sends a service's new connections: at most 64 pairs. Absent if empty. */
   selectedDead?: { service: string; node: string }[] | undefined
+  /** See `StatusJson`. */
+  clientsAt?: string[] | undefined
   counters: StatusJson['counters']
   /** Total packets seen by the datapath, regardless of verdict. */
   packets: number
@@ -121,10 +123,12 @@ export interface ClusterJson {
 /** A service's status in the whole cluster, as printed by `dpr services --json`. Derived from `ClusterJson`. */
 export interface ServiceStatusJson extends ServiceSettingsJson {
   /**
-   * `down`: no node can serve the service, or one of its `vips`. `degraded`: some of its nodes get no new connections,
-   * other than by their role, or it has several `primaries`.
+   * `down`: no reachable node can serve the service, or one of its `vips`. `degraded`: some of its nodes get no new
+   * connections, other than by their role, or it has several `primaries`.
    */
   state: 'up' | 'degraded' | 'down'
+  /** Set if the outage is unknown from here: a dead node may serve, and no clients arrive at a reachable node. */
+  unknown?: true
   /** The VIPs without a healthy node, if other VIPs have one. */
   downAt?: string[]
   /** For a Kubernetes Service: the VIPs that no node announces. The service is down at them. */

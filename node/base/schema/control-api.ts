@@ -223,6 +223,8 @@ export interface OwnServiceJson extends ServiceJson {
   unverified?: true
   /** The `selected` nodes of the cluster. Absent if the service does not select among its nodes. */
   activeNodes?: ActiveNodeJson[]
+  /** Set if `activeNodes` is empty, but a dead peer runs the service. */
+  unknown?: true
 }
 
 export interface ActiveNodeJson {
@@ -401,6 +403,8 @@ export interface AddressJson {
   anycast?: string[]
   /** Set if a provider's API moves the VIP. Such a VIP has no preferred owner. */
   floatingIp?: FloatingIpJson
+  /** Set if no reachable node announces the address, but a dead peer may. */
+  unknown?: true
   /** Whether this node is the VIP owner. */
   here: boolean
   /** Epoch of the current owner's claim to the VIP; 0 if no node claims the VIP. */
@@ -525,6 +529,8 @@ export interface StatusJson {
   members: Record<MemberStatus, number>
   /** How many of the dead members are restarting or unmet; absent if none. */
   awaitedMembers?: number
+  /** While a peer is dead: the addresses at which clients still arrive at this node. Absent if there are none. */
+  clientsAt?: string[]
   /** Accepted cluster keys. The first is used for outgoing connections. */
   keys: KeyJson[]
   /** Fingerprint of the cluster key from which the flow hash key was derived. A key rotation does not change it. */

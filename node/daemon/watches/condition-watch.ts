@@ -11,7 +11,7 @@ import { isSameList } from '../../base/memo.ts'
 import type { StatusJson } from '../../base/schema/control-api.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import type { ExitRequests } from '../../host/process/exits.ts'
-import { conditionsOfNode, isCutOff } from '../../interfaces/status/cluster-conditions.ts'
+import { conditionsOfNode } from '../../interfaces/status/cluster-conditions.ts'
 import { ownView } from '../../interfaces/cluster-query/own-view.ts'
 
 export const CONDITION_TICK_MS = 1_000
@@ -72,7 +72,7 @@ export class ConditionWatch {
     const seesPeers = nowMs() - this.#rejoinedMs >= REJOIN_MS
     // A starting node has not met all peers, and the peers of an exiting node report what it leaves behind.
     if (this.#isStarting || exits.request !== undefined) return
-    const seesServices = !isCutOff(cluster)
+    const unknown = new Set(this.conditions.flatMap(({ code, subject }) => (code === 'service-unknown' ? subject : [])))
     conditionLog.follow(this.conditions, ({ code, about, subject, reportedBy }) => {
       if (clusterState.isStale) return code === 'node-stalled'
       if (reportedBy !== undefined) return true
@@ -82,7 +82,8 @@ export class ConditionWatch {
         const isPending = !seesPeers && this.conditions.some((one) => one.code === code && one.subject === subject)
         return subject === status.name || (!isPending && conditionType(code)!.isLoggedByPeers === true)
       }
-      return about !== 'service' || seesServices
+      // An outage has not ended when its clients give up.
+      return about !== 'service' || code === 'service-unknown' || !unknown.has(subject)
     })
   }
 }

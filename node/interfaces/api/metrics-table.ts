@@ -260,7 +260,7 @@ export const METRIC_GROUPS = {
     ),
     gauge(
       'service_up',
-      '0 while no node in the cluster can serve the service, or one of the VIPs in its `vips`. Otherwise 1.',
+      '0 while no reachable node can serve the service, or one of the VIPs in its `vips`. Otherwise 1.',
       ['service'],
       (s) => s.control.services.map(({ state, service }) => [state === 'down' ? 0 : 1, service]),
     ),

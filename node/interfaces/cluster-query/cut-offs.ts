@@ -15,7 +15,8 @@ const NOTICED_MS = 15_000
 const CONSEQUENCES_MS = 3_000
 
 /** The conditions that a node concludes from the absence of its peers. */
-const CONCLUSIONS = /^(?:node-(?:dead|suspect|isolated)|daemon-down|path-down|address-(?:owner-unknown|unannounced))\b/u
+const CONCLUSIONS =
+  /^(?:node-(?:dead|suspect|isolated)|daemon-down|path-down|service-unknown|address-(?:owner-unknown|unannounced))\b/u
 
 /** A period in which one node had no gossip with another. */
 interface Loss {

@@ -296,6 +296,7 @@ const host = z.object({
     REPORTED_SERVICES_MAX,
   ),
   selectedDead: list(z.object({ service: serviceName, node: name }), REPORTED_SERVICES_MAX).optional(),
+  clientsAt: list(name, 1_024).optional(),
   counters: flowCounts,
   packets: count,
   conditions: list(condition, 64),

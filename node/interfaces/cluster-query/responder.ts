@@ -185,6 +185,7 @@ export function hostJson(
       .slice(0, SENT_MAX),
     ...reportedServices(status),
     ...(selectedDead.length > 0 && { selectedDead }),
+    ...(status.clientsAt && { clientsAt: status.clientsAt }),
     counters: status.counters,
     conditions,
     evidence: packEvidence(status.evidence),

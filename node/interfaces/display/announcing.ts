@@ -3,6 +3,7 @@
  * I/O and also runs in the browser.
  */
 import type { AddressJson, FloatingIpJson } from '../../base/schema/control-api.ts'
+import { UNKNOWN } from '../../base/conditions/table.ts'
 import { duration, someOf, type Severity } from '../../base/format.ts'
 
 export interface Announcing {
@@ -17,7 +18,12 @@ export interface Announcing {
   wrong?: { text: string; tone: Severity }
 }
 
-export function announcing({ announcer: vipOwner, anycast, homes, inner, floatingIp }: AddressJson): Announcing {
+export function announcing(address: AddressJson): Announcing {
+  const { announcer: vipOwner, anycast, homes, inner, floatingIp } = address
+  if (address.unknown && floatingIp?.observed !== true) {
+    const text = inner === undefined ? `owner ${UNKNOWN}` : `${someOf(homes)}, ${UNKNOWN}`
+    return { text, by: inner === undefined ? [] : homes, wrong: { text, tone: 'warning' } }
+  }
   if (floatingIp !== undefined) return receiving(vipOwner, floatingIp)
   const by = anycast ?? (vipOwner === null ? [] : [vipOwner])
   // In node-IP mode, an address without an owner is only a warning, because clients still reach the host while its

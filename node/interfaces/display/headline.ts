@@ -10,7 +10,7 @@ import { serviceStatuses } from './services.ts'
 import { isLost, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
-import { conditionType } from '../../base/conditions/table.ts'
+import { conditionType, UNKNOWN } from '../../base/conditions/table.ts'
 import { isOutageReport, type ServiceSources } from './cluster-evidence.ts'
 
 /** Maximum number of services named in one phrase, and of phrases about services that are down. */
@@ -41,10 +41,12 @@ export function headline(cluster: ServiceSources & Pick<ClusterJson, 'conditions
   const services = serviceStatuses(cluster)
   const { conditions = [] } = cluster
   const named = new Set(conditions.flatMap(({ code, subject }) => (OUTAGES.has(code) ? subject : [])))
+  const unknown = conditions.filter(({ code }) => code === 'service-unknown' || code === 'address-owner-unknown')
   const down = [
     ...outages(services.filter(({ service }) => named.has(service))),
     ...criticalSubjects(conditions),
     ...unconfirmedSubjects(conditions, hosts),
+    ...subjectPhrases(unknown, 'warning', () => UNKNOWN),
   ]
   // "All nodes serving" would be false reassurance next to an address or service that fails.
   const count = [serving(hosts)].filter(({ tone }) => down.length === 0 || tone !== 'good')

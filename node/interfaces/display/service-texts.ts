@@ -4,6 +4,7 @@
  */
 import type { ServiceNodeJson, ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import type { ServiceSettingsJson } from '../../base/schema/control-api.ts'
+import { UNKNOWN } from '../../base/conditions/table.ts'
 import { duration, someOf, type Severity } from '../../base/format.ts'
 import { activeTextOf, isPassive } from '../../base/role-texts.ts'
 
@@ -16,16 +17,18 @@ const TONES = {
   down: 'bad',
   'not answering': 'bad',
   'may not answer': 'warning',
+  [UNKNOWN]: 'warning',
   degraded: 'warning',
   unverified: 'warning',
   up: 'good',
 } as const
 export const SHOWN_STATES = Object.keys(TONES)
 
-type ServiceState = Pick<ServiceStatusJson, 'state' | 'downAt' | 'unanswered' | 'unverified'>
+type ServiceState = Pick<ServiceStatusJson, 'state' | 'unknown' | 'downAt' | 'unanswered' | 'unverified'>
 
 /** Combines the health of the servers with the evidence from the clients' path. */
-export function shownState({ state, unanswered, unverified }: ServiceState): keyof typeof TONES {
+export function shownState({ state, unknown, unanswered, unverified }: ServiceState): keyof typeof TONES {
+  if (unknown) return UNKNOWN
   if (state === 'down' || unanswered === undefined) return state === 'up' && unverified ? 'unverified' : state
   return unanswered.confirmed ? 'not answering' : 'may not answer'
 }
@@ -79,8 +82,9 @@ export function nodeColumnsOf(service: ServiceStatusJson): (keyof typeof SERVICE
 
 /** Formats `up`, `degraded`, `not answering` or `down at 10.1.0.102`. */
 export function stateText(service: ServiceState): string {
-  const { state, downAt, unanswered } = service
-  const [text, at] = state === 'down' || downAt ? ['down', downAt] : [shownState(service), unanswered?.at]
+  const { state, unknown, downAt, unanswered } = service
+  const [text, at] =
+    state === 'down' || downAt ? [unknown ? UNKNOWN : 'down', downAt] : [shownState(service), unanswered?.at]
   return at === undefined ? text : `${text} at ${someOf(at, CELL_ITEMS_MAX)}`
 }
 

@@ -8,7 +8,7 @@ import { isPassive } from '../../base/role-texts.ts'
 import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
 import { clusterEvidence, entryNodesOf, isOfferedAt, type ServiceSources } from './cluster-evidence.ts'
-import { SHOWN_STATES, shownState } from './service-texts.ts'
+import { hasOutage, SHOWN_STATES, shownState } from './service-texts.ts'
 
 const HEALTH: readonly ServiceHealth[] = ['refused', 'failing', 'healthy']
 
@@ -33,6 +33,7 @@ export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatus
     })
     // Outside Kubernetes, a published VIP without an owner has its own condition.
     .map((status) => withReachable(status, status.kubernetes ? owned : published))
+    .map((status) => (isUnknown(status, hosts) ? { ...status, unknown: true as const } : status))
     .map((status) => {
       const unanswered = unansweredOf(status, outages, failing.has(status.service))
       return unanswered ? { ...status, unanswered } : status
@@ -40,6 +41,19 @@ export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatus
     .toSorted((a, b) => SHOWN_STATES.indexOf(shownState(a)) - SHOWN_STATES.indexOf(shownState(b)))
   known.set(cluster, statuses)
   return statuses
+}
+
+/** Whether an outage depends on what a dead node does, and no reachable node observes it. */
+function isUnknown(status: ServiceStatusJson, hosts: readonly KnownHost[]): boolean {
+  const deciding: readonly { status: string }[] = status.unannounced && status.kubernetes ? hosts : status.nodes
+  return hasOutage(status) && deciding.some((one) => one.status === 'dead') && witnessOf(status, hosts) === undefined
+}
+
+/** Returns a node at which clients arrive for a VIP where the service is down, preferably the queried node. */
+export function witnessOf(status: ServiceStatusJson, hosts: readonly KnownHost[]): KnownHost | undefined {
+  const isDownAt = (address: string): boolean => status.downAt?.includes(address) ?? isOfferedAt(status, address)
+  const witnesses = hosts.filter(({ own }) => own?.clientsAt?.some(isDownAt))
+  return witnesses.find(({ self }) => self) ?? witnesses[0]
 }
 
 /**

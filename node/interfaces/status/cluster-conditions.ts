@@ -1,15 +1,18 @@
 /**
  * Lists the conditions of a cluster: those that its nodes report, and those that follow from the states of its nodes,
  * VIPs and services. Only daemons compute them, and clients display the result. Pure.
+ *
+ * A node that cannot be asked may still serve. A claim that depends on such a node is therefore "unknown from here",
+ * unless a reachable node observes the outage itself.
  */
 import { conditionJson, withExplanations, type Condition, type ConditionJson } from '../../base/conditions/condition.ts'
-import { conditionType, DERIVED_CONDITIONS } from '../../base/conditions/table.ts'
+import { conditionType, DERIVED_CONDITIONS, UNKNOWN } from '../../base/conditions/table.ts'
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import type { AddressJson } from '../../base/schema/control-api.ts'
 import { duration, someOf } from '../../base/format.ts'
 import { announcing } from '../display/announcing.ts'
 import { hasOutage, notesText, stateText } from '../display/service-texts.ts'
-import { serviceStatuses } from '../display/services.ts'
+import { serviceStatuses, witnessOf } from '../display/services.ts'
 import { contactOf } from './contact.ts'
 import {
   isLost,
@@ -67,38 +70,20 @@ function derived(
 ): ConditionJson[] {
   const services = serviceStatuses(cluster)
   const hosts = all.filter(({ status }) => status !== 'left')
-  const unseen = all.filter(({ status, restarting }) => status !== 'alive' || restarting)
   const by = hosts.find(({ self }) => self)?.name ?? 'the queried node'
   const remedies = services.some(({ kubernetes }) => kubernetes) ? KUBERNETES_REMEDIES : {}
-  const down = isCutOff(cluster) ? [] : services.filter(hasOutage)
   return [
-    ...down.map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
+    ...services.filter(hasOutage).map((one, at) => outage(one, all, at < DETAILED_MAX)),
     ...cluster.addresses
       .filter((one) => isUnannounced(one) && !isAwaited(one, hosts))
       .map((one) => unannounced(one, hosts)),
+    ...all.flatMap(stoppedNodeIps),
     ...confirmed,
     ...isolation(by, hosts),
     ...hosts.flatMap((host) => ofStates(host, by, remedies)),
     ...mixedVersions(hosts),
     ...hosts.flatMap(failedChecks),
   ].filter(isDue)
-}
-
-/**
- * Whether the queried node cannot know which services are down. If no reachable node gets clients while some nodes are
- * unreachable, those may serve all of them. After a stall of the queried node, they may have returned unnoticed.
- */
-export function isCutOff({ hosts, addresses }: ConditionSources): boolean {
-  const isAlone = hosts.some(
-    ({ self, own }) => self && (own?.unsure || own?.conditions.some(({ code }) => code === 'announcing-passive')),
-  )
-  const getsNoClients = isAlone || (addresses.length > 0 && !addresses.some(bringsClients))
-  return getsNoClients && withoutReplacedNodes(hosts).some(({ status }) => status === 'dead')
-}
-
-/** Whether an address leads to a reachable node. A claim to a floating IP moves no clients until the provider acts. */
-function bringsClients(address: AddressJson): boolean {
-  return announcing(address).by.length > 0 && address.floatingIp?.receiver !== null
 }
 
 /** Names the addresses and services that no node has verified, except those with a known outage. */
@@ -147,35 +132,49 @@ function isUnreachable({ self, status, silent = null }: HostWithStates): boolean
 function unannounced({ address, why, forMs }: AddressJson, hosts: readonly HostWithStates[]): ConditionJson {
   // A node that seems dead or does not respond may only be beyond a partition, and serve the address there.
   if (hosts.some(isUnreachable)) {
-    const text = `no reachable node announces this VIP (${why})`
+    const text = `the owner is ${UNKNOWN}: no reachable node announces this VIP (${why})`
     return conditionJson({ code: 'address-owner-unknown', subject: address, text }, forMs)
   }
   const text = `no node announces this VIP (${why})`
   return conditionJson({ code: 'address-unannounced', subject: address, text }, forMs)
 }
 
-/**
- * @param unseen the nodes whose daemons report nothing at present
- * @param isDetailed false to omit the nodes, so that the text merges with other outages
- */
-function outage(service: ServiceStatusJson, unseen: readonly HostWithStates[], isDetailed: boolean): ConditionJson {
+/** Clients may still use the node IP of a stopped node, and no daemon observes whether they get answers. */
+function stoppedNodeIps({ name, status, statusForMs, ownAddresses = [] }: HostWithStates): ConditionJson[] {
+  const text = `${name} is stopped, so whether its node IP answers is ${UNKNOWN}`
+  const remedy = `if it was removed permanently, run \`dpr peers forget ${name}\``
+  return (status === 'left' ? ownAddresses : []).map((subject) =>
+    conditionJson({ code: 'address-owner-unknown', subject, text, remedy, isPlanned: true }, statusForMs),
+  )
+}
+
+/** @param isDetailed false to omit the nodes, so that the text merges with other outages */
+function outage(service: ServiceStatusJson, hosts: readonly HostWithStates[], isDetailed: boolean): ConditionJson {
   const { state, nodes } = service
+  const unseen = hosts.filter(({ status, restarting }) => status !== 'alive' || restarting)
+  const witness = nodes.some(({ status }) => status === 'dead') ? witnessOf(service, hosts) : undefined
+  // The queried node has not observed this outage, and does not log it.
+  const reportedBy = witness?.self === false ? witness.name : undefined
   // The outage began when the last node failed.
   const since = nodes.map(({ status, health, sinceMs }) => (status === 'dead' || health === 'healthy' ? null : sinceMs))
   const refusal = service.mode === 'single-primary' ? 'no primary is known, so ' : 'it fails closed, so '
-  const effect = service.failClosed && state === 'down' ? `; ${refusal}clients are refused` : ''
+  const refused = service.failClosed && state === 'down' ? `; ${refusal}clients are refused` : ''
+  const effect = service.unknown
+    ? '; no reachable node can serve it'
+    : `${witness ? ` for the clients that arrive at ${witness.name}` : ''}${refused}`
   const summary = service.unannounced ? 'no node announces its VIP' : 'no node is healthy'
   const remedy = outageRemedy(service, unseen, isDetailed)
   return conditionJson(
     {
-      code: state === 'down' ? 'service-down' : 'service-partly-down',
+      code: service.unknown ? 'service-unknown' : state === 'down' ? 'service-down' : 'service-partly-down',
       subject: service.service,
       // At its first start, a node has not checked its server yet.
       isPlanned: unseen.length === 1 && unseen[0]!.self && nodes.length === 1 && nodes[0]!.name === unseen[0]!.name,
-      text: `the service is ${stateText(service)}${effect}: ${isDetailed || nodes.length === 0 ? notesText(service) : summary}`,
+      text: `${reportedBy ? service.service : 'the service'} is ${stateText(service)}${effect}: ${isDetailed || nodes.length === 0 ? notesText(service) : summary}`,
       ...(remedy && { remedy }),
     },
     since.length === 0 || since.includes(null) ? null : Math.min(...(since as number[])),
+    reportedBy,
   )
 }
 
@@ -198,7 +197,7 @@ function outageRemedy(
   if (unknown.length > 0) {
     const names = someOf(unknown.map(({ name }) => name))
     return (
-      `the primary may still run on ${names}, where DPR cannot check it; restore the daemon or the network there, ` +
+      `whether the primary still runs on ${names} is ${UNKNOWN}; restore the daemon or the network there, ` +
       'and change no roles unless that server is stopped or fenced'
     )
   }
@@ -257,7 +256,11 @@ const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) =
 function lost(host: HostWithStates): Described {
   const [text, check] = contactOf(host)
   const overdue = host.startForMs === undefined ? '' : 'the daemon was last seen at a start or restart; '
-  return [host.deadReason === 'daemon-only' ? 'daemon-down' : 'node-dead', `${overdue}no gossip: ${text}`, check]
+  return [
+    host.deadReason === 'daemon-only' ? 'daemon-down' : 'node-dead',
+    `${overdue}no gossip: ${text}; whether it serves is ${UNKNOWN}`,
+    check,
+  ]
 }
 
 const CHECK_POD =

@@ -25,7 +25,7 @@ import { ejectedText } from '../../features/health/ejection/ejection-text.ts'
 import { isPassive } from '../../base/role-texts.ts'
 import { serviceStatuses } from '../display/services.ts'
 import { countStatuses } from '../../features/members/member-events.ts'
-import { activeNodesJson } from '../../features/ownership/roles/roles.ts'
+import { activeNodesJson, mayServeUnseen } from '../../features/ownership/roles/roles.ts'
 import type { ServiceFigures } from '../../features/health/requests/service-times.ts'
 import type { EjectionState } from '../../state/inputs.ts'
 import { VERSION } from '../../base/version.ts'
@@ -242,6 +242,7 @@ export function statusJson(
         checked: state.service.check === undefined ? checked.has(service.service) : state.service.check.type !== 'none',
         ...(isUnverified && { unverified: true as const }),
         ...(activeNodes && { activeNodes }),
+        ...(activeNodes?.length === 0 && mayServeUnseen(clusterState, state) && { unknown: true as const }),
       }
     }),
     serviceSettings: serviceSettingsJson(clusterState.services.table),
@@ -455,8 +456,10 @@ function floatingIpJson(row: AnnouncedAddress, { config, members, nowMs }: Clust
 }
 
 function addressJson(row: AnnouncedAddress, clusterState: ClusterState): AddressJson {
-  const { nowMs } = clusterState
+  const { members, nowMs } = clusterState
   const { address, own, preferredOwners, vipOwners, isAnycast, isFloatingIp, epoch, sinceMs, why } = row
+  const holders = own === undefined ? members : preferredOwners
+  const isUnknown = vipOwners.length === 0 && holders.some(({ status }) => status === 'dead')
   return {
     address: shownAddress(row),
     ...(own !== undefined && { inner: address }),
@@ -464,6 +467,7 @@ function addressJson(row: AnnouncedAddress, clusterState: ClusterState): Address
     ...(isFloatingIp && { floatingIp: floatingIpJson(row, clusterState) }),
     announcer: isAnycast === true ? null : (vipOwners[0]?.record.name ?? null),
     ...(isAnycast && { anycast: vipOwners.map(({ record }) => record.name) }),
+    ...(isUnknown && { unknown: true as const }),
     here: vipOwners.some(({ self }) => self),
     epoch,
     forMs: Math.max(0, Math.round(nowMs - sinceMs)),

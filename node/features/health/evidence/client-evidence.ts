@@ -20,6 +20,7 @@ import type { Service } from '../../../state/services/service.ts'
 import type { Diagnosis } from '../ejection/diagnosis.ts'
 import { serviceOfRow } from '../ejection/ejector.ts'
 import { AddressProbes } from './address-probes.ts'
+import { Arrivals } from './arrivals.ts'
 import { ClientRoutes } from './client-routes.ts'
 import { EntryReports } from './entry-reports.ts'
 import {
@@ -70,6 +71,7 @@ export interface ClientEvidenceOptions {
 export class ClientEvidence {
   readonly #options: ClientEvidenceOptions
   readonly #traffic = new TrafficLog()
+  readonly #arrivals = new Arrivals(this.#traffic)
   readonly #udp = new UdpEvidence()
   readonly #tcp: TcpEvidence
   readonly #routes: ClientRoutes
@@ -133,12 +135,18 @@ export class ClientEvidence {
     const { addresses, services, own, isStale } = clusterState
     this.#pruned.get([addresses, services.table], () => this.#prune(clusterState))
     this.#moved.follow(clusterState)
+    this.#arrivals.follow(clusterState)
     if (isStale || !(own.serves || own.isHeldBack)) return
     this.#tcp.tick()
     this.#probes.tick()
-    const { length } = this.conditions
+    const length = this.conditions.length + this.arriving.length
     if (length !== this.#conditionCount) this.#onChange?.()
     this.#conditionCount = length
+  }
+
+  /** See `StatusJson.clientsAt`. */
+  get arriving(): string[] {
+    return this.#arrivals.addresses(this.#options.clusterState())
   }
 
   get routes(): ClientRoutes {
@@ -150,7 +158,7 @@ export class ClientEvidence {
     return this.#traffic.handshakeMs(address)
   }
 
-  /** Registers a listener for changes in the number of conditions. */
+  /** Registers a listener for changes in the number of conditions and of `arriving` addresses. */
   onChange(listener: () => void): void {
     this.#onChange = listener
   }

@@ -1,6 +1,6 @@
 /** Turns the collected evidence into conditions, and into one state for each address and service. Pure. */
 import type { Condition } from '../../../base/conditions/condition.ts'
-import { CONDITIONS } from '../../../base/conditions/table.ts'
+import { CONDITIONS, UNKNOWN } from '../../../base/conditions/table.ts'
 import type { EvidenceJson, VerdictJson } from '../../../base/schema/evidence-api.ts'
 import { shownAddress } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
@@ -31,7 +31,7 @@ export function probeConditions({
   const found = new Map<string, Condition>()
   const addressDown = (vip: AnnouncedAddress, why: string, mayHaveMoved = false): void => {
     const [subject, { name }] = [shownAddress(vip), entryNodeOf(vip)!.record]
-    const text = `${subject} on ${name} does not answer: ${why}`
+    const text = `${subject} on ${name} does not answer: ${why}${mayHaveMoved ? `; whether it has moved is ${UNKNOWN}` : ''}`
     found.set(subject, {
       code: mayHaveMoved ? 'address-unreached' : 'address-failing',
       subject,

@@ -2,6 +2,7 @@
  * Reports changes of a service's primary, active node or backups as events, and warns about conditions that outlast a
  * switchover: several primaries, no primary, or a local server that is neither primary nor replica. Does no I/O.
  */
+import { UNKNOWN } from '../../../base/conditions/table.ts'
 import { timeoutMsOf } from '../../../base/config/implied-check.ts'
 import type { EventLog, RecordedEvent } from '../../../base/event-log.ts'
 import { duration, someOf } from '../../../base/format.ts'
@@ -10,7 +11,7 @@ import { checksRole } from '../../../state/services/role-checks.ts'
 import { rankOf, type Service } from '../../../state/services/service.ts'
 import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
 import { shownHealth, type ServiceState } from '../../../state/service-state.ts'
-import { activeNodesOf, passingNodesOf, roleOn, termOf } from './roles.ts'
+import { activeNodesOf, mayServeUnseen, passingNodesOf, roleOn, termOf } from './roles.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** Time for a verdict to reach all nodes, with a margin. */
@@ -116,7 +117,10 @@ function conditionsOf(cluster: ClusterState, state: ServiceState): RoleCondition
   }
   const [primary] = activeNodesOf(cluster, state)!
   if (primary === undefined) {
-    const why = `${name} has no known primary after ${duration(overlapMs(service))}; new connections are refused`
+    const effect = mayServeUnseen(cluster, state)
+      ? `whether an unreachable node is the primary is ${UNKNOWN}, and this node refuses new connections`
+      : 'new connections are refused'
+    const why = `${name} has no known primary after ${duration(overlapMs(service))}; ${effect}`
     return [{ service, event: { type: 'primary', why } }]
   }
   const passing = passingNodesOf(cluster, state)

@@ -44,6 +44,11 @@ export function activeNodesJson(cluster: ClusterState, state: ServiceState): Act
   }))
 }
 
+/** Whether a dead peer runs the service, so that it may serve beyond a partition. */
+export function mayServeUnseen({ known: nodes }: ClusterState, state: ServiceState): boolean {
+  return nodes.some((node) => node.status === 'dead' && stateOn(state, node)?.runs === true)
+}
+
 /** Returns the role fields of a node that runs the service. */
 export function roleOn(
   cluster: ClusterState,

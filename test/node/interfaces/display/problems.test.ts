@@ -62,8 +62,8 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       {},
     ],
     [
-      'bad h2, for 3.0 s: no gossip: its gossip port refuses connections; check systemctl status dpr or the DPR container on that node, and whether a firewall rejects the gossip port',
-      'bad h3, for 1 min: no gossip: gossip probes time out; check the host, and the network and firewalls on the way to 10.1.0.1; if it was removed permanently, run dpr peers forget h3, which retires any VIP that only it lists',
+      'bad h2, for 3.0 s: no gossip: its gossip port refuses connections; whether it serves is unknown from here; check systemctl status dpr or the DPR container on that node, and whether a firewall rejects the gossip port',
+      'bad h3, for 1 min: no gossip: gossip probes time out; whether it serves is unknown from here; check the host, and the network and firewalls on the way to 10.1.0.1; if it was removed permanently, run dpr peers forget h3, which retires any VIP that only it lists',
     ],
   ],
   [
@@ -203,14 +203,25 @@ test.each([
   expect(found.filter(({ about }) => about === 'address')).toMatchObject([{ code }])
 })
 
-test.each([
-  [null, false],
-  ['h1', true],
-])('in a partition, with %s as the receiver of a claimed floating IP, an outage is known: %s', (receiver, isKnown) => {
-  const floatingIp = { provider: 'hook', receiver, observed: isKnown, movingMs: null, lastMoveMs: null }
-  const address = { ...NOBODY, announcer: 'h1', floatingIp }
-  const cluster = clusterOf([{ services: unhealthy('failing') }, { status: 'dead' }], [address])
-  expect(cluster.conditions.some(({ code }) => code === 'service-down')).toBe(isKnown)
+const FAILING = { services: unhealthy('failing') }
+const ENTRY = { ...FAILING, own: { clientsAt: [NOBODY.address] } }
+test.each<[string, Changes[], string, string]>([
+  ['no node gets clients', [FAILING, FAILING], 'service-unknown', 'warning web: the service is unknown from here;'],
+  ['this node gets clients', [ENTRY, FAILING], 'service-down', 'bad web: the service is down for the clients that'],
+  ['a peer gets clients', [FAILING, ENTRY], 'service-down', 'bad h2: web is down for the clients that arrive at h2'],
+])('only a dead node may have a server, and %s', (_, hosts, code, text) => {
+  const cluster = clusterOf([...hosts, { status: 'dead' }], [{ ...NOBODY, announcer: 'h1' }])
+  const found = problems(cluster).filter((one) => one.code.startsWith('service-'))
+  expect(found.map((one) => [one.code, `${one.tone} ${one.who[0]}: ${one.what}`])).toEqual([
+    [code, expect.stringContaining(text.replaceAll('web', WEB.service))],
+  ])
+  expect(headline(cluster)[0]!.text).toMatch(code === 'service-down' ? / is down/u : /^unknown from here: /u)
+})
+
+test('the node IP of a stopped node is no problem, but prevents an all-clear', () => {
+  const cluster = clusterOf([{}, { status: 'left', own: null, ownAddresses: ['10.1.0.2'] }])
+  expect(problems(cluster)).toEqual([])
+  expect(headline(cluster)).toEqual([{ text: 'unknown from here: 10.1.0.2', tone: 'warning' }])
 })
 
 const FUTURE = {

@@ -35,7 +35,12 @@ test.each<[name: string, services: string, nodes: TestNode[], expected: string]>
     'up|up|1 of 1 healthy|',
   ],
   ['no node is selected', web('nodes: [role=web]'), [{}, {}], 'down|down|no node runs it|no node runs it'],
-  ['its only node is dead', web('nodes: [h2]'), [{}, { status: 'dead' }], 'down|down|0 of 1 healthy|h2 without gossip'],
+  [
+    'its only node is dead',
+    web('nodes: [h2]'),
+    [{}, { status: 'dead' }],
+    'down|unknown from here|0 of 1 healthy|h2 without gossip',
+  ],
   ['its only node has left', web('nodes: [h2]'), [{}, { status: 'left' }], 'down|down|no node runs it|no node runs it'],
   [
     'a draining node is a last resort',

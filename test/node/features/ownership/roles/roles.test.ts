@@ -133,7 +133,7 @@ describe('a fault is visible', () => {
     const nodes = [REPLICA, { ...PRIMARY, member: NO_DAEMON, restartLeaseMs: 1_000 }]
     expect(rowsOf(clusterOf(stateWith(PG, nodes, 1)))).toEqual(['pg degraded: primary: h2; standby: h1; h2 restarting'])
     expect(rowsOf(clusterOf(stateWith(PG, nodes, 3_600_000)))).toEqual([
-      'pg down: no known primary; h1 failing; h2 without gossip',
+      'pg down: primary unknown from here; h1 failing; h2 without gossip',
     ])
   })
 
@@ -165,10 +165,8 @@ describe('a fault is visible', () => {
   })
 
   it.each([NO_DAEMON, { status: 'dead' }, { status: 'left' }] as const)('a primary may still run on %o', (member) => {
-    const [{ remedy } = { remedy: '' }] = problems(
-      clusterOf(stateWith(PG, [REPLICA, { ...PRIMARY, member }], 3_600_000)),
-    )
-    expect(remedy).toMatch(/^the primary may still run on h2,/u)
+    const found = problems(clusterOf(stateWith(PG, [REPLICA, { ...PRIMARY, member }], 3_600_000)))
+    expect(found.find(({ about }) => about === 'service')!.remedy).toMatch(/on h2 is unknown from here;.* no roles/u)
   })
 
   it('the split brain warnings of all nodes are one critical problem', () => {
