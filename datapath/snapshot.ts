@@ -253,6 +253,9 @@ export interface SnapshotTable {
    * lease has expired. If no backend node is available, the flow is refused.
    */
   isRemote?: true
+  /** True if this node reaches no healthy backend node. Like `failsClosed`, it affects only rules/owner-answer.ts. */
+  isDown?: true
+  failsClosed?: true
   /** True if the table gives new flows to nodes that are not `eligible`, because no better node is left. */
   hasLastResort?: true
   /**
@@ -335,15 +338,16 @@ export interface Snapshot {
   isDeploying?: true
   /** True with the key `localClients`: `sendsLocalClients` then also applies to the clients behind a peer. */
   placesAllLocalClients?: true
-  rivals?: SnapshotRivals
+  quiet?: SnapshotQuiet
 }
 
-/** Unreachable peers that may have taken over VIPs of this node, beyond a partition. */
-export interface SnapshotRivals {
+/** Keeps this node from fighting over VIPs with lost peers, which may serve them beyond a partition. */
+export interface SnapshotQuiet {
+  /** The VIPs that get only their initial announcements. */
   addresses: readonly number[]
-  /** The `addresses` that get only one initial announcement, because more would alternate with those of a rival. */
-  late: readonly number[]
-  /** As `formatMac` writes them. */
+  /** The VIPs that another node has been seen to serve. */
+  elsewhere: readonly number[]
+  /** The lost peers, against which no VIP is defended. As `formatMac` writes them. */
   macs: readonly string[]
 }
 

@@ -197,7 +197,7 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
   'members.json': {
     content: {
       version: 1,
-      members: [{ id: 'a', address: '10.1.0.2:7600', seenMs: 1, sawLeave: true }],
+      members: [{ id: 'a', address: '10.1.0.2:7600', seenMs: 1 }],
       absent: { record: PACKED, more: [PACKED], savedMs: 1, key: 'k' },
       forgotten: { records: [{ bytes: PACKED, signature: PACKED }], key: 'k' },
     },
@@ -206,7 +206,7 @@ const FILES: Record<string, { content: unknown; use: (files: Files) => boolean |
       const [known] = await MembersFile.load({ ...files, quarantine: () => undefined }, directory, nowMs, nowMs)
       for (const address of known.addresses()) expect(address).toMatch(/^\S+:\d+$/u)
       expect(known.records(['k'])?.ageMs ?? 0).toBeGreaterThanOrEqual(0)
-      return known.forgotten(['k']).length > 0 && known.sawLeave('a')
+      return known.forgotten(['k']).length > 0 && known.ids().includes('a')
     },
   },
   'passed-checks.json': {

@@ -4,7 +4,12 @@
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { type IpView, TCP_ACK, TCP_RST, TCP_SYN } from './ip-view.ts'
-import { ADDRESS_PROBE_SEQUENCE, ARRIVAL_FIRST_PORT, ARRIVAL_PORTS } from './probes-layout.generated.ts'
+import {
+  ADDRESS_PROBE_SEQUENCE,
+  ARRIVAL_FIRST_PORT,
+  ARRIVAL_PORTS,
+  OWNER_PROBE_TTL_MIN,
+} from './probes-layout.generated.ts'
 
 export function isProbePort(port: number): boolean {
   return (port & -ARRIVAL_PORTS) === ARRIVAL_FIRST_PORT
@@ -15,6 +20,18 @@ export function isAddressProbe(packet: IpView): boolean {
   const step = packet.sequence - ADDRESS_PROBE_SEQUENCE
   if (step >>> 0 > 1 || packet.protocol !== PROTOCOL_TCP || !isProbePort(packet.sourcePort)) return false
   return packet.flags === (step === 0 ? TCP_SYN : TCP_RST) && packet.tcpPayloadBytes === 0 && !packet.moreFragments
+}
+
+export const OWNER_PROBE_TTL = 255
+
+/** True for an owner probe. Its TTL shows that it is not from the Internet. */
+export function isOwnerProbe(packet: IpView): boolean {
+  return packet.ttl >= OWNER_PROBE_TTL_MIN && isAddressProbe(packet) && packet.flags === TCP_SYN
+}
+
+/** Returns the answer (../rules/owner-answer.ts) in the reply to an owner probe; undefined if a kernel has replied. */
+export function ownerAnswerIn(packet: IpView): number | undefined {
+  return addressProbeReply(packet) === 'closed' && packet.sequence !== 0 ? packet.sequence : undefined
 }
 
 /** Returns the state of the probed port, or undefined if the packet is no reply to a probe. */

@@ -33,13 +33,13 @@ export interface FirstPacket {
 export function writeFirstPacket(
   bytes: Uint8Array,
   packet: FirstPacket,
-  { udpTtl = 1, sequence = SEQUENCE } = {},
+  { tcpTtl = 64, udpTtl = 1, sequence = SEQUENCE } = {},
 ): number {
   const isTcp = packet.protocol === 'tcp'
   const protocol = isTcp ? PROTOCOL_TCP : PROTOCOL_UDP
   const length = isTcp ? TCP_BYTES : UDP_BYTES
   bytes.fill(0, 0, FIRST_PACKET_BYTES_MAX)
-  const at = writeIpHeader(bytes, packet, protocol, length, isTcp ? 64 : udpTtl)
+  const at = writeIpHeader(bytes, packet, protocol, length, isTcp ? tcpTtl : udpTtl)
   put16(bytes, at, packet.sourcePort)
   put16(bytes, at + 2, packet.port)
   if (isTcp) {

@@ -27,7 +27,7 @@ export type ResetKind = keyof typeof FLAGS
  * Writes an IPv4 segment of the given kind.
  * @param ports client port in the upper 16 bits, service port in the lower 16 bits
  * @param sequence sequence number; for a `refusal`, the acknowledgment number
- * @param ack acknowledgment number of a `question`
+ * @param ack acknowledgment number of a `question`; for a `refusal`, the sequence number
  */
 export function writeReset(
   bytes: Uint8Array,
@@ -82,7 +82,7 @@ function writeSegment(
   const tcpAt = at + ipBytes
   put16(bytes, tcpAt, ports & 0xffff)
   put16(bytes, tcpAt + 2, ports >>> 16)
-  put32(bytes, tcpAt + 8, ack)
+  put32(bytes, tcpAt + (kind === 'refusal' ? 4 : 8), ack)
   put32(bytes, tcpAt + (kind === 'refusal' ? 8 : 4), sequence)
   bytes[tcpAt + 12] = (TCP_BYTES / 4) << 4
   // An ACK probe (`question`) needs the ACK flag, or the client would drop it silently.

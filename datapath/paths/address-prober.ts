@@ -5,6 +5,8 @@
  *                           a move is observed even without clients.
  *   address probe (`ask`)   a SYN that the receiving node's stack answers. A RST then aborts the handshake, so the
  *                           server accepts and logs nothing.
+ *   owner probe (`askOwner`)  an address probe with the highest TTL, for the gateway. The datapath of the VIP's owner
+ *                           answers it to the MAC that delivered it, so neither packet needs a path between the nodes.
  *
  * Address probes use a packet socket. The OUTPUT DNAT rules of Docker and kube-proxy would divert a routed SYN, and the
  * stack drops a reply from a local address.
@@ -17,7 +19,7 @@ import { attachFilter, type Instruction } from '../../system/linux/socket-filter
 import { LOOPBACK_IFINDEX } from '../../system/ip/protocols.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 import { openRawSocket } from '../linux/raw-sockets.ts'
-import { addressProbeReply } from '../packet/address-probe.ts'
+import { addressProbeReply, OWNER_PROBE_TTL, ownerAnswerIn } from '../packet/address-probe.ts'
 import { FIRST_PACKET_BYTES_MAX, writeFirstPacket } from '../packet/first-packet.ts'
 import { IPV6_HEADER_BYTES, IPV6_SOURCE, IpView } from '../packet/ip-view.ts'
 import {
@@ -73,13 +75,21 @@ export interface AddressProbe {
 
 /** `failed`: this host could not send or receive, so the probe proves nothing. */
 export type AddressReply = 'open' | 'closed' | 'silent' | 'failed'
+/** See ../rules/owner-answer.ts. A reply from anything but a VIP owner's datapath counts as `silent`. */
+export type OwnerReply = number | 'silent' | 'failed'
 
 interface PendingProbe extends Pick<AddressProbe, 'ifindex' | 'nextHop' | 'port'> {
   source: Uint8Array
   destination: Uint8Array
   sourcePort: number
   deadlineMs: number
-  resolve: (reply: AddressReply) => void
+  ttl: number
+  resolve: (outcome: Outcome) => void
+}
+
+export interface Outcome {
+  reply: AddressReply
+  answer?: number | undefined
 }
 
 export class AddressProber {
@@ -115,17 +125,27 @@ export class AddressProber {
   }
 
   /** Sends one SYN, and waits for the reply on any interface. Never rejects, and does not keep the process alive. */
-  ask({ source, address, ...path }: AddressProbe, timeoutMs: number): Promise<AddressReply> {
-    return new Promise<AddressReply>((resolve) => {
+  async ask(probe: AddressProbe, timeoutMs: number): Promise<AddressReply> {
+    return (await this.#ask(probe, TTL, timeoutMs)).reply
+  }
+
+  /** Like `ask`, for an owner probe. */
+  async askOwner(probe: AddressProbe, timeoutMs: number): Promise<OwnerReply> {
+    const { reply, answer } = await this.#ask(probe, OWNER_PROBE_TTL, timeoutMs)
+    return answer ?? (reply === 'failed' ? reply : 'silent')
+  }
+
+  #ask({ source, address, ...path }: AddressProbe, ttl: number, timeoutMs: number): Promise<Outcome> {
+    return new Promise<Outcome>((resolve) => {
       const ends = { source: ipBytes(source), destination: ipBytes(address), sourcePort: this.#nextPort() }
-      const probe = { ...path, ...ends, deadlineMs: Infinity, resolve }
+      const probe = { ...path, ...ends, ttl, deadlineMs: Infinity, resolve }
       const isValid = ends.source.length === ends.destination.length && !this.#pending.has(ends.sourcePort)
       // The poll also closes the socket after a failure.
       if (this.#pollMs !== POLL_MS.first) this.#schedule(POLL_MS.first)
-      if (!isValid || !this.#listen() || !this.#transmit(probe, false)) return resolve('failed')
+      if (!isValid || !this.#listen() || !this.#transmit(probe, false)) return resolve({ reply: 'failed' })
       probe.deadlineMs = performance.now() + timeoutMs
       this.#pending.set(probe.sourcePort, probe)
-    }).catch(() => 'failed')
+    }).catch(() => ({ reply: 'failed' }))
   }
 
   /** Pending probes fail. */
@@ -174,7 +194,8 @@ export class AddressProber {
 
   #transmit(probe: PendingProbe, isReset: boolean): boolean {
     const { bytes, address } = this.#memory
-    const length = writeFirstPacket(bytes, { ...probe, protocol: 'tcp', isReset }, { sequence: ADDRESS_PROBE_SEQUENCE })
+    const options = { sequence: ADDRESS_PROBE_SEQUENCE, tcpTtl: isReset ? TTL : probe.ttl }
+    const length = writeFirstPacket(bytes, { ...probe, protocol: 'tcp', isReset }, options)
     const to = this.#linkAddress(probe.source.length > 4 ? ETH_P_IPV6 : ETH_P_IP, probe.ifindex, probe.nextHop)
     return libc.sendto(this.#packetFd, address, length, libc.MSG_DONTWAIT, to, SOCKADDR_LL.bytes) === length
   }
@@ -210,15 +231,16 @@ export class AddressProber {
       const probe = this.#pending.get(headers.destinationPort)
       if (reply === undefined || probe?.port !== headers.sourcePort) continue
       const at = headers.isIpv6 ? IPV6_SOURCE : IPV4_SOURCE
-      if ([...probe.destination, ...probe.source].every((byte, k) => byte === bytes[at + k])) this.#finish(probe, reply)
+      if ([...probe.destination, ...probe.source].every((byte, k) => byte === bytes[at + k]))
+        this.#finish(probe, reply, ownerAnswerIn(headers))
     }
     return false
   }
 
-  #finish(probe: PendingProbe, reply: AddressReply): void {
+  #finish(probe: PendingProbe, reply: AddressReply, answer?: number): void {
     // The server also has a half-open connection if only its reply was lost.
     if (reply !== 'closed') this.#transmit(probe, true)
     this.#pending.delete(probe.sourcePort)
-    probe.resolve(reply)
+    probe.resolve({ reply, answer })
   }
 }

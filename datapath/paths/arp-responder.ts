@@ -14,7 +14,6 @@ import {
   gratuitousRequest,
   parseArp,
 } from '../packet/arp.ts'
-import type { SnapshotRivals } from '../snapshot.ts'
 import type { Pacer } from './pacer.ts'
 
 /** An interface on which VIPs are announced. */
@@ -55,14 +54,14 @@ export class ArpResponder {
    * Handles a received ARP frame and returns any reply or conflict. Pass only broadcast frames and frames to this
    * host's MAC.
    */
-  receive(frame: Uint8Array, nowMs: number, rivals?: SnapshotRivals): ArpOutcome {
+  receive(frame: Uint8Array, nowMs: number): ArpOutcome {
     const { mac } = this.#link
     const message = parseArp(frame)
     if (message === undefined) return {}
     const { operation, sender, target, senderMac } = message
     const isOurs = isOneOf([mac, ...this.#link.otherMacs], senderMac)
     if (!isOurs && this.#addresses.has(sender) && (operation === ARP_REQUEST || operation === ARP_REPLY)) {
-      const isDefended = this.#addresses.defend(sender, senderMac, nowMs, rivals)
+      const isDefended = this.#addresses.defend(sender, senderMac, nowMs)
       return {
         ...(isDefended && { answer: gratuitousRequest(mac, sender) }),
         conflict: { address: sender, mac: senderMac },

@@ -16,7 +16,6 @@ import {
   solicitedNode,
   unsolicitedAdvertisement,
 } from '../packet/nd.ts'
-import type { SnapshotRivals } from '../snapshot.ts'
 import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import type { Pacer } from './pacer.ts'
 import { isOneOf, type ArpOutcome, type ResponderLink } from './arp-responder.ts'
@@ -42,7 +41,7 @@ export class NdpResponder {
   }
 
   /** Handles a received NDP frame and returns any reply or conflict. */
-  receive(frame: Uint8Array, nowMs: number, rivals?: SnapshotRivals): ArpOutcome {
+  receive(frame: Uint8Array, nowMs: number): ArpOutcome {
     const message = parseNd(frame)
     if (message === undefined) return {}
     const { mac } = this.#link
@@ -50,7 +49,7 @@ export class NdpResponder {
     const claimed = this.#announced(type === SOLICITATION ? source : target)
     if (claimed !== undefined && !isOneOf([mac, ...this.#link.otherMacs], message.mac)) {
       const address = ipv6Number(claimed, 0)
-      const isDefended = this.#pacer.defend(address, message.mac, nowMs, rivals)
+      const isDefended = this.#pacer.defend(address, message.mac, nowMs)
       const conflict = { address, mac: message.mac }
       return { ...(isDefended && { answer: unsolicitedAdvertisement(mac, claimed) }), conflict }
     }

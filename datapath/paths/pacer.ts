@@ -13,7 +13,7 @@ import { formatMac } from '../../system/ip/bytes.ts'
 import { TokenBucket } from '../../system/token-bucket.ts'
 import { ANNOUNCE_BURST, announceRate } from '../datapath.ts'
 import { mix } from '../packet/affinity-hash.ts'
-import type { SnapshotRivals } from '../snapshot.ts'
+import type { SnapshotQuiet } from '../snapshot.ts'
 
 /** A late timer may catch up on this time. */
 const BURST_MS = 20
@@ -25,11 +25,6 @@ const JITTER_MS_MAX = 1_000
  * gratuitous ARP per interval. Otherwise two hosts would keep answering each other forever.
  */
 const DEFEND_INTERVAL_MS = 10_000
-/**
- * Interval of the periodic announcements while a VIP has rivals. An announcement takes the clients
- * from a rival that serves them, but without any, a router could send to a dead rival for hours.
- */
-const RIVAL_PAUSE_MS = 60_000
 
 /** The earliest times of a VIP's announcements. */
 export interface AnnounceSchedule {
@@ -51,32 +46,10 @@ interface Announced {
   /** Place in an initial round: a pseudorandom fraction. */
   order: number
   defendedMs: number
-  /** Whether a host other than a rival has announced the VIP since the last scheduled announcement. */
+  /** Whether a host other than a lost peer has announced the VIP since the last scheduled announcement. */
   hasConflict: boolean
-  /** Set while the VIP has rivals. */
-  pause?: { macs: readonly string[]; untilMs: number }
-}
-
-/** Whether to skip a periodic announcement because of these rivals. */
-function isPaused(state: Announced, macs: readonly string[] | undefined, nowMs: number): boolean {
-  if (macs === undefined) {
-    delete state.pause
-    return false
-  }
-  const before = state.pause?.macs ?? []
-  // A rival that is back and has lost the VIP may still be in the ARP caches.
-  const hasReturned = before !== macs && !new Set(before).isSubsetOf(new Set(macs))
-  if (state.pause === undefined || hasReturned || macs.length > before.length) {
-    state.pause = { macs, untilMs: nowMs + RIVAL_PAUSE_MS }
-    return !hasReturned
-  }
-  if (nowMs < state.pause.untilMs) return true
-  state.pause.untilMs = nowMs + RIVAL_PAUSE_MS
-  return false
-}
-
-function rivalsOf(address: number, rivals: SnapshotRivals | undefined): readonly string[] | undefined {
-  return rivals?.addresses.includes(address) === true ? rivals.macs : undefined
+  /** Whether the last periodic announcement was left out. */
+  isSkipped?: boolean
 }
 
 export class Pacer {
@@ -85,6 +58,7 @@ export class Pacer {
   readonly #framesOf: FramesOf
   readonly #addresses = new Map<number, Announced>()
   readonly #bucket = new TokenBucket(announceRate(0), ANNOUNCE_BURST)
+  #quiet: SnapshotQuiet | undefined
   #draws = 0
   #nextMs = Infinity
 
@@ -114,6 +88,14 @@ export class Pacer {
     }
   }
 
+  /** A VIP that is no longer quiet gets the announcement that it has missed. */
+  setQuiet(quiet: SnapshotQuiet | undefined, nowMs: number): void {
+    this.#quiet = quiet
+    for (const state of this.#addresses.values())
+      if (state.isSkipped === true && quiet?.addresses.includes(state.address) !== true)
+        this.#nextMs = state.nextMs = nowMs
+  }
+
   /** Restarts the announcement schedule of all VIPs after an interruption, such as a control plane stall. */
   restart(nowMs: number): void {
     for (const state of this.#addresses.values()) Object.assign(state, { sinceMs: nowMs, round: 0, nextMs: nowMs })
@@ -121,7 +103,7 @@ export class Pacer {
   }
 
   /** Returns the frames to send now, and advances the schedule. */
-  due(nowMs: number, rivals?: SnapshotRivals): Uint8Array[] {
+  due(nowMs: number): Uint8Array[] {
     const frames: Uint8Array[] = []
     if (nowMs < this.#nextMs) return frames
     for (;;) {
@@ -133,7 +115,7 @@ export class Pacer {
         this.#nextMs = Math.min(this.#nextMs, this.#bucket.readyAtMs(nowMs))
         return frames
       }
-      const own = this.#announcement(state, nowMs, rivals)
+      const own = this.#announcement(state, nowMs)
       this.#bucket.charge(nowMs, own.length)
       frames.push(...own)
       this.#advance(state, nowMs)
@@ -156,11 +138,12 @@ export class Pacer {
   }
 
   /** While frames are scarce, a repeat has only one. From the last initial round on, the kinds of frames take turns. */
-  #announcement(state: Announced, nowMs: number, rivals: SnapshotRivals | undefined): Uint8Array[] {
+  #announcement(state: Announced, nowMs: number): Uint8Array[] {
     const { address, round, hasConflict } = state
     const rounds = this.#scheduleMs.length
-    const isEarly = round < (rivals?.late.includes(address) === true ? 1 : rounds)
-    if (isPaused(state, rivalsOf(address, rivals), nowMs) && !isEarly && !hasConflict) return []
+    const isEarly = round < rounds
+    state.isSkipped = !isEarly && !hasConflict && this.#quiet?.addresses.includes(address) === true
+    if (state.isSkipped) return []
     const whole = this.#framesOf(address, isEarly, nowMs)
     if (round === 0 || this.#bucket.has(nowMs, Math.min(whole.length, ANNOUNCE_BURST))) return whole
     const kinds = round < 2 * rounds ? this.#framesOf(address, true, nowMs) : whole
@@ -180,9 +163,9 @@ export class Pacer {
   }
 
   /** Records an address conflict. @returns whether to defend the VIP with one announcement */
-  defend(address: number, mac: Uint8Array, nowMs: number, rivals: SnapshotRivals | undefined): boolean {
+  defend(address: number, mac: Uint8Array, nowMs: number): boolean {
     const state = this.#addresses.get(address)
-    if (state === undefined || rivalsOf(address, rivals)?.includes(formatMac(mac)) === true) return false
+    if (state === undefined || this.#quiet?.macs.includes(formatMac(mac)) === true) return false
     state.hasConflict = true
     if (nowMs - state.defendedMs < DEFEND_INTERVAL_MS) return false
     state.defendedMs = nowMs

@@ -10,6 +10,7 @@
  *   from a peer ───────────────▶ deliver locally, never redirect again
  *   a client behind a peer ────▶ like any client, but a new flow stays here if this node is eligible
  *   non-first fragment ────────▶ follow the first fragment (fragments.ts)
+ *   owner probe ───────────────▶ answer if this node owns the VIP (owner-answer.ts)
  *   forwarding loop ───────────▶ drop (loop-guard.ts)
  *   TCP, UDP, ICMP ────────────▶ tcp-flows.ts, udp-flows.ts, icmp-errors.ts
  *
@@ -40,6 +41,7 @@ import { IcmpErrors } from './icmp-errors.ts'
 import { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { FlowMisses } from './flow-misses.ts'
+import { isOwnerProbe } from '../packet/address-probe.ts'
 import { extensionBytes } from '../packet/ip-view.ts'
 import { probeSender } from '../packet/path-probe.ts'
 import { FLOW_MISSES_LOCAL, Routing } from './routing.ts'
@@ -470,6 +472,7 @@ export class ForwardingCore {
     }
     if (missPolicy === undefined) return packet.local(REASON['not-published'])
     if (packet.fragmentOffset > 0) return this.#fragments.later(sentByMember, nowMs)
+    if (isOwnerProbe(packet) && packet.stripped === 0) return this.#ownerProbe()
     const verdict = this.#transport(bytes, sentByMember, checksumKnown, missPolicy, nowMs)
     if (packet.moreFragments) {
       this.#fragments.first(verdict, nowMs)
@@ -493,6 +496,14 @@ export class ForwardingCore {
     const isHidden = this.packet.isIpv6 && extensionBytes(protocol, 0) > 0
     if (isHidden && !this.routing.filters.isEmpty) return this.packet.drop(DROP.denied, REASON.denied)
     return this.packet.local(REASON['no-flow'])
+  }
+
+  /** An expired claim gets no answer, so that another node takes the VIP. */
+  #ownerProbe(): number {
+    const { packet } = this
+    packet.isAddressProbe = true
+    const isOwner = this.leaseFresh && this.routing.announced.has(packet.destination)
+    return isOwner ? this.#probe(true) : packet.drop(DROP['probe-stranger'])
   }
 
   #probe(isOfMember: boolean): number {

@@ -134,7 +134,6 @@ export class Routing {
   /** See `Snapshot.isDeploying`. */
   isDeploying = false
   placesAllLocalClients = false
-  rivals: Snapshot['rivals']
   /** `SnapshotAddress.announcedOn` by address. */
   announcedOn: ReadonlyMap<number, number | undefined> = new Map()
   /** The `macKey` of `SnapshotAddress.clientsMac` by address; −1 if this node lacks the interface. */
@@ -302,7 +301,6 @@ export class Routing {
     this.isLearning = snapshot.isLearning === true
     this.isDeploying = snapshot.isDeploying === true
     this.placesAllLocalClients = snapshot.placesAllLocalClients === true
-    this.rivals = snapshot.rivals
     this.announcedOn = new Map(snapshot.addresses.map(({ address, announcedOn }) => [address, announcedOn]))
     this.clientsMacs = new Map(
       snapshot.addresses.flatMap(({ address, clientsMac: mac }) =>

@@ -188,7 +188,9 @@ export class Lead {
     if (!this.#core.routing.hasClusterChanged) return
     this.#prober.update(snapshot, nowMs)
     this.#links.follow(this.#core.routing.announced, nowMs)
+    this.#links.setQuiet(snapshot.quiet, nowMs)
     this.#responder?.keepOnly(this.#core.routing.announced, snapshot.isStale)
+    if (snapshot.quiet !== undefined) this.#responder?.withdraw(snapshot.quiet.elsewhere)
     this.#wgIngressDrops?.follow(snapshot.wireguard?.ifindex ?? 0)
   }
 
@@ -206,7 +208,6 @@ export class Lead {
       return isChanged
     }
     this.#links.isPassive = this.#core.routing.isPassive
-    this.#links.rivals = this.#core.routing.rivals
     this.#links.announcedOn = this.#core.routing.announcedOn
     const isOtherwise = this.#links.announce(this.#core.routing.announced, !this.#wasFresh, nowMs)
     this.#responder?.renew(this.#core.routing, this.#core.addresses, this.#values[COUNTER.leaseUntilMs]!, nowMs)

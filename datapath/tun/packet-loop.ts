@@ -138,7 +138,8 @@ export class PacketLoop {
     else if (verdict === VERDICT_REPLY) this.#transmit.reply(slot, slotAddress, nowMs)
     else if (verdict !== VERDICT_HOLD || !this.#keep(slot, frameBytes, nowMs)) {
       core.count(verdict)
-      if (verdict === VERDICT_PROBE) this.#probed(slot, nowMs)
+      if (verdict === VERDICT_PROBE && packet.isAddressProbe) this.#transmit.answerOwnerProbe(slot, slotAddress)
+      else if (verdict === VERDICT_PROBE) this.#probed(slot, nowMs)
       else if (verdict === VERDICT_RESET) this.#transmit.answerReset(slot)
     }
     if (verdict === VERDICT_WAIT) {

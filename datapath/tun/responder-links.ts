@@ -15,7 +15,7 @@ import { Pacer, type AnnounceSchedule } from '../paths/pacer.ts'
 import { ArpResponder, type ArpOutcome, type ResponderLink } from '../paths/arp-responder.ts'
 import { groupsOf, NdpResponder } from '../paths/ndp-responder.ts'
 import type { Ipv6Addresses } from '../rules/ipv6-addresses.ts'
-import type { SnapshotRivals } from '../snapshot.ts'
+import type { SnapshotQuiet } from '../snapshot.ts'
 
 /** Retry interval after a socket could not be opened. */
 const RETRY_MS = 1_000
@@ -52,7 +52,6 @@ interface OpenLink {
 export class ResponderLinks {
   /** While true, requests are answered, but announcements are skipped and address conflicts are not contested. */
   isPassive = false
-  rivals: SnapshotRivals | undefined
   /** The VIPs that only one interface announces. As in the kernel, all interfaces answer requests. */
   announcedOn: ReadonlyMap<number, number | undefined> = new Map()
   readonly #schedule: AnnounceSchedule
@@ -63,6 +62,7 @@ export class ResponderLinks {
   /** ARP and NDP handlers of all interfaces in `#open`. */
   #speakers: readonly Speaker[] = []
   #wanted: readonly DatapathLink[] = []
+  #quiet: SnapshotQuiet | undefined
   #retryMs = Infinity
   #ndRetryMs = -Infinity
   #announced: ReadonlySet<number> = new Set()
@@ -103,6 +103,7 @@ export class ResponderLinks {
       if (kept.some((old) => sameLink(old.link, link))) continue
       const socket = this.#io.open(link.ifindex)
       const pacer = new Pacer(this.#schedule, (...what) => this.#framesOf(open, ...what))
+      pacer.setQuiet(this.#quiet, nowMs)
       const responder = new ArpResponder(this.#responderLink(link), pacer)
       const gateways = cached(() => this.#io.gatewaysOf(link.name))
       const open: OpenLink = { link, pacer, arp: { socket, responder, gateways } }
@@ -133,7 +134,7 @@ export class ResponderLinks {
       const frame = socket.receive()
       if (frame === undefined) return
       if (!mayAnnounce) continue
-      const { answer, conflict } = responder.receive(frame, nowMs, this.rivals)
+      const { answer, conflict } = responder.receive(frame, nowMs)
       if (conflict !== undefined) this.#noteConflict(conflict, nowMs)
       if (conflict !== undefined && this.isPassive) continue
       if (answer !== undefined && socket.send(answer)) this.#values[COUNTER.arpAnswers]!++
@@ -159,6 +160,12 @@ export class ResponderLinks {
     for (const open of this.#open) this.#updateAddresses(open, nowMs)
   }
 
+  setQuiet(quiet: SnapshotQuiet | undefined, nowMs: number): void {
+    this.#quiet = quiet
+    this.#idleUntilMs = -Infinity
+    for (const { pacer } of this.#open) pacer.setQuiet(quiet, nowMs)
+  }
+
   /**
    * Sends the announcements that are due.
    * @param addresses IPv4 and IPv6 address numbers; pass a new set object when they change
@@ -174,7 +181,7 @@ export class ResponderLinks {
       // Update the socket filters and groups before announcing, so that no request for a new VIP is missed.
       this.#listen(open, nowMs)
       if (restart) pacer.restart(nowMs)
-      for (const frame of pacer.due(nowMs, this.rivals)) {
+      for (const frame of pacer.due(nowMs)) {
         const { socket } = u16(frame, 12) === ETH_P_ARP ? arp : nd!
         if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
       }

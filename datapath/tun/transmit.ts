@@ -10,6 +10,10 @@ import type { SendReset } from '../rules/dead-flows.ts'
 import * as libc from '../../system/linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
 import { decrementTtl } from '../packet/checksum.ts'
+import { IPV6_DESTINATION, IPV6_SOURCE } from '../packet/ip-view.ts'
+import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from '../packet/reset.ts'
+import { isOneOf } from '../paths/arp-responder.ts'
+import { ownerAnswer } from '../rules/owner-answer.ts'
 import { cutToKeepalive } from '../packet/keepalive.ts'
 import {
   keepIdentification,
@@ -27,6 +31,7 @@ import { consumeHop } from '../rules/loop-guard.ts'
 import type { WireguardSocket } from '../linux/raw-sockets.ts'
 import { RawTransmitter, type RawTransmitterOptions } from './raw-transmit.ts'
 import {
+  ETHERNET_BYTES,
   ETHERTYPE_AT,
   ETHERTYPE_IPV4,
   ETHERTYPE_IPV6,
@@ -235,6 +240,29 @@ export class Transmitter {
     else this.#raw.reset(source, destination, ports, resetSequence, 'reset')
   }
 
+  /** Answers an owner probe to the MAC that delivered it. The routing table would bypass the gateway. */
+  answerOwnerProbe(slot: Uint8Array, slotAddress: number): void {
+    const { packet, routing, addresses } = this.#core
+    const { source, destination: vip, ports, isIpv6 } = packet
+    const answer = ownerAnswer(routing.services.source, routing.tables, routing.ownAddress, vip)
+    const ack = packet.sequence + 1
+    if (isIpv6) {
+      slot.copyWithin(IP_AT + IPV6_DESTINATION, IP_AT + IPV6_SOURCE, IP_AT + IPV6_DESTINATION)
+      addresses.write(vip, slot, IP_AT + IPV6_SOURCE)
+      writeIpv6Reset(slot, IP_AT, ports, ack, 'refusal', answer)
+    } else writeReset(slot, IP_AT, source, vip, ports, ack, 'refusal', answer)
+    const ownMac = slot.slice(FRAME_AT, FRAME_AT + MAC_BYTES)
+    slot.copyWithin(FRAME_AT, FRAME_AT + MAC_BYTES, FRAME_AT + 2 * MAC_BYTES).set(ownMac, FRAME_AT + MAC_BYTES)
+    slot.fill(0, VNET_AT, FRAME_AT)
+    this.flush()
+    // VLAN interfaces can share a MAC.
+    for (const [ifindex, mac] of this.#macOfInterface) {
+      if (!isOneOf([mac], ownMac)) continue
+      this.#addFrame(ifindex, slotAddress, ETHERNET_BYTES + (isIpv6 ? IPV6_RESET_BYTES : RESET_BYTES))
+      this.#send(this.#frames, this.#packetFd)
+    }
+  }
+
   /** Sends all queued packets, after which their slots can be reused. */
   flush(): void {
     this.#mirror?.flush()
@@ -268,6 +296,11 @@ export class Transmitter {
     for (let i = 0; i < 6; i++) slot[FRAME_AT + i] = routing.mac[member * 6 + i]!
     slot.set(ownMac, FRAME_AT + 6)
     slot[VNET_AT] = slot[VNET_AT]! & vnet.NEEDS_CSUM
+    this.#addFrame(ifindex, slotAddress, frameBytes)
+  }
+
+  #addFrame(ifindex: number, slotAddress: number, frameBytes: number): void {
+    const { packet } = this.#core
     const batch = this.#frames
     if (batch.full) this.flush()
     const at = batch.count * SOCKADDR_LL_BYTES
@@ -302,9 +335,9 @@ export class Transmitter {
   }
 
   /** Sends a batch and updates the counters with the results. */
-  #send(batch: SendBatch, fd: number, counter: number, fallbackFd?: number): void {
+  #send(batch: SendBatch, fd: number, counter?: number, fallbackFd?: number): void {
     batch.flush(fd, fallbackFd)
-    this.#values[counter]! += batch.sent
+    if (counter !== undefined) this.#values[counter]! += batch.sent
     batch.sent = 0
     if (batch.queueFull > 0) this.#values[DROP['send-queue-full']]! += batch.queueFull
     if (batch.failed > 0) this.#values[DROP['send-failed']]! += batch.failed

@@ -76,7 +76,7 @@ const snapshot = fields(
     wireguard: fields({ ifindex: number, mtu: number }, { wgIngress: fields({ ifindex: number, mac }) }),
     guessesUntilMs: number,
     untrackedUdp: fields({ first: number, last: number }),
-    rivals: fields({ addresses: numbers, late: numbers, macs: texts }),
+    quiet: fields({ addresses: numbers, elsewhere: numbers, macs: texts }),
   },
 )
 const page = fields(

@@ -75,7 +75,7 @@ export interface HostProbes {
   /** Creates a sender of TCP keepalives to clients. */
   readonly clients: () => Pick<ClientProber, 'ask' | 'close'>
   /** Creates a prober that tests a VIP, node IP or floating IP on the clients' path. */
-  readonly addresses: () => Pick<AddressProber, 'send' | 'ask' | 'close'>
+  readonly addresses: () => Pick<AddressProber, 'send' | 'ask' | 'askOwner' | 'close'>
   /** Creates the beacons that detect another cluster on an anycast VIP. */
   readonly beacons: (nodeAddress: number) => Pick<AnycastBeacons, 'send' | 'receive' | 'close'>
   /** Whether a remote port answers a SYN with a SYN-ACK in time. Its server sees no connection. Never rejects. */

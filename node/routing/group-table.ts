@@ -119,6 +119,8 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const table: SnapshotTable = {
     ...options,
     ...(view.isRemote && { isRemote: true }),
+    ...(!view.members.some(isServing) && { isDown: true }),
+    ...(group.selection?.failsClosed === true && { failsClosed: true }),
     ...(hasLastResort && { hasLastResort }),
     ...(sendsLocalClients(view, settings, refusing, hashTable) && {
       sendsLocalClients: true,
@@ -137,6 +139,10 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
     result,
     loadThreshold: loadThreshold(view, settings),
   }
+}
+
+function isServing({ health, status, reachable }: PolicyMember): boolean {
+  return health === 'healthy' && reachable && status !== 'dead' && status !== 'left'
 }
 
 const nodesOfSlots = new WeakMap<readonly number[], readonly number[]>()

@@ -62,11 +62,11 @@ export function buildCluster(
     ...(isStale && { isStale: true as const }),
     ...(claims.isPassive && { isPassive: true as const }),
     ...(clusterState.plan.placesAllLocalClients && { placesAllLocalClients: true as const }),
-    ...(claims.rivals && {
-      rivals: {
-        ...claims.rivals,
-        addresses: claims.rivals.addresses.map((one) => ipNumber(one)),
-        late: claims.rivals.late.map((one) => ipNumber(one)),
+    ...(claims.quiet && {
+      quiet: {
+        ...claims.quiet,
+        addresses: claims.quiet.addresses.map((one) => ipNumber(one)),
+        elsewhere: claims.quiet.elsewhere.map((one) => ipNumber(one)),
       },
     }),
     ...(wireguard !== undefined && { wireguard }),

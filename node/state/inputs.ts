@@ -12,8 +12,8 @@ export interface ClaimState {
   announced: ReadonlySet<string>
   /** Whether the announced VIPs get only ARP replies and no gratuitous ARP. */
   isPassive: boolean
-  /** The claimed VIPs that unreachable peers may have taken over, and the MACs of these peers. See `SnapshotRivals`. */
-  rivals?: { addresses: readonly string[]; late: readonly string[]; macs: readonly string[] } | undefined
+  /** See `SnapshotQuiet`. */
+  quiet?: { addresses: readonly string[]; elsewhere: readonly string[]; macs: readonly string[] } | undefined
   /** Maps each VIP that this node used to own to the id of its current owner. */
   formers: ReadonlyMap<string, string>
   /** Number of claims that peers have outranked since the start. */

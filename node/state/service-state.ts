@@ -82,8 +82,6 @@ export interface ServiceGroup extends Pick<Service, 'policy' | 'affinity'> {
 interface Change {
   readonly health: Health
   readonly sinceMs: number
-  /** Start of the latest period in which the node was not healthy. */
-  readonly failedMs: number
 }
 
 /** The last change of health on each node, by node id. A node that has always been healthy has none. */
@@ -148,11 +146,6 @@ export function tierIn({ backends }: ServiceGroup, { index, drains }: { index: n
   return backend === undefined ? TIER.none : tierOf(backend, drains)
 }
 
-/** Returns a node's last change of health in the group of an address. */
-export function changeAt({ changes, byVip }: ServiceState, address: string, id: string): Change | undefined {
-  return changes.get(byVip.has(address) ? address : isIpv6Text(address) ? 'IPv6' : 'IPv4')?.get(id)
-}
-
 /** Returns a service's IPv4 health on a node for display, and the time of its last change, if there was one. */
 export function shownHealth(state: ServiceState, node: ServingNode): { health: Health; sinceMs?: number } {
   return state.changes.get(SHOWN)?.get(node.id) ?? { health: stateOn(state, node)?.health ?? 'refused' }
@@ -181,10 +174,9 @@ export function deriveService(
     const next = new Map<string, Change>()
     nodes.forEach(({ id }, place) => {
       const last = known?.get(id)
-      const failedMs = last === undefined || last.health === 'healthy' ? nowMs : last.failedMs
       if (last?.health === health[place]) next.set(id, last!)
       else if (last !== undefined || health[place] !== usual(place))
-        next.set(id, { health: health[place]!, sinceMs: nowMs, failedMs })
+        next.set(id, { health: health[place]!, sinceMs: nowMs })
     })
     if (next.size > 0) changes.set(scope, next)
     return next

@@ -12,7 +12,7 @@ export function fakeProber(
     {
       neighbours: () => ({ ask, counters, close }),
       ping: () => ({ ask: async () => 'failed' }),
-      addresses: () => ({ send: () => undefined, ask: async () => 'silent', close }),
+      addresses: () => ({ send: () => undefined, ask: async () => 'silent', askOwner: async () => 'silent', close }),
       isPortOpen: async () => false,
     },
     nowMs,

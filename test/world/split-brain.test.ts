@@ -1,89 +1,22 @@
 /** A floating VIP in a partition whose sides both reach the router. The VIP starts on h1. */
-import { expect, it } from 'vitest'
-import { ARP_REQUEST, parseArp } from '../../datapath/packet/arp.ts'
-import { type Cluster, inCluster } from './cluster.ts'
+import { describe, expect, it } from 'vitest'
+import { longIf } from '../long.ts'
+import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
-const holders = (c: Cluster) => c.site.world.history.moves.map(({ to }) => to)
+const holders = (c: Cluster) => c.site.world.history.moves.map(({ to }) => to).join(' ')
 
-it.each<[string, number, (c: Cluster) => () => void]>([
-  ['between two nodes', 2, (c) => c.partition(['h1'])],
-  ['of the owner', 3, (c) => c.partition(['h1'])],
-  ['of a standby', 3, (c) => c.partition(['h2'])],
-  ['in which the owner still hears its peer', 2, (c) => c.drop(({ from, to }) => from === 'h1' && to === 'h2')],
-])('a partition %s moves the VIP away and back', (_, nodes, cut) =>
-  inCluster({ nodes }, async (c) => {
-    await c.request()
-    const heal = cut(c)
-    await c.pass(40_000)
-    heal()
-    await c.pass(10_000)
-    expect(holders(c)).toEqual(['h1', expect.any(String), 'h1'])
-  }),
-)
+async function owners(c: Cluster): Promise<string[]> {
+  const all = await Promise.all(c.running.map((name) => c.status(name)))
+  return c.running.filter((_, i) => all[i]!.announces.length > 0)
+}
 
-it.each([2, 3])('of %i nodes, the side whose servers recover in a partition keeps yielding', (nodes) =>
-  inCluster({ nodes }, async (c) => {
-    await c.request()
-    const starts = c.names.slice(1).map((name) => c.node(name).kill('server'))
-    await c.pass(15_000)
-    c.partition(['h1'])
-    await c.pass(15_000)
-    for (const start of starts) start()
-    await c.pass(30_000)
-    expect(holders(c)).toEqual(['h1', expect.any(String), 'h1'])
-  }),
-)
-
-it('a server that restarts in a partition does not make its side yield', () =>
-  inCluster({ nodes: 2 }, async (c) => {
-    await c.pass(10_000)
-    c.partition(['h1'])
-    await c.pass(5_000)
-    const start = c.node('h2').kill('server')
-    await c.pass(5_000)
-    start()
-    // h1 tries once a minute, and h2 takes the clients back.
-    await c.within(70_000, () => holders(c).at(-1) === 'h1')
-    await c.within(5_100, () => holders(c).at(-1) === 'h2')
-  }))
-
-it('a primary that is promoted in a partition gets the VIP', () =>
-  inCluster({ nodes: 2, services: ['db'] }, async (c) => {
-    c.partition(['h1'])
-    await c.pass(20_000)
-    expect(holders(c).at(-1)).toBe('h1')
-    for (const name of c.names) c.node(name).isPrimary = name === 'h2'
-    await c.within(15_000, () => holders(c).at(-1) === 'h2')
-  }))
-
-it('without failback, a second partition moves the VIP once too', () =>
-  inCluster({ nodes: 2, config: { nopreempt: true } }, async (c) => {
-    for (const name of c.names) {
-      const heal = c.partition([name])
-      await c.pass(20_000)
-      heal()
-      await c.pass(10_000)
-    }
-    expect(holders(c)).toEqual(['h1', 'h2', 'h1'])
-  }))
-
-it('a router that never asks again returns to the old owner after the new one has died', () =>
-  inCluster({ nodes: 2 }, async (c) => {
-    c.partition(['h1'])
-    await c.pass(10_000)
-    c.powerOff('h2')
-    await c.pass(60_000)
-    expect(holders(c)).toEqual(['h1', 'h2', 'h1'])
-  }))
-
-it('a router that has missed a failover learns of it within 5 s', () =>
-  inCluster({}, async (c) => {
-    const reconnect = c.drop(({ to }) => to === 'router')
-    c.powerOff('h1')
-    await c.pass(15_000)
-    reconnect()
-    await c.within(5_100, () => holders(c).length === 2)
-  }))
+/** Cuts a node from its peers, except for the clients' path through the router. */
+function cut(c: Cluster, node: string): () => void {
+  const isNode = (name: string) => c.names.includes(name)
+  return c.drop(
+    ({ from, to, isClientPath }) => isNode(from) && isNode(to) && (from === node) !== (to === node) && !isClientPath,
+  )
+}
 
 /** Stops h1 as `dpr node stop` does. @returns a function that starts it again */
 async function stop(c: Cluster): Promise<() => void> {
@@ -93,50 +26,111 @@ async function stop(c: Cluster): Promise<() => void> {
   return start
 }
 
-it('a stopped node that starts in a partition leaves the VIP to its peer, which expects no rival', () =>
-  inCluster({ nodes: 2 }, async (c) => {
-    const start = await stop(c)
-    const heal = c.partition(['h1'])
-    start()
-    await c.pass(20_000)
-    expect(await c.watch(20_000, () => holders(c).at(-1))).toEqual(['h2'])
-    heal()
-    await c.pass(10_000)
-    expect(holders(c).at(-1)).toBe('h1')
-  }))
+describe('with a view through the gateway', () => {
+  const rows: [string, Setup, string][] = [
+    ['of the owner from a majority', {}, 'h1'],
+    ['of a standby', {}, 'h2'],
+    ['between two nodes with the TUN datapath', { nodes: 2, datapath: 'tun' }, 'h1'],
+    ['with only a UDP service', { nodes: 2, services: ['voice'] }, 'h1'],
+    ['with hooks', { hooks: true }, 'h1'],
+  ]
+  for (const [index, [title, setup, node]] of rows.entries())
+    it(`a partition ${title} moves nothing`, longIf(index > 0), () =>
+      inCluster(setup, async (c) => {
+        const before = holders(c)
+        const heal = cut(c, node)
+        await c.pass(20_000)
+        expect(await owners(c)).toEqual(['h1'])
+        heal()
+        await c.pass(5_000)
+        expect([holders(c), await owners(c)]).toEqual([before, ['h1']])
+      }),
+    )
 
-it('a primary that has rejoined after a stop keeps the VIP if it reboots in a partition', () =>
-  inCluster({ nodes: 2, services: ['web', 'db'] }, async (c) => {
-    const start = await stop(c)
-    start()
+  it.each(['powerOff', 'crash', 'stall'] as const)('the other side takes the VIP after %s of the owner', (fault) =>
+    inCluster({ nodes: 2 }, async (c) => {
+      cut(c, 'h1')
+      await c.pass(8_000)
+      c[fault]('h1')
+      await c.within(4_000, () => holders(c) === 'h1 h2')
+    }),
+  )
+
+  it('an owner whose own server is down keeps the VIP while it redirects', () =>
+    inCluster({}, async (c) => {
+      c.node('h1').kill('server')
+      cut(c, 'h3')
+      await c.pass(20_000)
+      expect(holders(c)).toBe('h1')
+    }))
+
+  it('the VIP follows the primary, and the old owner stops answering ARP', () =>
+    inCluster({ nodes: 2, services: ['web', 'db'] }, async (c) => {
+      cut(c, 'h1')
+      c.node('h1').kill('server')()
+      await c.pass(15_000)
+      for (const primary of ['h2', 'h1']) {
+        for (const name of c.names) c.node(name).isPrimary = name === primary
+        await c.pass(15_000)
+        expect(await owners(c)).toEqual([primary])
+      }
+      expect(holders(c)).toBe('h1 h2 h1')
+    }))
+
+  const absences: [string, (c: Cluster) => (() => void) | Promise<() => void>][] = [
+    ['a stall', (c) => c.stall('h1')],
+    ['an isolation', (c) => c.isolate('h1')],
+    ['a power loss', (c) => c.powerOff('h1')],
+    ['a stop', stop],
+  ]
+  for (const [index, [title, leave]] of absences.entries())
+    it(`an owner that returns from ${title} leaves the VIP alone until the new owner dies`, longIf(index > 0), () =>
+      inCluster({ nodes: 2 }, async (c) => {
+        const end = await leave(c)
+        await c.pass(8_000)
+        cut(c, 'h1')
+        end()
+        await c.pass(15_000)
+        expect([holders(c), await owners(c)]).toEqual(['h1 h2', ['h2']])
+        c.powerOff('h2')
+        await c.within(3_000, () => holders(c) === 'h1 h2 h1')
+      }),
+    )
+})
+
+describe('without a view', () => {
+  it.each([
+    ['between two nodes', 2, 'h1', 'h1 h2'],
+    ['of a standby', 3, 'h3', 'h1 h3'],
+  ])('a partition %s moves the VIP once, and its end does not', (_, nodes, node, moves) =>
+    inCluster({ nodes, config: { nopreempt: true } }, async (c) => {
+      const heal = c.partition([node])
+      await c.pass(70_000)
+      heal()
+      await c.pass(10_000)
+      expect([holders(c), await owners(c)]).toEqual([moves, [moves.slice(-2)]])
+    }),
+  )
+
+  it('the owner that has the clients wins against a newer claim', () =>
+    inCluster({ nodes: 2, config: { nopreempt: true } }, async (c) => {
+      const heal = c.partition(['h1'])
+      await c.pass(10_000)
+      const resume = c.stall('h1')
+      await c.pass(3_000)
+      resume()
+      await c.pass(10_000)
+      heal()
+      await c.pass(10_000)
+      expect([holders(c), await owners(c)]).toEqual(['h1 h2 h1', ['h1']])
+    }))
+})
+
+it('a router that has missed a failover learns of it as soon as it answers again', () =>
+  inCluster({}, async (c) => {
+    const reconnect = c.drop(({ to }) => to === 'router')
+    c.powerOff('h1')
     await c.pass(15_000)
-    const boot = c.powerOff('h1')
-    c.partition(['h1'])
-    await c.pass(5_000)
-    boot()
-    await c.pass(50_000)
-    // h2 tries once a minute, and h1 takes the clients back.
-    await c.within(30_000, () => holders(c).at(-1) === 'h2')
-    await c.within(5_100, () => holders(c).at(-1) === 'h1')
+    reconnect()
+    await c.within(5_100, () => /^h1 h[23]$/u.test(holders(c)))
   }))
-
-it.each([
-  ['isolate', 1, 'h1 h2 h1 h2'],
-  ['powerOff', 4, 'h1 h2 h1 h2 h1 h2'],
-] as const)('an owner that returns in a partition after %s yields after %i announcements', (fault, count, moves) =>
-  inCluster({ nodes: 2 }, async (c) => {
-    const repair = c[fault]('h1')
-    await c.pass(5_000)
-    c.partition(['h1'])
-    repair()
-    // h2 may be dead, so h1 must announce the VIP. The router's cache would hide how often it does.
-    let announcements = 0
-    c.drop(({ from, to }, frame) => {
-      const arp = from === 'h1' && to === 'router' ? parseArp(frame) : undefined
-      if (arp?.operation === ARP_REQUEST && arp.sender === arp.target) announcements++
-      return false
-    })
-    await c.pass(30_000)
-    expect([announcements, holders(c).join(' ')]).toEqual([count, moves])
-  }),
-)

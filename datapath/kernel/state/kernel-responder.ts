@@ -77,6 +77,14 @@ export class KernelResponder {
     }
   }
 
+  /** Ends the answers for VIPs that another host serves, also if they are inherited or paused. */
+  withdraw(addresses: readonly number[]): void {
+    for (const at of this.#offsets()) {
+      const address = this.#view.getUint32(at + RESPONDER_VIP.number)
+      if (addresses.includes(address) && !this.#renewed.has(address)) this.#setLease(at, 0n)
+    }
+  }
+
   /** Returns the number of answers since the last call. */
   takeAnswers(): number {
     const before = this.#answers

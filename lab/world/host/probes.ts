@@ -5,12 +5,13 @@ import {
   ARRIVAL_PORTS,
   ARRIVAL_SEQUENCE,
 } from '../../../datapath/packet/probes-layout.generated.ts'
-import { addressProbeReply } from '../../../datapath/packet/address-probe.ts'
+import { addressProbeReply, OWNER_PROBE_TTL, ownerAnswerIn } from '../../../datapath/packet/address-probe.ts'
+import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { whoHas } from '../../../datapath/packet/arp.ts'
 import { writeClientProbe } from '../../../datapath/packet/client-probe.ts'
 import { PORT_PROBE_BYTES_MAX } from '../../../datapath/packet/port-probe.ts'
 import { TCP_RST, TCP_SYN } from '../../../datapath/packet/ip-view.ts'
-import type { AddressProbe, AddressReply } from '../../../datapath/paths/address-prober.ts'
+import type { AddressProbe, AddressReply, Outcome } from '../../../datapath/paths/address-prober.ts'
 import type { PingedHost, PingResult } from '../../../datapath/paths/host-ping.ts'
 import { PendingQueries } from '../../../datapath/paths/neighbours.ts'
 import type { HostProbes, NeighbourProber } from '../../../node/host/probes.ts'
@@ -23,12 +24,14 @@ import type { Stack } from '../machine/stack.ts'
 import {
   hasPort,
   icmpFrame,
+  IP_AT,
   isIpv4,
   L4_AT,
   NO_DATA,
   PROTOCOL_AT,
   SOURCE_AT,
   tcpFrame,
+  TTL_AT,
   udpFrame,
 } from '../network/frames.ts'
 import { ICMP_ECHO, ICMP_ECHO_REPLY } from '../network/router.ts'
@@ -42,6 +45,8 @@ const SYN = { flags: TCP_SYN, sequence: 0, ack: 0, data: NO_DATA }
 export function networkProbes(stack: Stack, process: Process): Omit<HostProbes, 'servers' | 'loadSource'> {
   const close = (): void => undefined
   let count = Math.floor(stack.now())
+  const ask = (probe: AddressProbe, timeoutMs: number, ttl?: number) =>
+    probeAddress(stack, process, probe, ARRIVAL_FIRST_PORT + (count++ % ARRIVAL_PORTS), timeoutMs, ttl)
   return {
     neighbours: () => arpProber(stack, process),
     ping: () => ({ ask: (host, timeoutMs) => ping(stack, process, host, timeoutMs) }),
@@ -54,8 +59,8 @@ export function networkProbes(stack: Stack, process: Process): Omit<HostProbes, 
       close,
     }),
     addresses: () => ({
-      ask: (probe, timeoutMs) =>
-        probeAddress(stack, process, probe, ARRIVAL_FIRST_PORT + (count++ % ARRIVAL_PORTS), timeoutMs),
+      ask: async (probe, timeoutMs) => (await ask(probe, timeoutMs)).reply,
+      askOwner: async (probe, timeoutMs) => (await ask(probe, timeoutMs, OWNER_PROBE_TTL)).answer ?? 'silent',
       send(source, address, { protocol, port }) {
         const tuple = {
           local: parseIpv4(source),
@@ -109,21 +114,27 @@ function probeAddress(
   probe: AddressProbe,
   localPort: number,
   timeoutMs: number,
-): Promise<AddressReply> {
+  ttl?: number,
+): Promise<Outcome> {
   const nic = stack.nics.find(({ ifindex }) => ifindex === probe.ifindex)
-  if (nic === undefined) return Promise.resolve('failed')
-  const { promise, resolve } = Promise.withResolvers<AddressReply>()
+  if (nic === undefined) return Promise.resolve({ reply: 'failed' })
+  const { promise, resolve } = Promise.withResolvers<Outcome>()
   const tuple = { local: parseIpv4(probe.source), localPort, remote: parseIpv4(probe.address), remotePort: probe.port }
   const transmit = (flags: number, sequence: number): void => {
     const frame = tcpFrame(tuple, { ...SYN, flags, sequence })
     frame.set([...probe.nextHop, ...nic.mac])
+    if (ttl !== undefined && flags === TCP_SYN) {
+      frame[TTL_AT] = ttl
+      setIpv4Checksum(frame, IP_AT, L4_AT - IP_AT)
+    }
     nic.transmit(frame)
   }
   let reply: AddressReply | undefined
+  let answer: number | undefined
   const finish = (): void => {
     endCapture()
     if (reply !== 'closed') transmit(TCP_RST, ADDRESS_PROBE_SEQUENCE + 1)
-    resolve(reply ?? 'silent')
+    resolve({ reply: reply ?? 'silent', answer })
   }
   const cancel = process.post(finish, timeoutMs)
   const endCapture = stack.capture((_, frame) => {
@@ -132,6 +143,7 @@ function probeAddress(
     if (packet.source !== tuple.remote || packet.destination !== tuple.local || packet.sourcePort !== probe.port) return
     reply = addressProbeReply(packet)
     if (reply === undefined) return
+    answer = ownerAnswerIn(packet)
     cancel()
     process.post(finish, POLL_MS)
   })

@@ -5,8 +5,8 @@ import { type DnsNetwork, DnsUpdates } from '../../features/ownership/dns/dns-up
 import { hookProvider } from '../../features/ownership/dns/hook-provider.ts'
 import { FitnessWatch } from '../../features/ownership/fitness/fitness-watch.ts'
 import { FailoverRunner } from '../../features/ownership/vips/failover-runner.ts'
-import { sideOf } from '../../features/ownership/vips/rivals.ts'
-import { servableAt } from '../../routing/backends.ts'
+import { HolderProbe } from '../../features/reachability/holder-probe.ts'
+import { coverageOf, servableAt } from '../../routing/backends.ts'
 import { rendezvous } from '../../state/name-hashes.ts'
 import type { Core } from './core.ts'
 import { wireFloatingIps } from './floating-ips.ts'
@@ -34,6 +34,7 @@ export function wireOwnership(
     publish: (unfit, yielded) => record.setUnfit(unfit, yielded),
     nowMs: boottimeMs,
   })
+  const holderProbe = new HolderProbe(host.interfaces, prober, () => control.clusterState)
   const failover = new FailoverRunner({
     config,
     membership,
@@ -41,13 +42,14 @@ export function wireOwnership(
     rendezvous,
     leases,
     prober,
+    askOwner: (address) => holderProbe.askOwner(address, () => control.published.snapshot),
     handoff,
     ability: {
       isReached: (address, sinceMs) => fitness.isReached(address, sinceMs),
       isProven: (address) => fitness.isProven(address),
       hasBackend: (address) => servableAt(control.clusterState, address).length > 0,
-      hasPathTo: (id) => control.clusterState.known.some((one) => one.id === id && one.policy.reachable),
-      sideOf: (address) => sideOf(control.clusterState, address, (peer) => wiring.cluster.sawLeave(peer)),
+      coverageOf: (address) => coverageOf(control.clusterState, address),
+      handshakeMs: (address) => evidence.handshakeMs(address),
     },
     canEnforce: () => obstacleOf(choice) === undefined,
     eventLog,

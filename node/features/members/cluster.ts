@@ -199,7 +199,7 @@ export class Cluster {
    */
   async stop(leave: boolean): Promise<void> {
     clearInterval(this.#timer)
-    await Promise.all([this.#remember(leave), this.policy.stop(), this.#incarnations.stop({ once: true })])
+    await Promise.all([this.#remember(), this.policy.stop(), this.#incarnations.stop({ once: true })])
     await this.#mdns?.stop()
     await this.membership.stop(leave)
     this.#memberLog.stop()
@@ -228,11 +228,6 @@ export class Cluster {
 
   onKeys(listener: () => unknown): void {
     this.#keyListeners.push(listener)
-  }
-
-  /** Whether a peer still lists this node as `left`, because they have not met since this node's stop. */
-  sawLeave({ record, metAt }: Member): boolean {
-    return metAt === undefined && this.#known.sawLeave(record.id)
   }
 
   /** The nodes that have been away for so long that gossip has dropped them, but that may return. */
@@ -320,12 +315,12 @@ export class Cluster {
     this.#warnings.raise('duplicate-node-id', text)
   }
 
-  async #remember(isLeaving = false): Promise<void> {
+  async #remember(): Promise<void> {
     const version = this.membership.version()
     const nowMs = this.#host.clock.boottimeMs()
-    if (!isLeaving && version === this.#notedVersion && nowMs - this.#notedMs < REMEMBER_ANYWAY_MS) return
+    if (version === this.#notedVersion && nowMs - this.#notedMs < REMEMBER_ANYWAY_MS) return
     try {
-      this.#known.note(this.membership.members(), isLeaving)
+      this.#known.note(this.membership.members())
       const key = this.#keys.fingerprints[0]!
       this.#known.noteRecords(this.membership.saved(), key)
       const forgotten = this.membership.forgotten().map(({ signed }) => signed)

@@ -29,8 +29,6 @@ interface RememberedMember {
   address: string
   /** Time last seen alive, ms since 1970. Only the wall clock survives a reboot. */
   seenMs: number
-  /** Set if the member was alive when this node left the cluster, and has not been seen since. */
-  sawLeave?: boolean | undefined
 }
 
 /**
@@ -69,7 +67,6 @@ const fileSchema = z.object({
       id: z.string().min(1).max(ID_CHARACTERS_MAX),
       address: z.string().refine(isEndpoint),
       seenMs: z.number().min(0),
-      sawLeave: z.boolean().optional(),
     }),
   ),
   /** Pages of member records: the first in `record`, and the others in `more`. */
@@ -147,10 +144,6 @@ export class MembersFile {
     return [...this.#byId.values()]
   }
 
-  sawLeave(id: string): boolean {
-    return this.#byId.get(id)?.sawLeave === true
-  }
-
   ids(): string[] {
     return [...this.#byId.keys()]
   }
@@ -206,18 +199,16 @@ export class MembersFile {
   }
 
   /** Updates the saved address and last-seen time of all alive and suspect members. */
-  note(members: readonly Member[], isLeaving = false): void {
+  note(members: readonly Member[]): void {
     const seenMs = this.#nowMs()
     for (const { record, status, self } of members) {
       if (self || (status !== 'alive' && status !== 'suspect')) continue
       const address = endpointText({ address: memberAddress(record), port: record.gossipPort })
       const known = this.#byId.get(record.id)
-      const sawLeave = isLeaving && status === 'alive'
-      const isCurrent = known?.address === address && seenMs - known.seenMs < REFRESH_MS
-      if (isCurrent && sawLeave === this.sawLeave(record.id)) continue
+      if (known?.address === address && seenMs - known.seenMs < REFRESH_MS) continue
       // Drop older entries with the same address, because a reinstalled host has a new identity at the same address.
       for (const [id, other] of this.#byId) if (other.address === address) this.#byId.delete(id)
-      this.#byId.set(record.id, { id: record.id, address, seenMs, ...(sawLeave && { sawLeave }) })
+      this.#byId.set(record.id, { id: record.id, address, seenMs })
     }
     this.#forget()
   }

@@ -6,8 +6,11 @@
  *            └─▶ silent, serves-less ──▶ serves
  */
 
-/** The result of one probe. Undefined says nothing about the holder: this node could not send the probe. */
-export type HolderAnswer = 'serves' | 'serves-less' | 'silent' | undefined
+/**
+ * The result of one probe. Undefined says nothing about the holder: this node could not send the probe. `here`:
+ * the probe has returned to this node.
+ */
+export type HolderAnswer = 'here' | 'serves' | 'serves-less' | 'silent' | undefined
 
 export interface AddressView {
   /** `silent`: there is no view, because the address has never answered. `stopped`: it has served, and no longer does. */
@@ -22,12 +25,15 @@ const PROBES_MAX = 12
 const TRIES = 3
 /** Ticks between two probes: while a serving address misses probes, and otherwise. */
 const PAUSE_TICKS = { missing: 5, usual: 10 }
+/** The same for routine addresses. If there are more of them, they share one probe per tick. */
+const ROUTINE_TICKS = 20
 /** Longer than a burst of loss, and than a provider's blackout during a move on the other side. */
 const STOPPED_MS = 1_500
 const UNWATCHED: AddressView = { is: 'silent', sinceMs: -Infinity }
 
 interface Watched {
   view: AddressView
+  answer?: HolderAnswer
   /** Ticks instead of times, so that a stall of this process cannot end the wait for an answer. */
   startTick: number
   dueTick: number
@@ -42,6 +48,7 @@ export class AddressWatch {
   readonly #changed: () => void
   readonly #watched = new Map<string, Watched>()
   #timer: NodeJS.Timeout | undefined
+  #routine: ReadonlySet<string> = new Set()
   #tick = 0
   #hasChanged = false
 
@@ -55,9 +62,11 @@ export class AddressWatch {
   /**
    * Watches these addresses, and forgets all others. Start while the holder is only suspect, so that `pending` delays no
    * failover. Leave an address out while it arrives on this side, whose answers would count as the holder's.
+   * @param routine further addresses, which are probed less often because no decision waits for them
    */
-  follow(addresses: readonly string[]): void {
-    const wanted = new Set(addresses)
+  follow(addresses: readonly string[], routine: readonly string[] = []): void {
+    this.#routine = new Set(routine)
+    const wanted = new Set(addresses).union(this.#routine)
     for (const address of this.#watched.keys()) if (!wanted.has(address)) this.#watched.delete(address)
     for (const address of wanted.difference(this.#watched)) {
       const view = { is: 'pending', sinceMs: this.#nowMs() } as const
@@ -70,6 +79,11 @@ export class AddressWatch {
   /** An address that is not followed is `silent`. */
   viewOf(address: string): AddressView {
     return this.#watched.get(address)?.view ?? UNWATCHED
+  }
+
+  /** Returns the result of the latest probe that has ended. */
+  answerOf(address: string): HolderAnswer {
+    return this.#watched.get(address)?.answer
   }
 
   close(): void {
@@ -87,7 +101,8 @@ export class AddressWatch {
     const due = all.filter(([, { dueTick }]) => dueTick <= tick).sort(([, a], [, b]) => a.dueTick - b.dueTick)
     for (const [address, one] of due.slice(0, PROBES_MAX)) {
       const isMissing = one.view.is === 'serves' && one.misses > 0
-      one.dueTick = tick + (++one.sent < TRIES ? 1 : PAUSE_TICKS[isMissing ? 'missing' : 'usual'])
+      const usual = this.#routine.has(address) ? Math.max(ROUTINE_TICKS, this.#routine.size) : PAUSE_TICKS.usual
+      one.dueTick = tick + (++one.sent < TRIES ? 1 : isMissing ? PAUSE_TICKS.missing : usual)
       void this.#probe(address).then((answer) => this.#note(one, answer))
     }
     if (!this.#hasChanged) return
@@ -96,6 +111,8 @@ export class AddressWatch {
   }
 
   #note(one: Watched, answer: HolderAnswer): void {
+    this.#hasChanged ||= answer !== one.answer
+    one.answer = answer
     if (answer === 'serves') {
       one.misses = 0
       one.servedMs = this.#nowMs()
@@ -104,7 +121,7 @@ export class AddressWatch {
     if (++one.misses < TRIES || this.#nowMs() - one.servedMs < STOPPED_MS) return
     const { is } = one.view
     if (is === 'serves') this.#set(one, answer === undefined ? 'silent' : 'stopped')
-    else if (is === 'pending' || is === 'silent') this.#set(one, answer ?? 'silent')
+    else if (is === 'pending' || is === 'silent') this.#set(one, answer === 'serves-less' ? answer : 'silent')
   }
 
   #set(one: Watched, is: AddressView['is']): void {

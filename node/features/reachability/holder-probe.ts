@@ -2,6 +2,9 @@
  * Probes an address as a client behind the gateway would, and compares its holder with what this side could serve. An
  * address without a gateway or without a TCP port cannot be probed.
  */
+import { compareAnswers, ownerAnswer } from '../../../datapath/rules/owner-answer.ts'
+import type { Snapshot } from '../../../datapath/snapshot.ts'
+import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
 import { healthyNodesOf, servableAt, servicesAt } from '../../routing/backends.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
@@ -18,6 +21,8 @@ const REPLY_MS = 400
 const SERVICES_MAX = 4
 /** For how long a gateway's ARP reply is used. Switches limit the rate of ARP. */
 const GATEWAY_MS = 1_000
+/** For a VIP whose services all use UDP, or have an access list that could drop the probe. */
+const DISCARD_PORT = 9
 
 export class HolderProbe {
   readonly #prober: Prober
@@ -56,6 +61,28 @@ export class HolderProbe {
     if (open!.length + closed!.length === 0) return replies.includes('failed') ? undefined : 'silent'
     const lacksOurs = closed!.some((state) => servable.has(state) && !mayRedirect(cluster, state, address))
     return lacksOurs && open!.every((state) => servable.has(state)) ? 'serves-less' : 'serves'
+  }
+
+  /** Like `ask`, for a VIP. Its owner's datapath answers one probe for all services, including those without a TCP port. */
+  async askOwner(address: string, snapshotOf: () => Snapshot | undefined): Promise<HolderAnswer> {
+    const cluster = this.#clusterState()
+    const vip = cluster.addresses.find((one) => one.address === address)
+    const route = vip && this.#routes.to(vip, cluster)
+    if (route?.router === undefined) return 'silent'
+    const mac = await this.#gatewayOf(route, cluster.nowMs)
+    if (mac === undefined) return undefined
+    const open = servicesAt(cluster, address).find(
+      ({ service: { protocol, allow, deny } }) => protocol === 'tcp' && allow === undefined && deny === undefined,
+    )
+    const reply = await this.#prober.owner(route, mac, address, open?.service.ports[0]?.first ?? DISCARD_PORT, REPLY_MS)
+    const snapshot = snapshotOf()
+    if (reply === 'silent') return reply
+    if (reply === 'failed' || snapshot === undefined) return undefined
+    const { services, tables, members, self } = snapshot
+    const answer = compareAnswers(reply, ownerAnswer(services, tables, members[self]!.address, ipNumber(address)))
+    // A suspect's servers still count here, although they may be on the owner's side.
+    const isSettled = this.#clusterState().members.every(({ status }) => status !== 'suspect')
+    return answer === 'serves-less' && !isSettled ? 'serves' : answer
   }
 
   async #gatewayOf({ link, router }: ClientRoute, nowMs: number): Promise<string | undefined> {

@@ -2,7 +2,7 @@
  * Sends this node's probes of other hosts and of service addresses. It collects evidence; the schedules and verdicts
  * belong to the callers. Each purpose has its own rate limit, so no purpose can starve another. No method rejects.
  */
-import type { AddressReply } from '../../../datapath/paths/address-prober.ts'
+import type { AddressReply, OwnerReply } from '../../../datapath/paths/address-prober.ts'
 import type { PingedHost, PingResult } from '../../../datapath/paths/host-ping.ts'
 import type { NeighbourCounters, NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
 import type { Attachment, Member } from '../../../gossip/types.ts'
@@ -173,6 +173,22 @@ export class Prober {
     this.#addresses ??= this.#probes.addresses()
     return this.#addresses.ask(
       { ifindex: link.ifindex, nextHop: parseMac(nextHopMac), source, address, port },
+      timeoutMs,
+    )
+  }
+
+  /** Asks the owner of a VIP, through the gateway, what it serves. */
+  async owner(
+    { link, source }: ClientRoute,
+    gatewayMac: string,
+    address: string,
+    port: number,
+    timeoutMs: number,
+  ): Promise<OwnerReply> {
+    if (!this.#admit('address-watch')) return 'failed'
+    this.#addresses ??= this.#probes.addresses()
+    return this.#addresses.askOwner(
+      { ifindex: link.ifindex, nextHop: parseMac(gatewayMac), source, address, port },
       timeoutMs,
     )
   }

@@ -1,7 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { Pacer } from '../../../datapath/paths/pacer.ts'
 import { ArpResponder, type ResponderLink } from '../../../datapath/paths/arp-responder.ts'
-import type { SnapshotRivals } from '../../../datapath/snapshot.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp } from '../../../datapath/packet/arp.ts'
 import { parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
 import { parseIpv4 } from '../../../system/ip/ip-text.ts'
@@ -37,37 +36,38 @@ function arp(operation: number, sender: string, senderMac: Uint8Array, target: s
   return frame
 }
 
-describe('a VIP with rivals', () => {
-  const [RIVAL, DEAD] = ['02:00:00:00:00:03', '02:00:00:00:00:04']
-  const rivals: SnapshotRivals = { addresses: [P], late: [], macs: [RIVAL, DEAD] }
+describe('a quiet VIP', () => {
+  const LOST = '02:00:00:00:00:03'
+
+  function quietSpeaker() {
+    const responder = speaker()
+    responder.update(new Set([P]), 0)
+    responder.setQuiet({ addresses: [P], elsewhere: [], macs: [LOST] }, 0)
+    return responder
+  }
 
   /** Returns the seconds at which the VIP is announced. */
-  function announcements(responder: Pacer, untilS: number, now = rivals): number[] {
+  function announcements(responder: Pacer, untilS: number): number[] {
     const times = []
-    responder.update(new Set([P]), 0)
     for (let ms = responder.nextMs; ms < untilS * 1_000; ms = responder.nextMs)
-      if (responder.due(ms, now).length > 0) times.push(ms / 1_000)
+      if (responder.due(ms).length > 0) times.push(ms / 1_000)
     return times
   }
 
-  it('gets its initial announcements, then one a minute, and one when a rival returns', () => {
-    const responder = speaker()
-    expect(announcements(responder, 200)).toEqual([0, 0.2, 1, 3, 63, 123, 183])
-    expect(announcements(responder, 250, { ...rivals, macs: [DEAD] })).toEqual([203])
-    expect(announcements(responder, 260, { ...rivals, addresses: [] })).toEqual([253, 258])
-  })
-
-  it('gets one initial announcement if a rival may already announce it', () => {
-    expect(announcements(speaker(), 100, { ...rivals, late: [P] })).toEqual([0, 63])
+  it('gets only its initial announcements, and the next one as soon as it is no longer quiet', () => {
+    const responder = quietSpeaker()
+    expect(announcements(responder, 200)).toEqual([0, 0.2, 1, 3])
+    responder.setQuiet(undefined, 200_000)
+    expect(announcements(responder, 210)).toEqual([200, 205])
   })
 
   it.each([
-    ['is not defended against a rival', parseMac(RIVAL), false, []],
+    ['is not defended against a lost peer', parseMac(LOST), false, []],
     ['is defended against another host, and announced again', CLIENT, true, [13]],
   ])('%s', (_, mac, isDefended, times) => {
-    const responder = speaker()
+    const responder = quietSpeaker()
     announcements(responder, 10)
-    const { answer } = responder.receive(arp(ARP_REQUEST, '10.1.0.101', mac, '10.1.0.101'), 10_000, rivals)
+    const { answer } = responder.receive(arp(ARP_REQUEST, '10.1.0.101', mac, '10.1.0.101'), 10_000)
     expect([answer !== undefined, announcements(responder, 60)]).toEqual([isDefended, times])
   })
 })

@@ -8,5 +8,7 @@
 /* The sequence numbers of their SYNs. */
 #define ARRIVAL_SEQUENCE 0x44505241
 #define ADDRESS_PROBE_SEQUENCE 0x44505250
+/* An owner probe is an address probe that is sent with TTL 255, and has passed at most one router (RFC 5082). */
+#define OWNER_PROBE_TTL_MIN 254
 
 #endif

@@ -194,6 +194,15 @@ verified_once enum verdict begin_tcp(void)
 	return is_syn(packet) ? follow_syn(config, per_cpu, table_of(config, packet), packet, &flow, bucket) : punt(per_cpu, PASS_UNKNOWN);
 }
 
+/* Only the worker answers an owner probe, because the answer shows that the daemon runs. */
+inline_always int is_owner_probe(void *context, enum hook hook, struct packet *packet)
+{
+	const void *ip;
+
+	return is_address_probe(packet) && !packet->is_tunnelled &&
+	       (ip = header_at(context, hook, packet, ETH_HLEN, sizeof(struct iphdr))) && hops_left(packet, ip) >= OWNER_PROBE_TTL_MIN;
+}
+
 /* The flow stage. Returns UNDECIDED for the first packet of a flow that needs an entry. */
 inline_always enum verdict follow_flow(void *context, enum hook hook, const struct config *config, struct per_cpu *per_cpu,
 				       struct packet *packet)
@@ -206,6 +215,8 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 		return TO_WORKER;
 	if (!is_udp(packet)) {
 		if (is_syn(packet) || is_address_probe(packet)) {
+			if (is_owner_probe(context, hook, packet))
+				return hook == XDP ? TO_WORKER : punt(per_cpu, PASS_PROTOCOL);
 			note_origin(context, hook, packet);
 			if (is_syn(packet) && is_from_other_nic(context, hook, packet)) {
 				/* XDP may see a port of the VIP's bond, so `dpr_tc` decides. */

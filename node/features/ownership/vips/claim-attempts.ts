@@ -9,7 +9,8 @@
  *   owner cannot serve ─────────▶ the same, once this node has tested its own link (../fitness)
  *   owner is excluded ──────────▶ the same, but a refusal is overridden (../../../state/enforcement.ts)
  *
- * With `hooks.failover: majority`, contact with most nodes replaces the ARP checks (majority.ts).
+ * Unless the owner has released the VIP, the takeover rule must allow the claim too (vip-views.ts). With
+ * `hooks.failover: majority`, contact with most nodes replaces the ARP checks (majority.ts).
  *
  * Candidates take turns (candidacy.ts). A turn lasts longer than gossip needs to converge. If two nodes still claim the
  * same VIP, the claim ranking decides.
@@ -21,6 +22,7 @@ import { CLAIMS_MAX } from '../../../../gossip/members/member-record.ts'
 import type { Member } from '../../../../gossip/types.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { present, previousOf, type Claimants, type PreviousVipOwner, type Vip } from '../../../state/claims.ts'
+import type { AddressView } from '../../reachability/address-watch.ts'
 import { AddressProbes, PROBE_WAIT_MS, type ArpChecks } from './arp-checks.ts'
 import type { Candidacy, CandidacyParts } from './candidacy.ts'
 import { RECHECK_MS } from './claim-verifier.ts'
@@ -28,6 +30,7 @@ import type { FailoverActions, FailoverInput } from './failover-actions.ts'
 import type { Majority } from './majority.ts'
 import type { ClaimReason } from './own-claims.ts'
 import { FAILBACK_SYNCS_MAX, PULL_MAX_MS, RELEASES_MAX, VipTransfer, type TransferKind } from './vip-transfer.ts'
+import type { VipViews } from './vip-views.ts'
 import type { WithheldVips } from './withheld-vips.ts'
 
 /** How long each failover candidate waits for the candidate ahead of it. */
@@ -52,6 +55,7 @@ export interface AttemptParts extends CandidacyParts {
   arp: ArpChecks
   majority: Majority
   withheld: WithheldVips
+  views: VipViews
   /** Gossip timers, if a VIP may fail over before its owner is declared dead. */
   fastFailover: Pick<GossipConfig, 'probeDeadlineMs' | 'probeFinalMs' | 'accusersWanted'> | undefined
 }
@@ -71,6 +75,8 @@ interface Attempt {
   transfer: VipTransfer | undefined
   /** Whether the flow sync was started while the dead owner's kernel still answers ARP for the VIP. */
   pulling: boolean
+  /** Whether only the takeover rule prevents the claim. ARP probes then pause, because a partition can last. */
+  isBarred: boolean
 }
 
 /** The inputs for the decision about one VIP. */
@@ -210,17 +216,10 @@ export class ClaimAttempts {
     const { address } = vip
     const attempt = this.#attempts.get(address)
     const transfer = attempt?.transfer
-    // Once the owner has released the VIP or timed out, do not wait for its claim to disappear from gossip.
+    // Once the owner has released the VIP, do not wait for its claim to disappear from gossip.
     const release = transfer?.releaseState(now.isTop, nowMs)
     if (release === 'waiting') return undefined
-    if (release === 'released' && isCutOffOwner(transfer!, claimants, input)) {
-      const { from } = transfer!
-      const why = `failback postponed: ${from.record.name} does not respond, and this node has no path to it`
-      this.#reportNotClaimed(address, attempt!, 'unanswered', from, why)
-      this.#forget(address)
-      return undefined
-    }
-    if (release === 'released') {
+    if (release === 'released' || (release === 'unanswered' && this.#hasLetGo(now, attempt!, nowMs))) {
       // Clients may have reused the ports of the synced flows. The claim then starts a new sync, as in a failover.
       if (transfer!.isSyncOutdated(nowMs)) this.#parts.actions.add({ do: 'end-pull', address })
       const { from, kind } = transfer!
@@ -237,16 +236,41 @@ export class ClaimAttempts {
   }
 
   /**
+   * Whether an owner that has not responded to the release request no longer serves the VIP. If it does, it is asked
+   * again: a handover needs both nodes.
+   */
+  #hasLetGo({ vip: { address }, segment, isPreferredOwner }: Situation, attempt: Attempt, nowMs: number): boolean {
+    const { arp, views } = this.#parts
+    attempt.probes ??= new AddressProbes(nowMs)
+    const isFree = arp.isFree(address, segment, attempt.probes, !isPreferredOwner, nowMs)
+    if (views.mayTake(address, nowMs) && isFree) return true
+    if (attempt.probes.answeredBy === undefined && views.answerOf(address, false, nowMs) !== 'serves') return false
+    const { from } = attempt.transfer!
+    this.#reportNotClaimed(
+      address,
+      attempt,
+      'unanswered',
+      from,
+      `${from.record.name} still serves the VIP, but does not respond`,
+    )
+    attempt.transfer!.retry(nowMs)
+    attempt.probes = undefined
+    return false
+  }
+
+  /**
    * Starts the ARP checks while the owner is suspect, so that they are complete when it is declared dead. The first
    * candidate does not wait for that verdict if the owner's host answers no ARP either. The suspicion timeout protects
    * stalled daemons, but the kernel of such a host would still reply.
    */
   #takeFromSuspect(now: Situation, owner: Member, input: FailoverInput, nowMs: number): Ground | undefined {
-    const { arp, majority, leases, fastFailover } = this.#parts
+    const { arp, majority, leases, views, fastFailover } = this.#parts
     const { vip, segment, isPreferredOwner, isTop } = now
     const { address } = vip
     const place = placeOf(now, true, nowMs)
-    if (place === undefined || place > 1 || majority.applies) {
+    const isNear = place !== undefined && place <= 1
+    const mayTake = isNear && views.mayTake(address, nowMs)
+    if (!isNear || majority.applies) {
       this.#forget(address)
       return undefined
     }
@@ -264,13 +288,13 @@ export class ClaimAttempts {
     const isConfirmed = (owner.accusers ?? 0) >= Math.min(timers.accusersWanted, possibleAccusers)
     // Without a third node for indirect probes, the probe that caused the suspicion took longer.
     const probedMs = owner.statusSinceMs - (possibleAccusers > 1 ? timers.probeDeadlineMs : timers.probeFinalMs)
-    if (!isFree || !isSilent || !isConfirmed || nowMs - probedMs < SILENT_HOST_MS) return undefined
+    if (!isFree || !mayTake || !isSilent || !isConfirmed || nowMs - probedMs < SILENT_HOST_MS) return undefined
     return { reason: isPreferredOwner ? 'home' : 'took-over', previous: previousOf(owner, 'dead') }
   }
 
   /** Takes over a VIP without an owner: the owner is dead or has left, or the VIP was never claimed. */
   #takeVacant(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
-    const { actions, arp, majority } = this.#parts
+    const { actions, arp, majority, views } = this.#parts
     const { candidacy, vip, claimants, segment, isPreferredOwner } = now
     const { address } = vip
     const gone = claimants.gone?.member
@@ -293,17 +317,29 @@ export class ClaimAttempts {
     const dueMs = Math.max(attempt.vacantMs, attempt.probes?.answeredMs ?? -Infinity) + delayMs
     // The first candidate's turn begins only when the owner's kernel stops answering, so the second must observe that.
     const isWatching = place <= 1 && gone?.deadReason === 'daemon-only' && !majority.applies
-    if (nowMs < dueMs - AHEAD_MS && attempt.probes === undefined && !isWatching) {
+    if (nowMs < dueMs - AHEAD_MS && attempt.probes === undefined && !isWatching && !attempt.isBarred) {
       actions.wake(dueMs - AHEAD_MS)
       return undefined
     }
+    const takeoverMs = views.takeoverAtMs(address, attempt.isBarred && place > 1, nowMs, attempt.vacantMs)
+    const isLate = nowMs < (takeoverMs ?? -Infinity) - AHEAD_MS
+    if (attempt.isBarred && isLate) {
+      attempt.probes = undefined
+      if (takeoverMs === Infinity)
+        this.#reportNotClaimed(address, attempt, 'serves', gone, whyBarred(input.watch.viewOf(address).is))
+      return undefined
+    }
+    // The turns begin when the rule allows the claim.
+    const mayTake = nowMs >= (takeoverMs ?? Infinity) + delayMs
     attempt.probes ??= new AddressProbes(nowMs)
     const reason = isPreferredOwner ? 'home' : 'took-over'
     const previous = gone && previousOf(gone, gone.status)
     if (majority.applies) {
       actions.wakeSoon(nowMs)
       const turnMs = gone === undefined ? dueMs : Math.max(dueMs, majority.settledMs + delayMs)
-      if (majority.isConfirmed(attempt.probes)) return nowMs < turnMs ? undefined : { reason, previous }
+      const isConfirmed = majority.isConfirmed(attempt.probes)
+      attempt.isBarred ||= isConfirmed && isLate
+      if (isConfirmed) return nowMs < turnMs || !mayTake ? undefined : { reason, previous }
       // Without a majority, only the preferred owner may claim the VIP, after the usual ARP checks.
       if (!isPreferredOwner) {
         if (nowMs >= dueMs + NO_MAJORITY_MS)
@@ -312,6 +348,7 @@ export class ClaimAttempts {
       }
     }
     const isFree = arp.isFree(address, segment, attempt.probes, !isPreferredOwner, nowMs)
+    attempt.isBarred ||= isFree && isLate
     if (!claimants.unverified.every(({ member }) => candidacy.mayOverrule(address, member, attempt.vacantMs!)))
       return undefined
     // The owner's daemon has crashed or hangs, but its kernel answers probes for a little longer.
@@ -326,7 +363,7 @@ export class ClaimAttempts {
       actions.add({ do: 'pull', address, epoch: now.epoch, previous })
     }
     // Do not wait for the sync, because the next candidate's turn is running out.
-    if (isFree) return { reason, previous }
+    if (isFree) return mayTake ? { reason, previous } : undefined
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
     if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isPreferredOwner, input, nowMs)
     else if (nowMs >= dueMs + TURN_MS && !isPreferredOwner && !arp.isOn(segment, nowMs)) {
@@ -376,6 +413,7 @@ export class ClaimAttempts {
       told: undefined,
       transfer: undefined,
       pulling: false,
+      isBarred: false,
     }
     this.#attempts.set(address, made)
     return made
@@ -439,18 +477,11 @@ export class ClaimAttempts {
   }
 }
 
+function whyBarred(view: AddressView['is']): string {
+  return view === 'serves' ? 'another node answers its clients' : 'no reachable node has a healthy server for it'
+}
+
 /** @param withDraining whether draining nodes are candidates too, because no working owner is left */
 function placeOf({ candidacy, vip, claimants, segment, isWithheld }: Situation, withDraining: boolean, nowMs: number) {
   return isWithheld ? 0 : candidacy.place(vip, claimants, segment, withDraining, nowMs)
-}
-
-/** Whether a failback would take a VIP from a working owner whose connections this node could not forward. */
-function isCutOffOwner(
-  { kind, from, isAwaitingRelease }: VipTransfer,
-  { first }: Claimants,
-  input: FailoverInput,
-): boolean {
-  const { id } = from.record
-  const isOwner = first?.member.record.id === id && first.member.status === 'alive'
-  return kind === 'returned' && isAwaitingRelease && isOwner && !input.hasPathTo(id)
 }

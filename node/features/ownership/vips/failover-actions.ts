@@ -1,11 +1,10 @@
 /** Inputs and output actions of the VIP failover state machine in failover.ts. */
 import type { Member } from '../../../../gossip/types.ts'
 import type { SegmentLink } from '../../../host/links/own-links.ts'
+import type { Coverage } from '../../../routing/backends.ts'
+import type { AddressWatch } from '../../reachability/address-watch.ts'
 import type { Service } from '../../../state/services/service.ts'
 import type { PreviousVipOwner, Vip } from '../../../state/claims.ts'
-
-/** How this node's side of a partition compares with the other side. */
-export type Side = 'stronger' | 'equal' | 'weaker'
 
 /** What this node knows about its own ability to serve a VIP. */
 export interface Ability {
@@ -15,9 +14,9 @@ export interface Ability {
   isProven: (address: string) => boolean
   /** Whether this node reaches a healthy backend node of any service at the VIP. */
   hasBackend: (address: string) => boolean
-  /** Whether this node can forward packets to a peer. */
-  hasPathTo: (id: string) => boolean
-  sideOf: (address: string) => Side
+  coverageOf: (address: string) => Coverage
+  /** Time of the latest TCP handshake of a client that has entered here. */
+  handshakeMs: (address: string) => number
 }
 
 export interface FailoverInput extends Ability {
@@ -35,6 +34,8 @@ export interface FailoverInput extends Ability {
   isStale: boolean
   /** Whether an announce hook moves the VIPs. If so, ARP may not show which node has a VIP. */
   isHooked: boolean
+  hasMasterHook: boolean
+  watch: Pick<AddressWatch, 'viewOf' | 'answerOf'>
   /** Time since the last gossip exchange with any peer; Infinity if there was none. */
   lastExchangeAgeMs: number
   /** Whether the flow sync requested for a VIP has finished or timed out. */

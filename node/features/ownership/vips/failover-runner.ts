@@ -20,6 +20,7 @@ import type { ClaimLink } from '../../../host/links/own-links.ts'
 import type { EventLog, EventType } from '../../../base/event-log.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { ClaimState } from '../../../state/inputs.ts'
+import { AddressWatch, type HolderAnswer } from '../../reachability/address-watch.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
 import { floatingVips, isClaimed, withWithheld, type Rendezvous, type PreviousVipOwner } from '../../../state/claims.ts'
 import { enforcedServices } from '../../../state/enforcement.ts'
@@ -105,6 +106,8 @@ export interface FailoverRunnerOptions {
   rendezvous: Rendezvous
   leases: RestartLeases
   prober: Pick<Prober, 'neighbour'>
+  /** Probes a VIP through the gateway. */
+  askOwner: (address: string) => Promise<HolderAnswer>
   handoff: FlowSync
   ability: Ability
   /** Whether this node's datapath can enforce `failClosed` and `targetPort`. Assumed if absent. */
@@ -116,6 +119,7 @@ export interface FailoverRunnerOptions {
 export class FailoverRunner {
   readonly #options: FailoverRunnerOptions
   readonly #failover: Failover
+  readonly #watch: AddressWatch
   readonly #hooks: AddressHooks
   readonly #notifyHooks: NotifyHooks
   /** Warnings about the notification hooks whose latest run failed, by hook. */
@@ -130,6 +134,7 @@ export class FailoverRunner {
   #soon: NodeJS.Immediate | undefined
   #lastEvaluation = { version: -1, failoverVersion: 0, isStale: false, atMs: -Infinity }
   #running = false
+  #hasMasterHook: boolean
 
   constructor(options: FailoverRunnerOptions) {
     const { config, membership, rendezvous, leases, runProgram } = options
@@ -145,6 +150,11 @@ export class FailoverRunner {
       fastFailover: config.gossip.preset === 'lan' ? lanConfig() : undefined,
       nowMs: this.#options.nowMs(),
     })
+    this.#watch = new AddressWatch(options.askOwner, options.nowMs, () => {
+      this.#failover.viewChanged()
+      this.evaluate()
+    })
+    this.#hasMasterHook = config.hooks.notifyMaster !== undefined
     this.#hooks = new AddressHooks(runProgram, config.hooks, config.name)
     this.#notifyHooks = new NotifyHooks(runProgram, config.hooks, config.name, (run, failure) =>
       this.#notified(run, failure),
@@ -168,6 +178,7 @@ export class FailoverRunner {
     this.#running = false
     clearTimeout(this.#timer)
     clearImmediate(this.#soon)
+    this.#watch.close()
     for (const end of this.#ends.splice(0)) end()
     if (!release) return
     const { handoff } = this.#options
@@ -185,6 +196,7 @@ export class FailoverRunner {
   setHooks(paths: HookPaths & NotifyPaths): void {
     this.#hooks.update(paths)
     this.#notifyHooks.update(paths)
+    this.#hasMasterHook = paths.notifyMaster !== undefined
     this.#notifyFailures.clear()
     this.#failover.forgetFailures()
     this.#evaluateSoon()
@@ -242,22 +254,25 @@ export class FailoverRunner {
       isStale,
       lastExchangeAgeMs,
       isHooked: this.#hooks.movesAddresses,
+      hasMasterHook: this.#hasMasterHook,
+      watch: this.#watch,
       isPulled: (address: string) => handoff.isPulled(address),
       isPulledFromAll: (address: string) => handoff.isPulledFromAll(address),
     }
     const actions = this.#failover.evaluate(input, nowMs)
+    this.#watch.follow(this.#failover.watched(false), this.#failover.watched(true))
     const isChanged = this.#failover.version !== this.#lastEvaluation.failoverVersion
     this.#lastEvaluation = { version, failoverVersion: this.#failover.version, isStale, atMs: nowMs }
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
-      const { claims, announced, isPassive, rivals, formers, withheld, ignoredClaims } = this.#failover
+      const { claims, announced, isPassive, quiet, formers, withheld, ignoredClaims } = this.#failover
       control.setClaims({
         claims,
         reasons: new Map(claims.map(({ address }) => [address, this.#reasonOf(address)])),
         announced,
         isPassive,
-        rivals,
+        quiet,
         formers: new Map(formers),
         lost: this.#failover.counts.lost,
         withheld: new Set(withheld),

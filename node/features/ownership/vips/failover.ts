@@ -8,8 +8,10 @@
  *      │                            no ARP reply │          │
  *      └── outranked while paused                └─ paused ◀── stalled, or isolated (arp-checks.ts)
  *
- * claim-attempts.ts has the transition to "announced", and own-claims.ts has the others.
+ * claim-attempts.ts has the transition to "announced", and own-claims.ts has the others. No VIP is claimed or resumed,
+ * and no claim is kept, while another host serves the VIP (vip-views.ts).
  */
+import { isDeepStrictEqual } from 'node:util'
 import type { Claim } from '../../../../gossip/types.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { ClaimIndex, type Claimants, type IgnoredClaims, type Vip } from '../../../state/claims.ts'
@@ -29,7 +31,7 @@ import {
 import { Majority } from './majority.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
 import { OwnerHistory } from './owner-history.ts'
-import { Rivals } from './rivals.ts'
+import { VipViews } from './vip-views.ts'
 import { WithheldVips } from './withheld-vips.ts'
 
 export interface FailoverOptions extends Pick<AttemptParts, 'rendezvous' | 'leases' | 'fastFailover'> {
@@ -55,10 +57,11 @@ export interface FailoverCounts {
 export class Failover {
   readonly #parts: AttemptParts
   readonly #attempts: ClaimAttempts
-  readonly #rivals: Rivals
   /** From the latest full evaluation. */
   #candidacy: Candidacy | undefined
   #probesAnswered = 0
+  #quietVersion = 0
+  quiet: ClaimState['quiet']
   /** Input of the latest full evaluation, if that evaluation found nothing to do and nothing pending. */
   #settled: { input: FailoverInput; version: number } | undefined
 
@@ -66,15 +69,27 @@ export class Failover {
     const actions = new FailoverActions()
     const arp = new ArpChecks(actions, silentMs, expectsPeers, nowMs)
     const majority = new Majority()
-    const claims = new OwnClaims(self, rendezvous, actions, {
+    const views = new VipViews(actions)
+    const claims = new OwnClaims(self, rendezvous, actions, views, {
       isFree: (address, segment, probes, isForeign, atMs) =>
         (majority.applies && majority.isConfirmed(probes)) || arp.isFree(address, segment, probes, isForeign, atMs),
     })
     const verifier = new ClaimVerifier(actions, arp)
     const [history, withheld] = [new OwnerHistory(self), new WithheldVips()]
-    this.#parts = { rendezvous, leases, fastFailover, actions, arp, majority, claims, verifier, history, withheld }
+    this.#parts = {
+      rendezvous,
+      leases,
+      fastFailover,
+      actions,
+      arp,
+      majority,
+      claims,
+      verifier,
+      history,
+      withheld,
+      views,
+    }
     this.#attempts = new ClaimAttempts(this.#parts)
-    this.#rivals = new Rivals(actions)
   }
 
   /**
@@ -83,7 +98,7 @@ export class Failover {
    * @returns the actions to execute, in order
    */
   evaluate(input: FailoverInput, nowMs: number): FailoverAction[] {
-    const { actions, arp, majority, claims, history, verifier, rendezvous } = this.#parts
+    const { actions, arp, majority, claims, history, verifier, views, rendezvous } = this.#parts
     actions.wakeMs = Infinity
     actions.routineMs = Infinity
     claims.see(input)
@@ -97,6 +112,7 @@ export class Failover {
     }
     this.#settled = undefined
     verifier.begin(input.members)
+    views.begin(input, nowMs)
     majority.update(input.members, nowMs)
     const candidacy = (this.#candidacy = new Candidacy(this.#parts, input))
     if (isStill) {
@@ -119,7 +135,7 @@ export class Failover {
         if (!input.isHooked) this.#verify(vip, claimants, candidacy, nowMs)
         if (!claims.has(vip.address)) this.#attempts.consider(vip, claimants, candidacy, nowMs)
       }
-      this.#rivals.follow(claims.held, input, nowMs)
+      this.#updateQuiet()
       // At this point every pending operation has set its deadline, so `wakeMs` shows whether any operation is pending.
       const isWaiting = isStill || actions.wakeMs !== Infinity || !this.#attempts.isIdle
       verifier.end(nowMs)
@@ -127,6 +143,16 @@ export class Failover {
       if (!isWaiting && this.version === version && this.#isAtRest) this.#settled = { input, version }
     }
     return actions.take()
+  }
+
+  #updateQuiet(): void {
+    const { claims, views } = this.#parts
+    const [addresses, elsewhere] = [claims.quiet, views.elsewhere]
+    const macs = views.lostAttachments.map(({ mac }) => mac)
+    const quiet = macs.length + elsewhere.length === 0 ? undefined : { addresses, elsewhere, macs }
+    if (isDeepStrictEqual(quiet, this.quiet)) return
+    this.quiet = quiet
+    this.#quietVersion++
   }
 
   /** Whether no claim, address conflict or ignored claim can change without new input. */
@@ -168,6 +194,11 @@ export class Failover {
   }
 
   // -- action results and peer requests -------------------------------------------------------------------------------
+
+  /** Call it when the watch has a new result, and `evaluate` soon afterwards. */
+  viewChanged(): void {
+    this.#settled = undefined
+  }
 
   /** Records the result of an ARP probe for a VIP: a reply, a timeout or a send failure. */
   probed(address: string, outcome: NeighbourEvidence, nowMs: number): void {
@@ -243,6 +274,7 @@ export class Failover {
   retire(preferredOwner: string): void {
     this.#settled = undefined
     this.#parts.claims.retire(preferredOwner)
+    this.#parts.views.forget(preferredOwner)
   }
 
   // -- state ----------------------------------------------------------------------------------------------------------
@@ -250,7 +282,7 @@ export class Failover {
   /** Incremented whenever a part of the `ClaimState` changes. */
   get version(): number {
     const { arp, withheld, claims, verifier } = this.#parts
-    return claims.version + withheld.version + verifier.version + arp.version + this.#rivals.version
+    return claims.version + withheld.version + verifier.version + arp.version + this.#quietVersion
   }
 
   /** Deadline for the next call to `evaluate`; Infinity if none is needed until the input changes. */
@@ -291,8 +323,9 @@ export class Failover {
     return this.#parts.arp.isPassive
   }
 
-  get rivals(): ClaimState['rivals'] {
-    return this.#rivals.current
+  /** The VIPs to watch through the gateway. */
+  watched(isRoutine: boolean): string[] {
+    return this.#parts.views.watched(isRoutine)
   }
 
   /** Claims of peers that are ignored because they failed ARP verification. */

@@ -3,7 +3,7 @@
  * state diagram. Pure.
  *
  * A paused claim stays in the member record, so that a brief outage causes no failover. A claim is dropped as soon as
- * a reachable peer's claim outranks it.
+ * a reachable peer's claim outranks it, or another host answers the VIP's clients.
  */
 import { VERSION_MAX } from '../../../../gossip/checks.ts'
 import type { Claim, Member } from '../../../../gossip/types.ts'
@@ -23,7 +23,9 @@ import {
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { enforcesMore } from '../../../state/enforcement.ts'
 import { isFitter } from '../../../state/fitness.ts'
-import type { ContestedClaim } from './rivals.ts'
+import { GARP_SCHEDULE_MS } from '../../../base/constants.ts'
+import type { HolderAnswer } from '../../reachability/address-watch.ts'
+import type { VipViews } from './vip-views.ts'
 import type { FailoverActions, FailoverEvent, FailoverInput } from './failover-actions.ts'
 
 /** Why this node claimed a VIP. See `reasonText`. */
@@ -44,6 +46,8 @@ const UNWANTED_MS = 10_000
  * Minimum interval between epoch increases. Limits gossip updates if a peer keeps claiming the VIP with a higher epoch.
  */
 const RAISE_EVERY_MS = 1_000
+/** Duration of the initial announcements. It also exceeds the announce hook's timeout. */
+const WRITE_MS = GARP_SCHEDULE_MS.at(-1)! + 100
 const HOOK_TRIES = 3
 const HOOK_RETRY_MS = 1_000
 /** Interval between further runs of an announce hook that has failed `HOOK_TRIES` times. */
@@ -52,13 +56,18 @@ const HOOK_RETRY_LATER_MS = 10_000
 const GIVEN_UP_MS = 60_000
 const GIVEN_UP_MAX_MS = 960_000
 
-interface Claimed extends OwnClaim, Pick<ContestedClaim, 'hasResumed' | 'displaced' | 'overruled'> {
+interface Claimed extends OwnClaim {
   /** Last known ids of the VIP's preferred owners. */
   preferredOwners: ReadonlySet<string>
   segment: string
   /** Whether announcements are suspended until `probes` show that the VIP is unused. */
   paused: boolean
   probes: AddressProbes | undefined
+  /** Start of the latest initial announcements. */
+  writtenMs: number
+  /** Whether they have taken effect, or have been followed by periodic ones. */
+  isInEffect: boolean
+  isQuiet: boolean
   downSinceMs: number | undefined
   unwantedSinceMs: number | undefined
   hookFailures: number
@@ -71,6 +80,7 @@ export class OwnClaims {
   readonly #self: string
   readonly #rendezvous: Rendezvous
   readonly #actions: FailoverActions
+  readonly #views: VipViews
   readonly #arp: Pick<ArpChecks, 'isFree'>
   readonly #held = new Map<string, Claimed>()
   readonly #formers = new Map<string, string>()
@@ -79,6 +89,8 @@ export class OwnClaims {
   readonly #retired = new Set<string>()
   #members: readonly Member[] = []
   #serving = false
+  /** Whether a probe through the gateway has ever returned to this node. */
+  #hasView = false
   /** Incremented whenever `claims`, `announced` or `formers` changes. */
   version = 0
   /** Number of claims made, by reason. */
@@ -88,10 +100,17 @@ export class OwnClaims {
    */
   readonly ends = { lost: 0, released: 0, givenUp: 0 }
 
-  constructor(self: string, rendezvous: Rendezvous, actions: FailoverActions, arp: Pick<ArpChecks, 'isFree'>) {
+  constructor(
+    self: string,
+    rendezvous: Rendezvous,
+    actions: FailoverActions,
+    views: VipViews,
+    arp: Pick<ArpChecks, 'isFree'>,
+  ) {
     this.#self = self
     this.#rendezvous = rendezvous
     this.#actions = actions
+    this.#views = views
     this.#arp = arp
   }
 
@@ -116,7 +135,7 @@ export class OwnClaims {
 
   /** Whether all claims are stable: none is paused or has a pending timer. */
   get areAtRest(): boolean {
-    return this.#held.values().every((claim) => isSteady(claim) && claim.epoch < VERSION_MAX)
+    return this.#held.values().every((claim) => isSteady(claim) && claim.isInEffect && claim.epoch < VERSION_MAX)
   }
 
   /** The VIPs whose claims are about to be resumed, announced again or released. */
@@ -129,8 +148,9 @@ export class OwnClaims {
     return this.#formers
   }
 
-  get held(): ReadonlyMap<string, ContestedClaim> {
-    return this.#held
+  /** The VIPs that get no periodic announcements. */
+  get quiet(): string[] {
+    return [...this.#held].flatMap(([address, { isQuiet }]) => (isQuiet ? address : []))
   }
 
   /** Warnings for `dpr status` about failures of the announce hook. */
@@ -209,15 +229,15 @@ export class OwnClaims {
       preferredOwners: new Set(preferredOwners.map(({ record }) => record.id)),
       segment,
       paused: false,
-      hasResumed: false,
       probes: undefined,
+      writtenMs: nowMs,
+      isInEffect: false,
+      isQuiet: false,
       downSinceMs: undefined,
       unwantedSinceMs: undefined,
       hookFailures: 0,
       hookDueMs: Infinity,
       raisedMs: -Infinity,
-      displaced: previous?.id,
-      overruled: new Map(),
     })
     this.version++
     this.made[reason]++
@@ -243,7 +263,10 @@ export class OwnClaims {
     const { first } = claimants
     const mine = this.#held.get(address)
     if (mine === undefined) return
-    if (first !== undefined) this.#defend(mine, first, nowMs)
+    const answer = this.#observe(address, mine, input, nowMs)
+    if (first !== undefined) this.#meet(mine, first, answer, nowMs)
+    // The gateway may point to that peer, whichever claim wins.
+    if (first !== undefined) mine.isInEffect = false
     const ours = { epoch: mine.epoch, id: this.#self }
     // A suspect's claim may have crossed a one-way partition. After a release, this node would retake the VIP.
     const isDeferred = first?.member.status === 'suspect' && !mine.paused && !input.isHooked
@@ -260,6 +283,16 @@ export class OwnClaims {
         'lost',
         `${first.member.record.name} has a higher-ranking claim (epoch ${first.epoch})`,
       )
+      return
+    }
+    if (
+      answer === 'serves' ||
+      answer === 'serves-less' ||
+      (mine.paused && input.watch.answerOf(address) === 'serves')
+    ) {
+      if (answer === 'serves-less') this.#views.noteOverwrite(address)
+      this.ends.lost++
+      this.#drop(address, mine, first?.member, 'lost', 'the gateway sends the clients to another node')
       return
     }
     // A peer that claimed the VIP at the same time has run its announce hook too, possibly last.
@@ -295,12 +328,32 @@ export class OwnClaims {
     } else this.#actions.wake(mine.hookDueMs)
   }
 
-  /** Outranks, once, a claim that was made on the weaker side of a partition while this node kept serving. */
-  #defend(mine: Claimed, { member, epoch }: HeldClaim, nowMs: number): void {
-    const { id } = member.record
-    if (mine.paused || epoch < mine.epoch || nowMs >= (mine.overruled.get(id) ?? -Infinity)) return
-    mine.overruled.delete(id)
+  /**
+   * Observes a VIP while a lost peer may own it too. Its announcements repeat only if the gateway has never been seen to
+   * follow them. They would otherwise alternate with that peer's.
+   * @returns the result of the VIP's latest probe
+   */
+  #observe(address: string, mine: Claimed, input: FailoverInput, nowMs: number): HolderAnswer {
+    mine.isQuiet = this.#views.lostAttachments.some(({ segment }) => segment === mine.segment)
+    if (mine.paused) return undefined
+    const observedFromMs = mine.writtenMs + WRITE_MS
+    if (!mine.isQuiet) mine.isInEffect ||= nowMs >= observedFromMs
+    if (!mine.isQuiet || mine.hookDueMs < Infinity) return undefined
+    if (nowMs < observedFromMs) return void this.#actions.wake(observedFromMs)
+    const answer = this.#views.answerOf(address, mine.isInEffect, nowMs)
+    this.#hasView ||= answer === 'here'
+    // A client on the link says nothing about the gateway, so clients count only where probes get no answer.
+    mine.isInEffect ||= answer === 'here' || (!this.#hasView && input.handshakeMs(address) > mine.writtenMs)
+    mine.isQuiet = mine.isInEffect || answer !== 'silent'
+    return answer
+  }
+
+  /** When two owners meet, the one that has the clients wins. */
+  #meet(mine: Claimed, { member, epoch }: HeldClaim, answer: HolderAnswer, nowMs: number): void {
+    if (!this.#views.isLost(member.record.id) || member.status !== 'alive') return
+    if (answer !== 'here' || epoch < mine.epoch || nowMs - mine.raisedMs < RAISE_EVERY_MS) return
     mine.epoch = Math.min(VERSION_MAX, epoch + 1)
+    mine.raisedMs = nowMs
     this.version++
   }
 
@@ -336,15 +389,17 @@ export class OwnClaims {
   }
 
   /**
-   * Resumes a paused claim once ARP probes show that the VIP is unused. The probes are needed because a peer may have
+   * Resumes a paused claim once the probes show that the VIP is unused. The probes are needed because a peer may have
    * taken over the VIP, and its claim may not have reached this node yet.
    */
   #resume(address: string, mine: Claimed, nowMs: number): void {
     mine.probes ??= new AddressProbes(nowMs)
     const isForeign = !mine.preferredOwners.has(this.#self)
-    if (!this.#arp.isFree(address, mine.segment, mine.probes, isForeign, nowMs)) return
+    const isFree = this.#arp.isFree(address, mine.segment, mine.probes, isForeign, nowMs)
+    if (!this.#views.mayTake(address, nowMs) || !isFree) return
     mine.paused = false
-    mine.hasResumed = true
+    mine.writtenMs = nowMs
+    mine.isInEffect = false
     mine.probes = undefined
     this.version++
   }

@@ -2,9 +2,9 @@
  * One VIP move from a live owner to this node: a drain, a failback, or a move away from an unfit or excluded owner
  * (../../../state/enforcement.ts). An excluded owner sees no reason to release the VIP, so it is outranked instead. Pure.
  *
- *   wait for this node's turn ─▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim
+ *   wait for this node's turn ─▶ sync flows ─▶ request release ─▶ owner confirms or stops serving ─▶ claim
  *                                                     ▲                    │
- *                                                     └──── refused ───────┘
+ *                                                     └─── otherwise ──────┘
  */
 import type { Member } from '../../../../gossip/types.ts'
 import { previousOf } from '../../../state/claims.ts'
@@ -91,18 +91,18 @@ export class VipTransfer {
   }
 
   /**
-   * Returns the state of the release request: `waiting`, `released`, or undefined if none is pending or it was refused.
+   * Returns the state of the release request: undefined if none is pending or it was refused.
    * @param isTop whether the epoch is at its maximum. A timeout then counts as a refusal, because the new claim could not
    * outrank the old claim and both nodes would announce the VIP.
    */
-  releaseState(isTop: boolean, nowMs: number): 'waiting' | 'released' | undefined {
+  releaseState(isTop: boolean, nowMs: number): 'waiting' | 'released' | 'unanswered' | undefined {
     const request = this.#request
     if (request === undefined) return undefined
     if (request.outcome === 'refused' && (this.kind !== 'excluded' || isTop)) return undefined
     this.#actions.wakeSoon(nowMs)
     if (request.outcome !== undefined) return 'released'
     if (nowMs - request.sentMs < RELEASE_WAIT_MS) return 'waiting'
-    if (!isTop) return 'released'
+    if (!isTop) return this.kind === 'excluded' ? 'released' : 'unanswered'
     request.outcome = 'refused'
     return undefined
   }
@@ -127,16 +127,23 @@ export class VipTransfer {
       return false
     }
     const isRefused = this.#request?.outcome === 'refused'
-    if (isRefused) {
-      this.#request = undefined
-      this.#retryMs = nowMs + REFUSED_RETRY_MS
-    }
-    if (mayRequest() && nowMs >= this.#retryMs && this.#isSynced(input, nowMs - this.#pullSinceMs, nowMs)) {
+    if (isRefused) this.retry(nowMs)
+    if (
+      this.#request === undefined &&
+      mayRequest() &&
+      nowMs >= this.#retryMs &&
+      this.#isSynced(input, nowMs - this.#pullSinceMs, nowMs)
+    ) {
       this.#hasRequested = true
       this.#request = { epoch, sentMs: nowMs }
       this.#actions.add({ do: 'release', address, epoch, from: this.from.record.id })
     }
     return isRefused
+  }
+
+  retry(nowMs: number): void {
+    this.#request = undefined
+    this.#retryMs = nowMs + REFUSED_RETRY_MS
   }
 
   #isSynced({ members, isPulled, isPulledFromAll }: FailoverInput, forMs: number, nowMs: number): boolean {

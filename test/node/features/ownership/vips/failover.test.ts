@@ -10,6 +10,7 @@ import {
   type FailoverInput,
 } from '../../../../../node/features/ownership/vips/failover-actions.ts'
 import { TURN_MS } from '../../../../../node/features/ownership/vips/claim-attempts.ts'
+import { BRIEF_WAIT_MS } from '../../../../../node/features/ownership/takeover-rule.ts'
 import { Failover } from '../../../../../node/features/ownership/vips/failover.ts'
 import { vipView } from '../../../../../node/state/claims.ts'
 import { advertise } from '../../../../../node/state/services/advertised.ts'
@@ -48,9 +49,11 @@ class Driver {
     lastExchangeAgeMs: 0,
     isReached: () => true,
     isProven: () => true,
-    hasPathTo: () => true,
     hasBackend: () => true,
-    sideOf: () => 'equal',
+    coverageOf: () => 'comparable',
+    handshakeMs: () => Infinity,
+    hasMasterHook: false,
+    watch: { viewOf: () => ({ is: 'silent', sinceMs: 0 }), answerOf: () => 'silent' },
     isPulled: () => false,
     isPulledFromAll: () => false,
   }
@@ -180,11 +183,15 @@ describe.each([VIP, VIP6])('the VIP %s of a crashed daemon', (vip) => {
     expect(second.untilOwner(vip)).toBe(Infinity)
   })
 
-  it('does not wait for a suspect candidate', () => {
+  it.each([
+    ['does not wait for a suspect candidate', [memberOf('h4'), memberOf('h5')], 0],
+    ['is claimed by a minority only after a brief wait', [], BRIEF_WAIT_MS],
+  ])('%s', (_, others, waitMs) => {
     const second = candidate('h3', vip)
+    second.update(...others)
     second.update(owner('h1', [vip], CRASHED), memberOf('h2', {}, { status: 'suspect' }))
     second.arp.delete(vip)
-    expect(second.untilOwner(vip)).toBeLessThan(500)
+    expect(second.untilOwner(vip)).toSatisfy((ms: number) => ms >= waitMs && ms < waitMs + 500)
   })
 
   it('is not claimed while its owner keeps answering', () => {
@@ -263,7 +270,7 @@ describe('a failback', () => {
     const old = memberOf('h2', { ...TOO_OLD, announces: claims([VIP]), draining })
     const node = new Driver('h1', memberOf('h1', { homes: [VIP] }), old)
     node.input.isPulledFromAll = () => true
-    node.run(10_000)
+    node.run(10_000, () => (node.failover.releaseAnswered(VIP, 2, true), false))
     expect(node.failover.announced.has(VIP)).toBe(draining)
   })
 
@@ -272,7 +279,7 @@ describe('a failback', () => {
     node.run(5_000)
     expect(node.did('pull')).toHaveLength(16)
     node.input.isPulledFromAll = () => true
-    node.run(10_000)
+    node.run(10_000, () => (vips(10, 40).forEach((vip) => node.failover.releaseAnswered(vip, 2, true)), false))
     expect(node.failover.announced.size).toBe(40)
   })
 
@@ -291,26 +298,24 @@ describe('a failback', () => {
     expect(node.untilOwner()).toSatisfy((ms: number) => ms >= turnMs && ms < turnMs + 500)
   })
 
-  it('respects a refusal, but takes the VIP from an owner that does not respond', () => {
+  it('respects a refusal', () => {
     const node = returning([VIP])
     node.input.isPulledFromAll = () => true
     node.run(6_000, () => (node.failover.releaseAnswered(VIP, 2, false), false))
     expect([node.failover.claims, node.events('not-claimed')]).toEqual([[], ['h2 refuses to release the VIP']])
-    expect(node.untilOwner()).toBeLessThan(2_100)
   })
 
   it.each<[string, (node: Driver) => unknown]>([
-    ['a path opens', (node) => (node.input.hasPathTo = () => true)],
-    ['the owner withdraws its claim', (node) => node.update(memberOf('h2'))],
-  ])('waits for an unresponsive owner without a path, until %s', (_, change) => {
+    ['it stops answering ARP', (node) => node.arp.delete(VIP)],
+    ['it confirms the release', (node) => node.run(2_100, () => (node.failover.releaseAnswered(VIP, 2, true), false))],
+  ])('waits for an unresponsive owner, until %s', (_, change) => {
     const node = returning([VIP])
     node.input.isPulledFromAll = () => true
-    node.input.hasPathTo = () => false
     node.run(30_000)
     expect(node.failover.claims).toEqual([])
-    expect(node.events('not-claimed')[0]).toMatch(/^failback postponed: h2 does not respond/)
+    expect(node.events('not-claimed')[0]).toBe('h2 still serves the VIP, but does not respond')
     change(node)
-    expect(node.untilOwner()).toBeLessThan(2_100)
+    expect(node.untilOwner()).toBeLessThan(2_500)
   })
 
   it.each([

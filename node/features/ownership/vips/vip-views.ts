@@ -1,0 +1,120 @@
+/**
+ * Applies the takeover rule (../takeover-rule.ts) to VIPs. It tracks the *lost* peers, which may own a VIP beyond a
+ * partition, and selects the VIPs that are watched through the gateway (../../reachability/address-watch.ts). Pure.
+ */
+import type { Member } from '../../../../gossip/types.ts'
+import type { HolderAnswer } from '../../reachability/address-watch.ts'
+import { takeoverAtMs } from '../takeover-rule.ts'
+import type { FailoverActions, FailoverInput } from './failover-actions.ts'
+
+/** A peer stays lost for this long after its return, so that two owners settle their claims before either announces. */
+const RETURN_MS = 1_000
+/** Interval at which a VIP that the rule leaves alone is reconsidered. */
+const RECONSIDER_MS = 500
+
+interface Watch {
+  sinceMs: number
+  /** Whether nothing waits for the next probe. */
+  isRoutine: boolean
+}
+
+export class VipViews {
+  readonly #actions: FailoverActions
+  /** By id. An entry outlasts the member's expiry, because a partition can. */
+  readonly #lost = new Map<string, { attachments: Member['record']['attachments']; untilMs: number }>()
+  /** How often a host that serves less has taken each VIP from this node. */
+  readonly #overwrites = new Map<string, number>()
+  #watched = new Map<string, Watch>()
+  #before = new Map<string, Watch>()
+  #input!: FailoverInput
+
+  constructor(actions: FailoverActions) {
+    this.#actions = actions
+  }
+
+  /** Begins a full evaluation. A VIP stays watched only if the evaluation asks about it. */
+  begin(input: FailoverInput, nowMs: number): void {
+    this.#input = input
+    this.#before = this.#watched
+    this.#watched = new Map()
+    for (const { status, record } of input.members) {
+      const known = this.#lost.get(record.id)
+      if (status === 'suspect' || status === 'dead')
+        this.#lost.set(record.id, { attachments: record.attachments, untilMs: Infinity })
+      else if (known !== undefined) known.untilMs = Math.min(known.untilMs, nowMs + RETURN_MS)
+    }
+    if (this.#lost.size === 0) return this.#overwrites.clear()
+    const alive = input.members.filter(({ status }) => status === 'alive')
+    const macs = new Set(alive.flatMap(({ record }) => record.attachments.map(({ mac }) => mac)))
+    for (const [id, { attachments, untilMs }] of this.#lost) {
+      const isReinstalled = untilMs === Infinity && attachments.some(({ mac }) => macs.has(mac))
+      if (isReinstalled || nowMs >= untilMs) this.#lost.delete(id)
+      else this.#actions.wake(untilMs)
+    }
+  }
+
+  forget(id: string): void {
+    this.#lost.delete(id)
+  }
+
+  isLost(id: string): boolean {
+    return this.#lost.has(id)
+  }
+
+  /** The interfaces of the lost peers. */
+  get lostAttachments(): Member['record']['attachments'] {
+    return [...this.#lost.values()].flatMap(({ attachments }) => attachments)
+  }
+
+  watched(isRoutine: boolean): string[] {
+    return [...this.#watched].flatMap(([address, watch]) => (watch.isRoutine === isRoutine ? address : []))
+  }
+
+  /** The watched VIPs that another host serves. */
+  get elsewhere(): string[] {
+    return [...this.#watched.keys()].filter((address) => this.#input.watch.viewOf(address).is === 'serves')
+  }
+
+  /** Watches a VIP. @returns the result of its latest probe */
+  answerOf(address: string, isRoutine: boolean, nowMs: number): HolderAnswer {
+    this.#watched.set(address, { sinceMs: this.#before.get(address)?.sinceMs ?? nowMs, isRoutine })
+    return this.#input.watch.answerOf(address)
+  }
+
+  /**
+   * Watches a VIP.
+   * @param vacantMs when it lost its owner, if that was before the watch began
+   * @returns from when this node may take it; undefined until the first probes have ended
+   */
+  takeoverAtMs(address: string, isRoutine: boolean, nowMs: number, vacantMs = nowMs): number | undefined {
+    const { members, watch, coverageOf, hasMasterHook } = this.#input
+    const answer = this.answerOf(address, isRoutine, nowMs)
+    const view = watch.viewOf(address)
+    if (view.is === 'pending') return undefined
+    const atMs = takeoverAtMs({
+      members,
+      view,
+      hasMasterHook,
+      nowMs,
+      sinceMs: Math.min(vacantMs, this.#watched.get(address)!.sinceMs),
+      // An owner's answer says what it serves now, and ends with its lease.
+      coverage: view.is !== 'serves' && coverageOf(address) === 'none' ? 'none' : 'comparable',
+      isExpired: false,
+      // An owner that does not know this node repeats its announcements, and would take the VIP back each time.
+      hasWritten: answer === 'serves-less' && (this.#overwrites.get(address) ?? 0) > 1,
+      isOverwritten: false,
+      wasAway: false,
+    })
+    if (nowMs < atMs) this.#actions.wake(Math.min(atMs, nowMs + RECONSIDER_MS))
+    return atMs
+  }
+
+  /** Watches a VIP. @returns whether this node may take it now */
+  mayTake(address: string, nowMs: number): boolean {
+    return nowMs >= (this.takeoverAtMs(address, false, nowMs) ?? Infinity)
+  }
+
+  noteOverwrite(address: string): void {
+    this.#overwrites.set(address, (this.#overwrites.get(address) ?? 0) + 1)
+  }
+}
