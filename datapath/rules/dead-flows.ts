@@ -6,6 +6,7 @@
  *   proactive   An incremental table scan sends a RST with the client's last ACK number as its sequence number. The
  *               scan is repeated twice, because a receive-only client has no other way to detect the failure. If the
  *               ACK number is unknown (a flow idle since a handoff), a probe segment elicits an ACK from the client.
+ *               Anycast clients are only probed, unless the backend node has rebooted or stopped.
  *               The second scan also probes clients whose number is known, because a later ACK may have been lost.
  *   reactive    A packet of such a flow is answered with a RST that carries its ACK number (RFC 9293, 3.10.7.4).
  *   silent      Half-open and UDP entries are removed, so their next packet is balanced as a new flow.
@@ -198,7 +199,7 @@ export class DeadFlows {
       return true
     }
     if (!this.#take(nowMs)) return false
-    const isProbe = sequence === 0
+    const isProbe = sequence === 0 || this.#mayBeServed(entry)
     if (!isProbe && this.#pass === 1) this.#verify(entry, sequence, send)
     const first = isProbe ? PROBE_SEQUENCES[this.#pass]! : sequence
     send(flows.client[entry]!, flows.vip[entry]!, flows.ports[entry]!, first, isProbe)
@@ -210,6 +211,17 @@ export class DeadFlows {
     flows.lastAck[entry] = sequence
     this.#ended(entry, nowMs)
     return true
+  }
+
+  /**
+   * Whether routers may have moved an anycast client to its backend node, which may only be partitioned from this node.
+   * The answer to a probe then arrives there, and otherwise it gets a RST.
+   */
+  #mayBeServed(entry: number): boolean {
+    const { destination, generation, vip } = this.#flows
+    const member = destination[entry]!
+    const isSameBoot = generation[entry] === this.#routing.generation[member] && this.#routing.stopped[member] !== 1
+    return isSameBoot && this.#routing.isAnycast(vip[entry]!)
   }
 
   /**

@@ -138,12 +138,15 @@ export function deadFlowRules(Kind: typeof Harness): void {
       ])
     })
 
-    it('are not probed at an anycast VIP', () => {
+    it('get a RST at an anycast VIP only in response to a packet, because the backend node may be their entry node', () => {
       const h = toB()
       h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
       open(h, 1)
       gone(h)
-      expect(sweep(h, 5_000)).toEqual(['1 5000', '1 5000', '1 5000'])
+      expect(sweep(h, 5_000)).toEqual(['1 ?', '1 ?', '1 ?'])
+      expect(h.send(tcpPacket({ sourcePort: 1, sequence: 1_001, acknowledgement: 5_000, flags: 'A' }))).toBe(
+        'reset 5000',
+      )
     })
 
     it("are reset with the probe's response by the last scan, if the rate limit dropped that response", () => {

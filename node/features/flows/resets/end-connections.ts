@@ -145,9 +145,11 @@ export class ConnectionEnder {
     const all = [...Map.groupBy(admitted, ({ vip }) => vip)].map(([vip, clients]) => {
       let waiting = clients
       this.#clients += clients.length
+      // Routers may have moved an anycast client to its backend node, which may only be partitioned from this node.
+      const mayReset = job.reason !== 'server-gone' || this.#options.connections.addressOf(vip)?.isAnycast !== true
       const attempt = async (number: number): Promise<boolean> => {
         if (number > 0) waiting = await this.#stillWaiting(job, waiting, number)
-        const reconnected = number < RESET_ATTEMPTS ? await listReconnected() : undefined
+        const reconnected = mayReset && number < RESET_ATTEMPTS ? await listReconnected() : undefined
         await this.#paced(job, waiting, (client) =>
           this.#probe(client, number, reconnected?.has(keyOf(client)) === false),
         )

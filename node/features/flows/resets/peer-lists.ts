@@ -101,7 +101,8 @@ export class PeerLists {
     const clients = [...plausible.values()].filter(() => this.#probed.take(state.nowMs))
     const peer = state.members.find((member) => member.record.id === list.id)
     if (clients.length > 0 && peer !== undefined && peer.status !== 'left') {
-      const why = `the host has lost its connections: probing ${clients.length} listed clients, so that they are reset`
+      const seen = fateOf(state, list) === 'down' ? 'its host answers no probe' : 'the host has lost its connections'
+      const why = `${seen}: probing ${clients.length} listed clients, to reset those that no node serves`
       record({ type: 'flows-reset', member: peer.record.name, why })
     }
     const verdict = verdictOn(clusterState, list)
