@@ -1,6 +1,5 @@
 /** Wires the health of the local servers: their checks, the delivery of their packets, and their gates. */
 import { isDeepStrictEqual } from 'node:util'
-import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import { HealthWatch } from '../../features/health/checks/health-watch.ts'
 import { PassedChecks } from '../../features/health/checks/passed-checks.ts'
@@ -162,7 +161,7 @@ function wireVerdictFile({ host: { files, bootId }, exits, undo, log, warnings }
 
 function wireGates(
   wiring: Wiring,
-  { control, prober, openSocketReader, endConnections, localClients }: Core,
+  { control, reachability, openSocketReader, endConnections, localClients }: Core,
   { health, gates, nodeIpv6 }: Pick<ServiceGatesParts, 'health' | 'gates' | 'nodeIpv6'>,
   save: (verdicts: readonly Verdict[]) => void,
 ): ServiceGates {
@@ -209,8 +208,7 @@ function wireGates(
     gates,
     obstacle: () => obstacleOf(choice),
     nodeIpv6,
-    prober,
-    ipv6GatewaysOf: (name) => host.interfaces.routes.ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes)),
+    links: reachability.links,
     peers: control.peerServices,
     countSessions,
     endSessions,

@@ -2,10 +2,9 @@
  * Finds out on which side of a failure this node is when peers stop responding: with a majority, with only a witness such
  * as its gateway, or isolated. Only evidence from after the failure counts.
  */
-import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { Quorum, votersOf } from '../../../state/quorum.ts'
-import { HOST_ARP_TIMEOUT_MS, witnessesOn, type Prober } from '../../reachability/prober.ts'
+import type { Links } from '../../reachability/links.ts'
 
 export type Reach = 'nothing' | 'witness' | 'majority'
 
@@ -19,46 +18,40 @@ const SAME_FAILURE_MS = 1_000
 /** For this long a failure is recent, and the witnesses are probed at the faster rate. */
 const RECENT_MS = 3_000
 const PROBE_EVERY_MS = { recent: 200, later: 1_000 }
-/** Consecutive unanswered probes after which this node is isolated. */
-const SILENT_PROBES_MAX = 2
+/** Silence of all witnesses after which this node is isolated. */
+const ISOLATED_MS = 600
 /** The longest time for which a daemon that has started or stalled waits for its peers' claims. */
 const CATCH_UP_MS = 3_000
 /** After a shorter stall, no peer has replaced this node. */
 const STALL_MS = 1_300
 
 export interface ContactParts {
-  prober: Pick<Prober, 'neighbour'>
-  ipv6GatewaysOf: (interfaceName: string) => string[]
+  links: Pick<Links, 'ask' | 'connectedMs' | 'isCutOff'>
 }
 
 export class Contact {
   reach: Reach = 'nothing'
   /** Whether peers may hold claims that this node will receive in a moment. */
   isCatchingUp = true
-  readonly #parts: ContactParts
+  /** Whether this node is known to reach neither a majority nor a witness now. */
+  isIsolated = false
+  readonly #links: ContactParts['links']
   readonly #quorum = new Quorum()
   #state: ClusterState | undefined
   /** The ids and statuses of the suspect and dead peers. */
   #missing: ReadonlySet<string> = new Set()
-  #silentProbes = 0
-  /** The last time of each event. `witnessed` is the time at which the answered probe was sent. */
+  /** The last time of each event. While the node is `settled`, it needs no witness. */
   readonly #lastMs = {
     update: -Infinity,
     resumed: -Infinity,
     failure: -Infinity,
     minority: -Infinity,
     isolated: -Infinity,
-    probed: -Infinity,
-    witnessed: -Infinity,
+    settled: -Infinity,
   }
 
-  constructor(parts: ContactParts) {
-    this.#parts = parts
-  }
-
-  /** Whether this node is known to reach neither a majority nor a witness now. */
-  get isIsolated(): boolean {
-    return this.#silentProbes >= SILENT_PROBES_MAX && this.#quorum.share !== 'majority'
+  constructor({ links }: ContactParts) {
+    this.#links = links
   }
 
   /** Whether this node has just lost a peer through no fault of its own, and has had a majority since a time before. */
@@ -85,11 +78,13 @@ export class Contact {
     this.isCatchingUp = expectsPeers && nowMs - last.resumed < CATCH_UP_MS && !(isCurrent && isWhole)
     if (isWhole) [last.minority, last.isolated] = [-Infinity, -Infinity]
     else if (this.#quorum.share !== 'majority' || state.members.length === 1) last.minority = nowMs
+    const isCutOff = !state.isCalm && this.#links.isCutOff('outside', last.settled, ISOLATED_MS)
+    if (isCutOff) last.isolated = nowMs
+    this.isIsolated = isCutOff && this.#quorum.share !== 'majority'
     const reach = isWhole ? 'majority' : this.#provenReach(nowMs)
     this.reach = isCurrent ? reach : 'nothing'
-    if (reach === 'majority' || state.isCalm) this.#silentProbes = 0
-    else if (nowMs - last.probed >= PROBE_EVERY_MS[nowMs - last.failure < RECENT_MS ? 'recent' : 'later'])
-      void this.#probe(state, nowMs)
+    if (reach === 'majority' || state.isCalm) last.settled = nowMs
+    else this.#links.ask('outside', PROBE_EVERY_MS[nowMs - last.failure < RECENT_MS ? 'recent' : 'later'])
   }
 
   #followMembers(state: ClusterState, nowMs: number): void {
@@ -102,32 +97,8 @@ export class Contact {
   }
 
   #provenReach(nowMs: number): Reach {
-    const { failure, minority, isolated, witnessed } = this.#lastMs
+    const { failure, minority, isolated } = this.#lastMs
     if (nowMs - minority > REGAINED_MS && this.#quorum.confirmedMs > failure + SAME_FAILURE_MS) return 'majority'
-    return nowMs - isolated > REGAINED_MS && witnessed > failure ? 'witness' : 'nothing'
-  }
-
-  async #probe(state: ClusterState, nowMs: number): Promise<void> {
-    const last = this.#lastMs
-    last.probed = nowMs
-    const probes = state.links.claimLinks.flatMap((link) =>
-      (link.up ? this.#witnessesOf(link, state) : []).map(async (target) => {
-        const { is } = await this.#parts.prober.neighbour('witness', link, target, HOST_ARP_TIMEOUT_MS)
-        if (is === 'answers') [last.witnessed, this.#silentProbes] = [Math.max(last.witnessed, nowMs), 0]
-        return is
-      }),
-    )
-    const isAnswered = (await Promise.all(probes)).includes('answers')
-    if (!isAnswered && ++this.#silentProbes >= SILENT_PROBES_MAX) last.isolated = nowMs
-  }
-
-  /** Live peers are no witnesses, because they may be cut off together with this node. */
-  #witnessesOf(link: ClusterState['links']['claimLinks'][number], { members }: ClusterState): string[] {
-    const routers = [...link.gateways, ...this.#parts.ipv6GatewaysOf(link.interface)]
-    const missing = members.filter(({ status }) => status !== 'alive')
-    const hosts = witnessesOn(link.segment, missing).map(neighbourAddress)
-    if (routers.length > 0) return [...routers, ...hosts]
-    const nodeIps = new Set(members.flatMap(({ record }) => record.attachments.map(({ address }) => address)))
-    return [...hosts, ...link.acquaintances.filter((address) => !nodeIps.has(address))]
+    return nowMs - isolated > REGAINED_MS && this.#links.connectedMs('outside') > failure ? 'witness' : 'nothing'
   }
 }
