@@ -3,10 +3,12 @@ import { expect, it } from 'vitest'
 import { answersBlindProbe } from '../../datapath/packet/client-probe.ts'
 import { TCP_RST } from '../../datapath/packet/ip-view.ts'
 import type { TcpSocket } from '../../lab/world/machine/tcp.ts'
-import { hasPort, segmentOf } from '../../lab/world/network/frames.ts'
+import { DESTINATION_AT, hasPort, segmentOf } from '../../lab/world/network/frames.ts'
 import { addressesOf, PORTS } from '../../lab/world/spec.ts'
 import { ClientMachine, nameIn } from '../../lab/world/traffic/client-machine.ts'
 import { REQUEST, SUBSCRIBE } from '../../lab/world/traffic/server.ts'
+import { u32 } from '../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
 const LONG = { tags: 'long' }
@@ -54,6 +56,44 @@ it("resets a dead owner's clients, and stops probing when they have confirmed it
     await clients.expectReset(10_000, 'h1')
     await c.pass(8_000)
     expect(clients.probes()).toBe(2 * clients.of('h1').length)
+  }))
+
+it.for<[string, Setup]>([
+  ['a floating VIP', {}],
+  ['a floating IP', { mode: 'floating-ip' }],
+])('takes a partitioned peer for up while %s answers its clients, and for down afterwards', LONG, ([, setup]) =>
+  inCluster({ nodes: 2, ...setup }, async (c) => {
+    await c.pass(4_000)
+    const clients = await connect(c)
+    c.drop(({ from, to, isClientPath }) => c.names.includes(from) && c.names.includes(to) && isClientPath !== true)
+    await c.pass(35_000)
+    expect(
+      await c.events(
+        'flows-reset',
+        c.names.filter((name) => name !== clients.owner),
+      ),
+    ).toEqual([])
+    expect(clients.of(clients.owner).map(({ state }) => state)).not.toContain('closed')
+    c.powerOff(clients.owner)
+    await c.within(15_000, () => clients.of(clients.owner).every(({ state }) => state === 'closed'))
+  }),
+)
+
+it('resets no anycast client that routers have moved to its partitioned backend node', () =>
+  inCluster({ nodes: 2, mode: 'anycast' }, async (c) => {
+    const { router } = c.site.world.topology
+    const { nextHop } = router
+    const enterAt = (name: string): void => {
+      const [vip, node] = [addressesOf(c.site.world.spec)[0]!, c.node(name).spec.publicAddress].map(parseIpv4)
+      router.nextHop = (frame, from) => (u32(frame, DESTINATION_AT) === vip ? node : nextHop(frame, from))
+    }
+    enterAt('h1')
+    const clients = await connect(c)
+    enterAt('h2')
+    c.partition(['h1'])
+    await c.pass(10_000)
+    expect(await c.events('flows-reset', ['h1'])).not.toEqual([])
+    expect(new Set(clients.of('h2').map(({ state }) => state))).toEqual(new Set(['established']))
   }))
 
 it.for<[string, Setup, handshakeMs: number]>([

@@ -33,6 +33,7 @@ export function wireCore(wiring: Wiring) {
     clusterState: () => control.clusterState,
     nowMs: boottimeMs,
   })
+  undo.add('reachability', () => reachability.close())
   const openSocketReader = host.sockets.readers(choice.transparent?.table, (link, target, timeoutMs) =>
     prober.neighbour('dnat-server', link, target, timeoutMs, 'in-use'),
   )

@@ -4,7 +4,6 @@ import { Saver } from '../../host/files/saver.ts'
 import { coverageOf } from '../../routing/backends.ts'
 import { FloatingIpProbes } from '../../features/ownership/floating-ips/probes.ts'
 import { FloatingIps } from '../../features/ownership/floating-ips/floating-ips.ts'
-import { HolderProbe } from '../../features/reachability/holder-probe.ts'
 import type { HostIdentity } from '../../host/floating-ips/provider.ts'
 import { JoinedFile, removeState, saveState } from '../../features/ownership/floating-ips/saved-state.ts'
 import type { ClusterView } from '../../features/ownership/floating-ips/takeover.ts'
@@ -26,7 +25,7 @@ export interface FloatingIpParts {
 /** @returns undefined if the node has no floating IPs @throws HostError E_NO_BPF, E_NO_LIBBPF */
 export function wireFloatingIps(
   wiring: Wiring,
-  { control, leases, prober, saved }: Core,
+  { control, leases, prober, reachability, saved }: Core,
   handoff: FlowHandoff,
 ): FloatingIpParts | undefined {
   const initial = saved.floatingIps
@@ -50,7 +49,6 @@ export function wireFloatingIps(
   })
   // Loads the provider's modules during the start. `open` reports a failure.
   host.providers.floatingIps(settings).catch(() => undefined)
-  const holderProbe = new HolderProbe(host.interfaces, prober, () => control.clusterState)
   const failover = new FloatingIps({
     settings,
     nodeAddress: config.nodeAddress,
@@ -70,7 +68,7 @@ export function wireFloatingIps(
     },
     filter,
     probes: new FloatingIpProbes(host.interfaces, prober, () => control.clusterState),
-    askHolder: (address) => holderProbe.ask(address),
+    reachability,
     handoff,
     publish(state) {
       latest = state

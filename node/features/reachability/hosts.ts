@@ -3,7 +3,7 @@
  * the signs of life and the results of host probes (host-probe.ts), and schedules those probes.
  *
  * A host is *silent* while it gives no sign of life and a witness on the same path answers. The signs are a load report,
- * a reply to a host probe or a path probe, and an answer of an address that only that host can serve.
+ * a reply to a host probe or a path probe, and an answer of an address that no live node has.
  */
 import { UNDECIDED_MAX_MS } from '../../base/constants.ts'
 import type { Member } from '../../../gossip/types.ts'
@@ -20,7 +20,7 @@ export type HostFinding = 'answers' | 'refuses' | 'silent' | 'unvouched' | 'unkn
 /** For how long a daemon's restart or a partition can explain a silence. */
 export const AMBIGUOUS_MS = 30_000
 /** Failures within this window are simultaneous, because the suspicion timeouts of nodes can differ by this much. */
-const MASS_WINDOW_MS = 10_000
+export const MASS_WINDOW_MS = 10_000
 /** Time for a host probe to show that a partition has healed, once other peers have returned. */
 const REJOIN_MS = 2_000
 /** Number of probe timeouts that make a host silent. */
@@ -71,8 +71,8 @@ export interface HostsInput {
   isWanted: (member: Member) => boolean
   /** Time of a peer's latest reply to a path probe; 0 if there has been none. */
   pathReplyMs: (id: string) => number
-  /** Whether an address that only this dead peer can serve answers its clients. */
-  servesClients: (id: string) => boolean
+  /** Whether an address on this dead peer's side of a partition answers its clients. */
+  servesClients: (member: Member) => boolean
   isStale: boolean
   nowMs: number
 }
@@ -229,7 +229,7 @@ export class Hosts {
     // Replies from before the suspicion are ignored, so that they do not delay the verdict on a host that has died.
     const isNewReply = pathReplyMs(record.id) > Math.max(watched.aliveMs, watched.pathReplyMs)
     if (isNewReply) watched.pathReplyMs = pathReplyMs(record.id)
-    if (isNewReply || (status === 'dead' && servesClients(record.id))) sign(watched, nowMs, true)
+    if (isNewReply || (status === 'dead' && servesClients(member))) sign(watched, nowMs, true)
   }
 
   /** Whether this peer, another one and more than a third of the cluster failed at about the same time. */

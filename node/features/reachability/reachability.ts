@@ -2,18 +2,28 @@
  * The reachability service (docs/design/reachability.md). Features ask it, and keep only their policy: how long to wait,
  * and what to do then.
  *
- *   Is this node cut off?            links.ts; from the clients of one interface: uplink.ts
+ *   Is this node cut off?            links.ts; from the clients of a floating IP: floating-uplink.ts
  *   Is a peer's host up?             hosts.ts, host-probe.ts
+ *   Does an address answer clients?  address-watch.ts, holder-probe.ts
  */
 import type { Member } from '../../../gossip/types.ts'
 import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import { lastPathReplyMs } from '../../state/path-choice.ts'
+import { AddressWatch } from './address-watch.ts'
+import { PublicPeers } from './floating-uplink.ts'
+import { HolderProbe } from './holder-probe.ts'
 import { probeHost } from './host-probe.ts'
-import { Hosts } from './hosts.ts'
+import { Hosts, MASS_WINDOW_MS } from './hosts.ts'
 import { Links } from './links.ts'
 import type { Prober } from './prober.ts'
+
+/** Number of a lost holder's addresses that are watched for a sign of its life. Some may have no TCP service. */
+const HELD_MAX = 4
+
+/** One caller's share of the address watch. */
+export type WatchedAddresses = Pick<AddressWatch, 'follow' | 'viewOf'>
 
 export interface ReachabilityOptions {
   prober: Prober
@@ -24,8 +34,13 @@ export interface ReachabilityOptions {
 
 export class Reachability {
   readonly links: Links
+  readonly publicPeers: PublicPeers
   readonly hosts = new Hosts()
   readonly #options: ReachabilityOptions
+  readonly #watch: AddressWatch
+  readonly #watchers = new Set<{ addresses: readonly string[]; changed: () => void }>()
+  /** The addresses of silent hosts. The control loop runs with each probe of such a host anyway. */
+  readonly #held = this.addresses(() => undefined)
   /** The hosts whose next routed probe goes to a service port. */
   readonly #atServicePort = new Set<string>()
 
@@ -34,6 +49,29 @@ export class Reachability {
     const ipv6GatewaysOf = (name: string) => interfaces.routes.ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes))
     this.#options = options
     this.links = new Links({ prober, view: clusterState, ipv6GatewaysOf, nowMs })
+    this.publicPeers = new PublicPeers(prober)
+    const probe = new HolderProbe(interfaces, prober, clusterState)
+    const changed = (): void => this.#watchers.forEach((one) => one.addresses.length > 0 && one.changed())
+    this.#watch = new AddressWatch((address) => probe.ask(address), nowMs, changed)
+  }
+
+  /** Callers that follow the same address share its probes and its view. */
+  addresses(changed: () => void): WatchedAddresses {
+    const watcher = { addresses: [] as readonly string[], changed }
+    this.#watchers.add(watcher)
+    return {
+      follow: (addresses) => {
+        if (addresses.length + watcher.addresses.length === 0) return
+        watcher.addresses = addresses
+        this.#watch.follow([...this.#watchers].flatMap((one) => one.addresses))
+      },
+      viewOf: (address) => this.#watch.viewOf(address),
+    }
+  }
+
+  close(): void {
+    this.#watchers.clear()
+    this.#watch.close()
   }
 
   /** Updates `hosts`, and probes those that are wanted. Call it in every control loop round. */
@@ -41,10 +79,28 @@ export class Reachability {
     const { known, isStale, nowMs } = state
     const members = known.map(({ member }) => member)
     const pathReplyMs = (id: string): number => lastPathReplyMs(known.find((one) => one.id === id)?.path)
-    const servesClients = (): boolean => false
+    const serving = this.#servingPeers(state, isWanted)
+    // The peers that were lost together with a holder may be its backend nodes.
+    const servesClients = ({ statusSinceMs }: Member): boolean =>
+      serving.some((holder) => Math.abs(holder.statusSinceMs - statusSinceMs) <= MASS_WINDOW_MS)
     if (state.isCalm) this.#atServicePort.clear()
     for (const member of this.hosts.update({ members, isWanted, pathReplyMs, servesClients, isStale, nowMs }))
       void this.#probeHost(member, state)
+  }
+
+  /** Returns the dead peers whose hosts are silent, but whose addresses answer although no live node has them. */
+  #servingPeers({ addresses, isCalm, members, nowMs }: ClusterState, isWanted: (member: Member) => boolean): Member[] {
+    const isSilent = (member: Member): boolean =>
+      member.status === 'dead' && this.hosts.answers(member.record.id, nowMs) === false && isWanted(member)
+    const orphans =
+      isCalm || !members.some(isSilent)
+        ? []
+        : addresses.filter(({ vipOwners, isAnycast, own }) => vipOwners.length === 0 && !isAnycast && !own)
+    const held = [...Map.groupBy(orphans, ({ receiver, gone }) => receiver ?? gone)].flatMap(([holder, rows]) =>
+      holder?.status === 'dead' ? rows.slice(0, HELD_MAX).map(({ address }) => ({ holder, address })) : [],
+    )
+    this.#held.follow(held.map(({ address }) => address))
+    return held.flatMap(({ holder, address }) => (this.#held.viewOf(address).is.startsWith('serves') ? holder : []))
   }
 
   async #probeHost(member: Member, { members, links, config, services, nowMs }: ClusterState): Promise<void> {

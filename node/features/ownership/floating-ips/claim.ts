@@ -17,7 +17,7 @@ import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
 import { candidatesFor, TURN_MS, yieldsTo } from './candidates.ts'
-import type { ClientPath } from './client-path.ts'
+import type { FloatingUplink } from '../../reachability/floating-uplink.ts'
 import type { MoveRetries } from './move-retries.ts'
 import type { MoveTimer } from './move-timer.ts'
 import type { Failure, Reading } from './provider-calls.ts'
@@ -66,7 +66,7 @@ export interface ClaimParts {
   receiver: Receiver
   takeovers: Takeovers
   timer: MoveTimer
-  path: ClientPath
+  path: FloatingUplink
   retries: MoveRetries
   assign: (signal: AbortSignal, isRepair?: boolean) => Promise<Failure | undefined>
   record: (event: RecordedEvent, level?: 'warn') => void

@@ -16,15 +16,14 @@ import { isDraining } from '../../../state/cluster-state.ts'
 import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
-import { AddressWatch, type HolderAnswer } from '../../reachability/address-watch.ts'
+import type { Reachability, WatchedAddresses } from '../../reachability/reachability.ts'
 import { FloatingIpClaim } from './claim.ts'
-import { ClientPath, type PathInput } from './client-path.ts'
+import { FloatingUplink, type PathInput } from '../../reachability/floating-uplink.ts'
 import { MoveRetries, type RetryInput } from './move-retries.ts'
 import { MoveTimer } from './move-timer.ts'
 import type { FloatingIpProbes } from './probes.ts'
 import { ProviderCalls, type ProviderCallsOptions } from './provider-calls.ts'
 import { Receiver } from './receiver.ts'
-import { RepeatedProbe } from './repeated-probe.ts'
 import type { SavedState } from './saved-state.ts'
 import { Takeovers, type ClusterView } from './takeover.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
@@ -43,8 +42,6 @@ const SYNC_MS = 5_000
 const TICK_MAX_MS = 500
 /** How long reads may fail or hang before stray packets replace them, and before the API counts as lost. */
 const API_MS = { slow: 500, lost: 2_000 }
-/** Intervals between the owner's pings of its peers: while no packets arrive, and otherwise. */
-const PEER_PROBE_MS = { quiet: 1_000, otherwise: 60_000 }
 
 export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 'identity' | 'nowMs'> {
   settings: FloatingIpSettings
@@ -53,8 +50,8 @@ export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 
   initial: SavedState
   view: () => ClusterView
   filter: Pick<FloatingFilter, 'set' | 'takeArrivals'>
-  probes: Pick<FloatingIpProbes, 'arrival' | 'peers'>
-  askHolder: (address: string) => Promise<HolderAnswer>
+  probes: Pick<FloatingIpProbes, 'arrival'>
+  reachability: Pick<Reachability, 'addresses' | 'publicPeers'>
   handoff: Pick<FlowSync, 'begin' | 'end' | 'isPulledFromAll'> & { repeat(address: string): void }
   /** Advertises and saves the state. */
   publish: (state: SavedState) => void
@@ -70,7 +67,7 @@ interface Tracked {
   receiver: Receiver
   takeovers: Takeovers
   timer: MoveTimer
-  path: ClientPath
+  path: FloatingUplink
   retries: MoveRetries
   /** Time of the latest flow sync, while this node needs the flows. -Infinity if another is due. */
   syncedMs: number | undefined
@@ -86,26 +83,24 @@ export class FloatingIps {
   readonly #options: FloatingIpsOptions
   readonly #calls: ProviderCalls
   readonly #tracked: Tracked[]
-  readonly #peerProbe: RepeatedProbe
-  readonly #watch: AddressWatch
+  readonly #watch: WatchedAddresses
   #tickedMs = -Infinity
   #published: SavedState | undefined
   #isClosed = false
 
   constructor(options: FloatingIpsOptions) {
-    const { settings, self, initial, probes, record, nowMs } = options
+    const { settings, self, initial, reachability, record, nowMs } = options
     const { moveTimeoutMs } = settings
     const changed = (): void => this.tick()
     this.#options = options
     this.#calls = new ProviderCalls({ ...options, server: initial.record.server, moveTimeoutMs, changed })
-    this.#peerProbe = new RepeatedProbe(() => probes.peers())
-    this.#watch = new AddressWatch(options.askHolder, nowMs, changed)
+    this.#watch = reachability.addresses(changed)
     this.#tracked = initial.record.addresses.map(({ address, epoch, sighting, lastMoveMs, expectsPackets = false }) => {
       const receiver = new Receiver(address, self, moveTimeoutMs, sighting, nowMs())
       const takeovers = new Takeovers(address, initial.takeovers[address])
       const timer = new MoveTimer(moveTimeoutMs, lastMoveMs)
       const assign = (signal: AbortSignal, isRepair?: boolean) => this.#calls.assign(address, signal, isRepair)
-      const [path, retries] = [new ClientPath(expectsPackets), new MoveRetries(moveTimeoutMs)]
+      const [path, retries] = [new FloatingUplink(expectsPackets), new MoveRetries(moveTimeoutMs)]
       const parts = { address, receiver, takeovers, timer, path, retries }
       const claim = new FloatingIpClaim({ ...parts, assign, record, changed, nowMs }, epoch)
       const anchor = settings.anchors?.[address]
@@ -127,7 +122,7 @@ export class FloatingIps {
       nowMs,
       elapsedMs,
       api: this.#apiState(nowMs),
-      arePeersLost: this.#peerProbe.state === 'stopped',
+      arePeersLost: this.#options.reachability.publicPeers.areLost,
     }
     this.#tickedMs = nowMs
     for (const [position, one] of this.#tracked.entries()) {
@@ -147,7 +142,6 @@ export class FloatingIps {
       }),
     )
     this.#probe(index, tick)
-    this.#probePeers(nowMs)
     const state = this.#state(nowMs)
     if (!isDeepStrictEqual(state, this.#published)) publish((this.#published = state))
     this.#read(view)
@@ -223,15 +217,8 @@ export class FloatingIps {
         this.#options.probes.arrival(address)
     }
     this.#watch.follow(watched)
-  }
-
-  #probePeers(nowMs: number): void {
     const paths = this.#tracked.flatMap(({ claim, path }) => (claim.held !== undefined || path.isCutOff ? path : []))
-    const { quiet, otherwise } = PEER_PROBE_MS
-    const isUrgent = this.#peerProbe.state !== 'answers' || paths.some(({ isQuiet }) => isQuiet)
-    if (paths.length === 0) this.#peerProbe.reset()
-    else if (paths.some(({ isCutOff }) => isCutOff)) this.#peerProbe.tick(quiet, quiet, nowMs)
-    else this.#peerProbe.tick(isUrgent ? quiet : otherwise, otherwise, nowMs)
+    void this.#options.reachability.publicPeers.ask(paths, view.members, nowMs)
   }
 
   #sync(one: Tracked, wasHere: boolean, { view, nowMs }: Tick): void {
@@ -390,7 +377,7 @@ export class FloatingIps {
   /** Aborts the running API calls. Idempotent. */
   close(): void {
     this.#isClosed = true
-    this.#watch.close()
+    this.#watch.follow([])
     this.#calls.close()
   }
 }

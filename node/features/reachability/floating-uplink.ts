@@ -1,11 +1,14 @@
 /**
- * Decides whether a floating IP's clients can reach this node. Pure. Any one signal can fail harmlessly, so the node is
- * cut off only if two signals that have worked stop together:
+ * Whether this node is cut off from the clients of a floating IP. A provider's network answers ARP itself, so the witnesses
+ * of links.ts prove nothing. Any other signal can fail harmlessly, so two that have worked must stop together:
  *
  *   arrival probes ───────────────────── and the provider's API
  *   the peers' public addresses ──────── and arrival probes or the API, while nothing arrives
  *   a steady stream of client packets ── and the API, which hangs
  */
+import type { Member } from '../../../gossip/types.ts'
+import { doubledMs } from '../../../system/backoff.ts'
+import type { Prober } from './prober.ts'
 
 const PROBES_LOST_MS = 2_500
 /** Clients that still arrive this long after the last probe show that the network no longer returns probes. */
@@ -20,6 +23,10 @@ const IN_USE_MS = 300_000
 const CHECK_MS = 15_000
 /** A successor's probes can arrive this much sooner than its claim, also at a node that cannot send. */
 const CLAIM_MS = 500
+/** Intervals between the pings of peers: while no packets arrive, and otherwise. */
+const PING_MS = { quiet: 1_000, otherwise: 60_000 }
+const PINGED_MAX = 3
+const MISSES_MIN = 3
 
 export interface PathInput {
   /** Time since the last update, without stalls of this process. */
@@ -37,7 +44,7 @@ export interface PathInput {
   arePeersLost: boolean
 }
 
-export class ClientPath {
+export class FloatingUplink {
   /** Times since the last probe and the last client packet, or since this node's claim. */
   #noProbeMs = 0
   #noClientMs = 0
@@ -124,5 +131,41 @@ export class ClientPath {
         : isMissing || isAlone || (this.#hasFallenSilent && (api === 'hangs' || this.isCutOff))
     if (hasFault) this.#faultMs = nowMs
     this.isCutOff = nowMs - this.#faultMs < CLAIM_MS
+  }
+}
+
+/** The witnesses in a provider's network: the addresses of live peers outside the gossip network. */
+export class PublicPeers {
+  readonly #prober: Pick<Prober, 'host'>
+  #series: { hasAnswered: boolean; misses: number; sentMs: number; isRunning: boolean } | undefined
+
+  constructor(prober: Pick<Prober, 'host'>) {
+    this.#prober = prober
+  }
+
+  /** Whether they have answered, and no longer do. */
+  get areLost(): boolean {
+    return this.#series?.hasAnswered === true && this.#series.misses >= MISSES_MIN
+  }
+
+  /** Pings them if that is due for any of the uplinks. Peers that do not answer are pinged ever less often. */
+  async ask(uplinks: readonly FloatingUplink[], members: readonly Member[], nowMs: number): Promise<void> {
+    if (uplinks.length === 0) return void (this.#series = undefined)
+    const series = (this.#series ??= { hasAnswered: false, misses: 0, sentMs: -Infinity, isRunning: false })
+    const isUrgent = !series.hasAnswered || this.areLost || uplinks.some(({ isQuiet }) => isQuiet)
+    const backoffMs = doubledMs([PING_MS.quiet, PING_MS.otherwise], Math.max(0, series.misses - MISSES_MIN))
+    const pauseMs = uplinks.some(({ isCutOff }) => isCutOff) ? PING_MS.quiet : isUrgent ? backoffMs : PING_MS.otherwise
+    if (series.isRunning || nowMs - series.sentMs < pauseMs) return
+    const hosts = members
+      .filter(({ self, status }) => !self && status === 'alive')
+      .flatMap(({ record: { attachments, gossipAddress, gossipPort: port } }) =>
+        attachments.flatMap(({ address }) => (address === gossipAddress ? [] : { address, port })),
+      )
+    Object.assign(series, { sentMs: nowMs, isRunning: true })
+    const results = await Promise.all(hosts.slice(0, PINGED_MAX).map((host) => this.#prober.host(undefined, host)))
+    const isAnswered = results.some(({ routed }) => routed === 'answers' || routed === 'refuses')
+    series.isRunning = false
+    series.hasAnswered = hosts.length > 0 && (isAnswered || series.hasAnswered)
+    series.misses = isAnswered || hosts.length === 0 ? 0 : series.misses + 1
   }
 }
