@@ -77,7 +77,8 @@ it('a majority takes the addresses of a partitioned owner only when they no long
   await untilMoveRequested(cluster, 1)
   for (const address of cluster.addresses) {
     await cluster.untilSettled(address, ['h2', 'h3'])
-    expect(Object.keys(await countNames(cluster.lab, address, 4)).toSorted()).toEqual(['h2', 'h3'])
+    const host = address === FLOATING_IPV6 ? `[${address}]` : address
+    expect(Object.keys(await countNames(cluster.lab, host, 4)).toSorted()).toEqual(['h2', 'h3'])
   }
   expect(destinations(cluster)).toHaveLength(2)
 })
