@@ -25,13 +25,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 0, 3],
     ['power-loss', 'h2', 0.5, 3],
   ]),
-  'address-partitioned-from-primary': plan({ ...CLOUD, nodes: 2, services: ['web', 'db'] }, [
-    ['partition', 'h2', 0, 25],
-  ]),
-  'partitioned-holder-dies': plan({ ...CLOUD, nodes: 2 }, [
-    ['partition', 'h2', 0, 10],
-    ['power-loss', 'h2', 9, 30],
-  ]),
   'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 75]]),
   'partitioned-vip-owner-dies': plan({ nodes: 2 }, [
     ['partition', 'h1', 0, 10],
@@ -60,6 +53,13 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'address-partitioned-from-primary': plan({ ...CLOUD, nodes: 2, services: ['web', 'db'] }, [
+    ['partition', 'h2', 0, 25],
+  ]),
+  'partitioned-holder-dies': plan({ ...CLOUD, nodes: 2 }, [
+    ['partition', 'h2', 0, 10],
+    ['power-loss', 'h2', 9, 30],
+  ]),
   'floating-ip-taken-back-by-minority': plan({ ...CLOUD, moves: { moveMs: 2_000 } }, [
     ['no-receive', 'h1', 0, 4.5],
     ['partition', 'h1', 1.4, 30],
