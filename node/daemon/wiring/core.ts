@@ -31,6 +31,7 @@ export function wireCore(wiring: Wiring) {
     prober,
     interfaces: host.interfaces,
     clusterState: () => control.clusterState,
+    snapshot: () => control.published.snapshot,
     nowMs: boottimeMs,
   })
   undo.add('reachability', () => reachability.close())

@@ -5,7 +5,6 @@ import { type DnsNetwork, DnsUpdates } from '../../features/ownership/dns/dns-up
 import { hookProvider } from '../../features/ownership/dns/hook-provider.ts'
 import { FitnessWatch } from '../../features/ownership/fitness/fitness-watch.ts'
 import { FailoverRunner } from '../../features/ownership/vips/failover-runner.ts'
-import { HolderProbe } from '../../features/reachability/holder-probe.ts'
 import { coverageOf, servableAt } from '../../routing/backends.ts'
 import { rendezvous } from '../../state/name-hashes.ts'
 import type { Core } from './core.ts'
@@ -22,19 +21,19 @@ export function wireOwnership(
   evidence: ClientEvidence,
 ) {
   const { host, config, membership, choice, undo, eventLog, log, warnings } = wiring
-  const { control, leases, prober } = core
+  const { control, leases, prober, reachability } = core
   const { record } = control
   const { boottimeMs } = host.clock
   const fitness = new FitnessWatch({
     clusterState: () => control.clusterState,
     prober,
+    links: reachability.links,
     routes: evidence.routes,
     routeKind: host.interfaces.routes.routeKind,
     handshakeMs: (address) => evidence.handshakeMs(address),
     publish: (unfit, yielded) => record.setUnfit(unfit, yielded),
     nowMs: boottimeMs,
   })
-  const holderProbe = new HolderProbe(host.interfaces, prober, () => control.clusterState)
   const failover = new FailoverRunner({
     config,
     membership,
@@ -42,7 +41,7 @@ export function wireOwnership(
     rendezvous,
     leases,
     prober,
-    askOwner: (address) => holderProbe.askOwner(address, () => control.published.snapshot),
+    reachability,
     handoff,
     ability: {
       isReached: (address, sinceMs) => fitness.isReached(address, sinceMs),

@@ -55,11 +55,7 @@ export async function probeHost(
   if (scope !== undefined) links.ask(scope, SAME_ROUND_MS, arp?.link.segment)
   const port = (arp === undefined ? servicePort : undefined) ?? record.gossipPort
   const pinged = arp === undefined || attachments.length > 1 ? { address: memberAddress(record), port } : undefined
-  const { onLink, routed } = await prober.host(
-    arp && { ...arp, witnesses: [] },
-    pinged,
-    nowMs - statusSinceMs < ANY_ARP_MS ? 'is-up' : 'two-way',
-  )
+  const { onLink, routed } = await prober.host(arp, pinged, nowMs - statusSinceMs < ANY_ARP_MS ? 'is-up' : 'two-way')
   const isWitnessed = scope !== undefined && links.connectedMs(scope, arp?.link.segment) >= nowMs - SAME_ROUND_MS
   const findingOf = (): HostFinding => {
     if (routed === 'refuses') return 'refuses'

@@ -19,6 +19,8 @@ const BACKOFF = { afterMs: 5_000, everyMs: 500 }
 const SHARED_MS = 1_000
 /** Reading the IPv6 routers takes time in proportion to the number of VIPs. */
 const IPV6_ROUTERS_MS = 1_000
+/** Number of requests that a suspect's host must leave unanswered. */
+const HOST_ROUNDS_MIN = 4
 const FORGET_MS = 60_000
 /** Maximum number of live peers, and of lost peers, among the witnesses of a link. */
 const PEERS_MAX = 3
@@ -122,6 +124,21 @@ export class Links {
   isCutOff(scope: Scope, sinceMs: number, forMs: number): boolean {
     const fromMs = Math.max(sinceMs, this.connectedMs(scope))
     return this.#stored(scope).some((one) => one.silentMs(fromMs) >= forMs)
+  }
+
+  /**
+   * Whether a suspect's host has answered no request on a segment since the suspicion began, while a witness has. It is
+   * much faster than hosts.ts, and too weak for a decision that cannot be undone. Call it repeatedly.
+   */
+  isHostSilent({ record, statusSinceMs }: Member, segment: string, everyMs: number): boolean {
+    const there = record.attachments.find((one) => one.segment === segment)
+    const [link] = this.#on(segment)
+    if (there === undefined || link === undefined) return false
+    const host = { addresses: [neighbourAddress(there)], kind: 'lost' } as const
+    if ((this.#store.get(keyOf(link, host))?.answeredMs ?? -Infinity) >= statusSinceMs) return false
+    const seen = this.observe(link, host, everyMs)
+    const isSilent = seen.unanswered > HOST_ROUNDS_MIN && seen.silentMs(statusSinceMs) > REPLY_MS && !seen.hasFailed
+    return this.observe(link, 'any', everyMs).answeredMs >= seen.askedMs - 2 * everyMs && isSilent
   }
 
   /** Like `ask`, for one link. */

@@ -1,11 +1,10 @@
 /**
  * Sends this node's probes of other hosts and of service addresses. It collects evidence; the schedules and verdicts
- * belong to the callers. Each purpose has its own rate limit, so no purpose can starve another. No method rejects.
+ * are in reachability.ts. Each purpose has its own rate limit, so no purpose can starve another. No method rejects.
  */
 import type { AddressReply, OwnerReply } from '../../../datapath/paths/address-prober.ts'
 import type { PingedHost, PingResult } from '../../../datapath/paths/host-ping.ts'
 import type { NeighbourCounters, NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
-import type { Attachment, Member } from '../../../gossip/types.ts'
 import { formatMac, parseMac } from '../../../system/ip/bytes.ts'
 import { parseIpv4, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { TokenBucket } from '../../../system/token-bucket.ts'
@@ -16,15 +15,13 @@ import { lacksEthernet } from '../../host/links/vpn.ts'
 export const PROBES_PER_SECOND = {
   /** Duplicate address detection: 1,024 VIPs every 200 ms. */
   'vip-in-use': 6_144,
-  /** This host's connectivity: 14 neighbors on each of 16 segments every 50 ms. */
-  witness: 5_120,
-  /** The hosts of 100 suspect VIP owners every 50 ms. */
-  'suspect-owner': 2_048,
+  /** 14 witnesses on each of 16 segments, and the hosts of 100 suspect VIP owners, every 50 ms. */
+  witness: 7_168,
   /** The hosts of all peers every 500 ms. */
   'previous-owner': 2_048,
   /** One VIP and up to 17 addresses of its claimant every 75 ms. */
   'vip-claim': 256,
-  /** The hosts of all peers at once. A host, its witnesses and its ping count as one probe. */
+  /** The hosts of all peers at once. A host's ARP request and its ping count as one probe. */
   'dead-host': 1_024,
   /** 64 servers behind DNAT rules after each conntrack dump. */
   'dnat-server': 512,
@@ -76,8 +73,6 @@ export type NeighbourTest = 'two-way' | 'is-up' | 'in-use'
 /** The results of `Prober.host`; undefined for a probe that was not requested. */
 export interface HostEvidence {
   onLink: Evidence['is'] | undefined
-  /** Whether a witness replied. */
-  witnessed: boolean
   routed: PingResult | undefined
 }
 
@@ -90,7 +85,6 @@ const PING_TIMEOUT_MS = 900
  * needs its own frame and its full timeout.
  */
 const SHARED_MS = 1
-const WITNESSES_MAX = 3
 const FAILED = { is: 'failed' } as const
 
 type Probes = Pick<HostProbes, 'neighbours' | 'ping' | 'isPortOpen' | 'addresses'>
@@ -125,23 +119,20 @@ export class Prober {
   }
 
   /**
-   * Probes a peer's host by ARP, together with the witnesses on that link, and by ICMP and TCP. The rate limit admits all
-   * of these probes or none, because the omitted probe might be the only one that the host answers.
+   * Probes a peer's host by ARP, and by ICMP and TCP. The rate limit admits all of these probes or none, because the
+   * omitted probe might be the only one that the host answers.
    */
   async host(
-    arp: { link: ProbeLink; target: string | undefined; witnesses: readonly string[] } | undefined,
+    arp: { link: ProbeLink; target: string } | undefined,
     pinged: PingedHost | undefined,
     targetTest: NeighbourTest = 'is-up',
   ): Promise<HostEvidence> {
-    if (!this.#admit('dead-host')) return { onLink: 'failed', witnessed: false, routed: 'failed' }
-    const ask = (target: string, test: NeighbourTest) =>
-      this.#share('dead-host', arp!.link, target, HOST_ARP_TIMEOUT_MS, test)
-    const [onLink, witnesses, routed] = await Promise.all([
-      arp?.target === undefined ? undefined : ask(arp.target, targetTest),
-      Promise.all(arp?.witnesses.map((witness) => ask(witness, 'two-way')) ?? []),
+    if (!this.#admit('dead-host')) return { onLink: 'failed', routed: 'failed' }
+    const [onLink, routed] = await Promise.all([
+      arp && this.#ask(arp.link, arp.target, HOST_ARP_TIMEOUT_MS, targetTest),
       pinged && this.#ping.ask(pinged, PING_TIMEOUT_MS),
     ])
-    return { onLink: onLink?.is, witnessed: witnesses.some(({ is }) => is === 'answers'), routed }
+    return { onLink: onLink?.is, routed }
   }
 
   /** Tests whether any of the TCP ports is open on any of the addresses. A closed port counts as `silent`. */
@@ -259,14 +250,4 @@ function queryOf({ ifindex, mac, address }: ProbeLink, target: string, test: Nei
     heedless: test === 'in-use',
     isTwoWay: test === 'two-way',
   }
-}
-
-/**
- * Picks the peers that serve as witnesses on a segment, in addition to its routers. A timeout is evidence only if a
- * witness passes the `two-way` test. Otherwise, this host's own link may have failed.
- */
-export function witnessesOn(segment: string, peers: readonly Member[]): Attachment[] {
-  return peers
-    .flatMap(({ record }) => record.attachments.find((one) => one.segment === segment) ?? [])
-    .slice(0, WITNESSES_MAX)
 }

@@ -2,10 +2,11 @@
  * The reachability service (docs/design/reachability.md). Features ask it, and keep only their policy: how long to wait,
  * and what to do then.
  *
- *   Is this node cut off?            links.ts; from the clients of a floating IP: floating-uplink.ts
+ *   Is this node cut off?            links.ts; from its clients: uplink.ts, floating-uplink.ts
  *   Is a peer's host up?             hosts.ts, host-probe.ts
  *   Does an address answer clients?  address-watch.ts, holder-probe.ts
  */
+import type { Snapshot } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
@@ -23,12 +24,13 @@ import type { Prober } from './prober.ts'
 const HELD_MAX = 4
 
 /** One caller's share of the address watch. */
-export type WatchedAddresses = Pick<AddressWatch, 'follow' | 'viewOf'>
+export type WatchedAddresses = Pick<AddressWatch, 'follow' | 'viewOf' | 'answerOf'>
 
 export interface ReachabilityOptions {
   prober: Prober
   interfaces: HostInterfaces
   clusterState: () => ClusterState
+  snapshot: () => Snapshot | undefined
   nowMs: () => number
 }
 
@@ -38,7 +40,7 @@ export class Reachability {
   readonly hosts = new Hosts()
   readonly #options: ReachabilityOptions
   readonly #watch: AddressWatch
-  readonly #watchers = new Set<{ addresses: readonly string[]; changed: () => void }>()
+  readonly #watchers = new Set<{ addresses: readonly string[]; routine: readonly string[]; changed: () => void }>()
   /** The addresses of silent hosts. The control loop runs with each probe of such a host anyway. */
   readonly #held = this.addresses(() => undefined)
   /** The hosts whose next routed probe goes to a service port. */
@@ -51,20 +53,30 @@ export class Reachability {
     this.links = new Links({ prober, view: clusterState, ipv6GatewaysOf, nowMs })
     this.publicPeers = new PublicPeers(prober)
     const probe = new HolderProbe(interfaces, prober, clusterState)
-    const changed = (): void => this.#watchers.forEach((one) => one.addresses.length > 0 && one.changed())
-    this.#watch = new AddressWatch((address) => probe.ask(address), nowMs, changed)
+    const changed = (): void =>
+      this.#watchers.forEach((one) => one.addresses.length + one.routine.length > 0 && one.changed())
+    const ask = (address: string) =>
+      clusterState().addresses.some((one) => one.address === address && one.isFloatingIp === true)
+        ? probe.ask(address)
+        : probe.askOwner(address, options.snapshot)
+    this.#watch = new AddressWatch(ask, nowMs, changed)
   }
 
   /** Callers that follow the same address share its probes and its view. */
   addresses(changed: () => void): WatchedAddresses {
-    const watcher = { addresses: [] as readonly string[], changed }
+    const watcher = { addresses: [] as readonly string[], routine: [] as readonly string[], changed }
     this.#watchers.add(watcher)
     return {
-      follow: (addresses) => {
-        if (addresses.length + watcher.addresses.length === 0) return
-        watcher.addresses = addresses
-        this.#watch.follow([...this.#watchers].flatMap((one) => one.addresses))
+      follow: (addresses, routine = []) => {
+        if (addresses.length + routine.length + watcher.addresses.length + watcher.routine.length === 0) return
+        Object.assign(watcher, { addresses, routine })
+        const all = [...this.#watchers]
+        this.#watch.follow(
+          all.flatMap((one) => one.addresses),
+          all.flatMap((one) => one.routine),
+        )
       },
+      answerOf: (address) => this.#watch.answerOf(address),
       viewOf: (address) => this.#watch.viewOf(address),
     }
   }

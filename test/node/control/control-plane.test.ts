@@ -124,6 +124,7 @@ load: { fullAt: 100 }
       prober: fakeProber(),
       interfaces: linuxInterfaces,
       clusterState: () => control.clusterState,
+      snapshot: () => control.published.snapshot,
       nowMs: nowMs ?? boottimeMs,
     }),
     routes: {

@@ -2,11 +2,10 @@
  * Finds the addresses that this node could not serve, and advertises them (../../../state/fitness.ts). Peers then take
  * over those that they can serve better. Floating IPs test the clients' path by themselves, through the provider.
  */
-import type { Unfit } from '../../../../gossip/types.ts'
+import type { Member, Unfit } from '../../../../gossip/types.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { someOf } from '../../../base/format.ts'
 import { Memo } from '../../../base/memo.ts'
-import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import { isClaimed } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { FailbackDelays } from '../../../state/failback-delays.ts'
@@ -14,18 +13,18 @@ import { addressSetOf, isConnected } from '../../../state/fitness.ts'
 import type { DrainedServices } from '../../../state/own-record.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import { REREAD_MS, type ClientLink, type ClientRoutes } from '../../health/evidence/client-routes.ts'
-import { witnessesOn, type Prober } from '../../reachability/prober.ts'
+import type { Links } from '../../reachability/links.ts'
+import { Uplink } from '../../reachability/uplink.ts'
 import { BackendReach, lacksBackendNow } from './backend-reach.ts'
 import { ReturnRoutes, type ReturnRoutesOptions } from './return-routes.ts'
 import { YieldedServices } from './yielded-services.ts'
-import { Uplink, type UplinkFacts } from './uplink.ts'
 
 /** Intervals between tests. ARP requests are broadcast, so a node without a VIP sends fewer in a large cluster. */
 const TEST_MS = { entryNode: 1_000, other: 3_000, perMember: 60 }
 
 export interface FitnessWatchOptions extends ReturnRoutesOptions {
   clusterState: () => ClusterState
-  prober: Pick<Prober, 'neighbour' | 'host'>
+  links: Links
   routes: Pick<ClientRoutes, 'linkTo'>
   /** When a client last completed a handshake at an address through this node. */
   handshakeMs: (address: string) => number
@@ -69,9 +68,8 @@ export class FitnessWatch {
       this.#replan(clusterState),
     )
     if (this.#isAtRest && this.#movable.length === 0) return
-    for (const watched of this.#watched.values())
-      if (watched.uplink.isDue(watched.intervalMs)) void watched.uplink.test(this.#factsOf(watched, clusterState))
     const nowMs = this.#options.nowMs()
+    for (const watched of this.#watched.values()) this.#test(watched, clusterState, nowMs)
     const cutOff = [...this.#watched.values()].flatMap(({ uplink, vips }) => (uplink.isCutOff ? vips : []))
     this.#lacking = this.#reach.lacking(clusterState, this.#movable, nowMs)
     const unconfirmed = [...this.#watched.values()].flatMap(({ uplink, vips }) =>
@@ -102,7 +100,7 @@ export class FitnessWatch {
 
   /** Whether the clients' network has been seen to reach this node since this time. If not, it is tested now. */
   isReached(address: string, sinceMs: number): boolean {
-    return this.#uplinks.get(address)?.confirm(sinceMs) ?? true
+    return this.#uplinks.get(address)?.confirm(sinceMs, this.#options.nowMs()) ?? true
   }
 
   /** Whether this node may take a VIP from an owner that reports no fault. */
@@ -161,7 +159,7 @@ export class FitnessWatch {
       const route = isDown ? last : this.#options.routes.linkTo(vip, clusterState)
       if (route?.isAttached !== true) continue
       const key = `${route.link.name} ${route.router}`
-      const uplink = before.get(key)?.uplink ?? new Uplink(this.#options.prober, this.#options.nowMs)
+      const uplink = before.get(key)?.uplink ?? new Uplink(this.#options.links)
       const watched = this.#watched.getOrInsert(key, { uplink, route, vips: [], intervalMs: Infinity })
       const leastMs = isEntry(vip) ? TEST_MS.entryNode : TEST_MS.other
       const intervalMs = isEntry(vip) && isClaimed(vip) ? leastMs : sharedIntervalMs(clusterState, leastMs)
@@ -172,25 +170,22 @@ export class FitnessWatch {
     }
   }
 
-  #factsOf({ route, vips }: Watched, { links, members, config }: ClusterState): UplinkFacts {
-    const { clusterState, handshakeMs } = this.#options
+  #test({ uplink, route, vips, intervalMs }: Watched, state: ClusterState, nowMs: number): void {
+    const { links, members, config } = state
     const link = links.claimLinks.find(({ ifindex }) => ifindex === route.link.ifindex)
-    const alive = members.filter(({ self, status }) => !self && status === 'alive')
-    return {
+    if (link === undefined) return
+    const isBeside = ({ self, status, record }: Member): boolean =>
+      !self && status === 'alive' && record.attachments.some(({ segment }) => segment === link.segment)
+    const facts = {
+      link,
       route,
-      hasCarrier: link?.up !== false,
-      peers: link === undefined ? [] : witnessesOn(link.segment, alive).map(neighbourAddress),
-      neighbours: () => link?.acquaintances ?? [],
-      isPeerConnected: () =>
-        alive.some(
-          (peer) =>
-            peer.record.attachments.some(({ segment }) => segment === link?.segment) &&
-            isConnected(peer, vips[0]!.address),
-        ),
+      hasPeers: members.some(isBeside),
+      isPeerConnected: () => members.some((peer) => isBeside(peer) && isConnected(peer, vips[0]!.address)),
       isHooked: config.hooks.announce !== undefined,
-      servedMs: () => Math.max(...vips.map(({ address }) => handshakeMs(address))),
-      exchangeMs: () => clusterState().nowMs - clusterState().lastExchangeAgeMs,
+      servedMs: () => Math.max(...vips.map(({ address }) => this.#options.handshakeMs(address))),
+      exchangeMs: state.nowMs - state.lastExchangeAgeMs,
     }
+    uplink.update(facts, intervalMs, nowMs)
   }
 }
 

@@ -283,7 +283,7 @@ export class ClaimAttempts {
     // Where hooks move the VIPs, hosts may never answer each other's ARP requests.
     if (timers === undefined || place > 0 || input.isHooked || isTop || leases.leftMs(owner.record.id, nowMs) > 0)
       return undefined
-    const isSilent = arp.isHostSilent(owner, segment, nowMs)
+    const isSilent = arp.isHostSilent(owner, segment)
     const possibleAccusers = input.members.filter(present).length - 1
     const isConfirmed = (owner.accusers ?? 0) >= Math.min(timers.accusersWanted, possibleAccusers)
     // Without a third node for indirect probes, the probe that caused the suspicion took longer.

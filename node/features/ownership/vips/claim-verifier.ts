@@ -249,7 +249,7 @@ export class ClaimVerifier {
     this.#actions.add({ ...claimProbe, target: address })
     // The connectivity test is needed only to interpret a timeout, so skip it until a probe has timed out.
     if (!check.isSuspicious) return
-    this.#arp.askNeighbours(segment, nowMs)
+    this.#arp.askNeighbours(segment)
     if (isPreferredOwner) return
     const there = record.attachments.filter((attachment) => attachment.segment === segment)
     // If the claiming node has no interface on this segment, its host cannot reply here, so do not require a reply.

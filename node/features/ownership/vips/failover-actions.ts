@@ -56,8 +56,6 @@ export type FailoverAction =
   | { do: 'probe'; address: string; segment: string; waitMs: number }
   /** Sends an ARP probe to verify a peer's claim, for the VIP or for the claimant's own address. */
   | ({ do: 'question'; segment: string; waitMs: number } & ClaimProbe)
-  /** Sends an ARP request to a neighbor to test connectivity. */
-  | { do: 'ask'; purpose: 'witness' | 'suspect-owner'; target: string; segment: string }
   | { do: 'pull'; address: string; epoch: number; previous: PreviousVipOwner | undefined }
   | { do: 'end-pull'; address: string }
   | { do: 'release'; address: string; epoch: number; from: string }

@@ -20,7 +20,7 @@ import type { ClaimLink } from '../../../host/links/own-links.ts'
 import type { EventLog, EventType } from '../../../base/event-log.ts'
 import type { Logger } from '../../../base/log.ts'
 import type { ClaimState } from '../../../state/inputs.ts'
-import { AddressWatch, type HolderAnswer } from '../../reachability/address-watch.ts'
+import type { Reachability, WatchedAddresses } from '../../reachability/reachability.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
 import { floatingVips, isClaimed, withWithheld, type Rendezvous, type PreviousVipOwner } from '../../../state/claims.ts'
 import { enforcedServices } from '../../../state/enforcement.ts'
@@ -36,8 +36,6 @@ import { RELEASE_WAIT_MS } from './vip-transfer.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import type { NeighbourEvidence, NeighbourTest, Prober, Purpose } from '../../reachability/prober.ts'
 
-/** Timeout for a neighbor's ARP reply in a connectivity test. */
-const NEIGHBOUR_WAIT_MS = 250
 /** Maximum interval between evaluations, in case a change notification is missed. */
 const EVALUATION_INTERVAL_MAX_MS = 1_000
 /** Maximum wait for the datapath to stop announcing a released VIP. After that, the release is confirmed anyway. */
@@ -106,8 +104,7 @@ export interface FailoverRunnerOptions {
   rendezvous: Rendezvous
   leases: RestartLeases
   prober: Pick<Prober, 'neighbour'>
-  /** Probes a VIP through the gateway. */
-  askOwner: (address: string) => Promise<HolderAnswer>
+  reachability: Pick<Reachability, 'links' | 'addresses'>
   handoff: FlowSync
   ability: Ability
   /** Whether this node's datapath can enforce `failClosed` and `targetPort`. Assumed if absent. */
@@ -119,7 +116,7 @@ export interface FailoverRunnerOptions {
 export class FailoverRunner {
   readonly #options: FailoverRunnerOptions
   readonly #failover: Failover
-  readonly #watch: AddressWatch
+  readonly #watch: WatchedAddresses
   readonly #hooks: AddressHooks
   readonly #notifyHooks: NotifyHooks
   /** Warnings about the notification hooks whose latest run failed, by hook. */
@@ -145,12 +142,14 @@ export class FailoverRunner {
       self: membership.id,
       rendezvous,
       leases,
+      links: options.reachability.links,
+      onAnswer: () => this.#evaluateSoon(),
       silentMs: this.#isolationMs,
       expectsPeers: config.gossip.seeds.length > 0 || membership.addresses().length > 0,
       fastFailover: config.gossip.preset === 'lan' ? lanConfig() : undefined,
       nowMs: this.#options.nowMs(),
     })
-    this.#watch = new AddressWatch(options.askOwner, options.nowMs, () => {
+    this.#watch = options.reachability.addresses(() => {
       this.#failover.viewChanged()
       this.evaluate()
     })
@@ -178,7 +177,7 @@ export class FailoverRunner {
     this.#running = false
     clearTimeout(this.#timer)
     clearImmediate(this.#soon)
-    this.#watch.close()
+    this.#watch.follow([])
     for (const end of this.#ends.splice(0)) end()
     if (!release) return
     const { handoff } = this.#options
@@ -347,9 +346,6 @@ export class FailoverRunner {
       case 'question':
         void this.#arpProbe(action)
         return
-      case 'ask':
-        void this.#askNeighbour(action)
-        return
       case 'pull':
         handoff.begin(action.address, action.epoch, action.previous)
         return
@@ -384,14 +380,6 @@ export class FailoverRunner {
     // The request for the claimant's own address tests the path to its host, in both directions.
     const result = await this.#ask('vip-claim', segment, target, waitMs, target === address ? 'in-use' : 'two-way')
     if (this.#failover.claimProbed(arpProbe, result, this.#options.nowMs())) this.#evaluateSoon()
-  }
-
-  async #askNeighbour({ purpose, target, segment }: FailoverAction & { do: 'ask' }): Promise<void> {
-    const { is } = await this.#ask(purpose, segment, target, NEIGHBOUR_WAIT_MS, 'two-way')
-    if (is === 'failed' && purpose === 'suspect-owner') this.#failover.hostProbeFailed(target)
-    if (is !== 'answers') return
-    this.#failover.neighbourAnswered(segment, target, this.#options.nowMs())
-    this.#evaluateSoon()
   }
 
   async #ask(

@@ -17,7 +17,7 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import { ClaimIndex, type Claimants, type IgnoredClaims, type Vip } from '../../../state/claims.ts'
 import type { ClaimState } from '../../../state/inputs.ts'
 import type { NeighbourEvidence } from '../../reachability/prober.ts'
-import { ArpChecks } from './arp-checks.ts'
+import { ArpChecks, type ArpChecksOptions } from './arp-checks.ts'
 import { Candidacy } from './candidacy.ts'
 import { ClaimAttempts, type AttemptParts } from './claim-attempts.ts'
 import { ClaimVerifier } from './claim-verifier.ts'
@@ -34,12 +34,9 @@ import { OwnerHistory } from './owner-history.ts'
 import { VipViews } from './vip-views.ts'
 import { WithheldVips } from './withheld-vips.ts'
 
-export interface FailoverOptions extends Pick<AttemptParts, 'rendezvous' | 'leases' | 'fastFailover'> {
+export interface FailoverOptions
+  extends ArpChecksOptions, Pick<AttemptParts, 'rendezvous' | 'leases' | 'fastFailover'> {
   self: string
-  /** See `Isolation` for `silentMs` and `expectsPeers`. */
-  silentMs: number
-  expectsPeers: boolean
-  nowMs: number
 }
 
 /** Counters for metrics. */
@@ -65,9 +62,9 @@ export class Failover {
   /** Input of the latest full evaluation, if that evaluation found nothing to do and nothing pending. */
   #settled: { input: FailoverInput; version: number } | undefined
 
-  constructor({ self, rendezvous, leases, silentMs, expectsPeers, fastFailover, nowMs }: FailoverOptions) {
+  constructor({ self, rendezvous, leases, fastFailover, ...checks }: FailoverOptions) {
     const actions = new FailoverActions()
-    const arp = new ArpChecks(actions, silentMs, expectsPeers, nowMs)
+    const arp = new ArpChecks(actions, checks)
     const majority = new Majority()
     const views = new VipViews(actions)
     const claims = new OwnClaims(self, rendezvous, actions, views, {
@@ -220,16 +217,6 @@ export class Failover {
    */
   claimProbed(claimProbe: ClaimProbe, outcome: NeighbourEvidence, nowMs: number): boolean {
     return this.#parts.verifier.answered(claimProbe, outcome, nowMs)
-  }
-
-  /** Records an ARP reply from a neighbor on a segment. */
-  neighbourAnswered(segment: string, target: string, nowMs: number): void {
-    this.#parts.arp.answered(segment, target, nowMs)
-  }
-
-  /** Records that an ARP request to a suspect owner's host could not be sent. */
-  hostProbeFailed(target: string): void {
-    this.#parts.arp.hostProbeFailed(target)
   }
 
   /** Records the response to a release request. Timeouts are not reported here; `evaluate` detects them. */

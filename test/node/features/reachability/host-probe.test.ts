@@ -41,7 +41,6 @@ it.each<[name: string, target: Member, others: Member[], Replies, HostFinding]>(
   const host: Prober['host'] = async (arp, pinged) => ({
     onLink: arp && onLink,
     routed: pinged && routed,
-    witnessed: false,
   })
   let connectedMs = -Infinity
   const links = { ask: () => void (connectedMs = hasWitness ? 0 : -Infinity), connectedMs: () => connectedMs }

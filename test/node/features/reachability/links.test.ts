@@ -85,3 +85,15 @@ it('is not cut off in ten minutes with 20 % frame loss in each direction', async
   expect(Math.max(...silences)).toBeGreaterThan(0)
   expect(Math.max(...silences)).toBeLessThan(CONCLUSIVE_MS)
 })
+
+it.each<[name: string, answers: (target: string) => boolean | 'failed', silentAfter: number]>([
+  ['times out while the router answers', (target) => target === ROUTER, 4],
+  ['has answered once', (target) => target === ROUTER || Date.now() === 50, -1],
+  ['cannot be asked', (target) => target === ROUTER || 'failed', -1],
+  ['times out without a witness', () => false, -1],
+])("a suspect's host that %s", async (_, answers, silentAfter) => {
+  const { links, link, members } = network(answers)
+  const verdicts: boolean[] = []
+  await repeat(20, 50, () => verdicts.push(links.isHostSilent(members[2]!, link.segment, 50)))
+  expect(verdicts.indexOf(true)).toBe(silentAfter)
+})

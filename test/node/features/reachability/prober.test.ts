@@ -3,12 +3,9 @@ import { expect, it } from 'vitest'
 import { QUERIES_MAX, type NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
 import { PROBES_PER_SECOND } from '../../../../node/features/reachability/prober.ts'
 import { PortProbes } from '../../../../node/features/ownership/dns/port-probes.ts'
-import { ArpChecks } from '../../../../node/features/ownership/vips/arp-checks.ts'
-import { FailoverActions } from '../../../../node/features/ownership/vips/failover-actions.ts'
 import { parseMac } from '../../../../system/ip/bytes.ts'
 import { formatIpv4, parseIpv4 } from '../../../../system/ip/ip-text.ts'
 import { fakeProber } from '../../fake-prober.ts'
-import { memberOf } from '../../members.ts'
 
 const LINK = { ifindex: 7, mac: '02:00:00:00:00:01', address: '10.1.0.1' }
 const PEER = '10.1.0.2'
@@ -67,16 +64,10 @@ it('admits the duplicate address detection of 1,024 VIPs at its highest rate', a
   expect(sent).toHaveLength(8 * 1_024)
 })
 
-it('simultaneous host probes share their witness, and fail as a whole over the limit', async () => {
-  const { prober, sent } = network()
-  const results = await Promise.all(
-    addresses(1_025).map((target) => prober.host({ link: LINK, target, witnesses: [ROUTER] }, undefined)),
-  )
-  expect(results.slice(-2)).toMatchObject([
-    { onLink: 'silent', witnessed: true },
-    { onLink: 'failed', witnessed: false },
-  ])
-  expect(sent.filter(({ isTwoWay }) => isTwoWay)).toHaveLength(1)
+it('a host probe fails as a whole over the limit', async () => {
+  const { prober } = network()
+  const results = await Promise.all(addresses(1_025).map((target) => prober.host({ link: LINK, target }, undefined)))
+  expect(results.slice(-2)).toEqual([{ onLink: 'silent' }, { onLink: 'failed', routed: 'failed' }])
 })
 
 it('a retransmission gets its own frame', () => {
@@ -90,16 +81,4 @@ it.each(['silent', 'failed'] as const)('only timeouts count against a node in DN
   ports.silentMs([PEER])
   await new Promise(setImmediate)
   expect(ports.silentMs([PEER])).toBe(is === 'silent' ? 0 : undefined)
-})
-
-it.each(['silent', 'failed'])('only timeouts count against a suspect VIP owner: %s', (is) => {
-  const checks = new ArpChecks(new FailoverActions(), 1_000, false, 0)
-  const owner = memberOf('h2', { attachments: [{ segment: 'lan', address: PEER, mac: MAC, mtu: 1_500 }] })
-  const verdicts = [0, 50, 100, 150, 200].map((nowMs) => {
-    checks.answered('lan', ROUTER, nowMs)
-    const isSilent = checks.isHostSilent(owner, 'lan', nowMs)
-    if (is === 'failed') checks.hostProbeFailed(PEER)
-    return isSilent
-  })
-  expect(verdicts.includes(true)).toBe(is === 'silent')
 })

@@ -10,6 +10,8 @@ import { packValue, unpackValue } from '../../../../../gossip/members/bounded-ms
 import type { Member } from '../../../../../gossip/types.ts'
 import { RestartLeases } from '../../../../../node/state/restart-leases.ts'
 import { FailoverRunner, type ClaimClusterState } from '../../../../../node/features/ownership/vips/failover-runner.ts'
+import { AddressWatch } from '../../../../../node/features/reachability/address-watch.ts'
+import { Links } from '../../../../../node/features/reachability/links.ts'
 import { createLogger } from '../../../../../node/base/log.ts'
 import { untilPasses } from '../../../../patience.ts'
 import { FakeMembership } from '../../../fake-membership.ts'
@@ -34,6 +36,8 @@ function run(
   ask: Parameters<typeof fakeProber>[0],
   looked: () => void = () => undefined,
 ): void {
+  const prober = fakeProber(ask)
+  const view = () => ({ members: clusterState.members, links: { claimLinks: [{ ...LINK, interface: 'eth0' }] } })
   const runner = new FailoverRunner({
     runProgram,
     nowMs: boottimeMs,
@@ -47,8 +51,11 @@ function run(
     },
     rendezvous: () => 0,
     leases: new RestartLeases(),
-    prober: fakeProber(ask),
-    askOwner: async () => 'silent',
+    prober,
+    reachability: {
+      links: new Links({ prober, view, ipv6GatewaysOf: () => [], nowMs: boottimeMs }),
+      addresses: (changed) => new AddressWatch(async () => 'silent', boottimeMs, changed),
+    },
     handoff: { begin: () => undefined, isPulled: () => true, isPulledFromAll: () => true, end: () => undefined },
     ability: {
       isReached: () => true,

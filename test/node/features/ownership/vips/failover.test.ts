@@ -63,12 +63,20 @@ class Driver {
   readonly #timeouts = new Map<() => void, number>()
   #nowMs = 0
 
+  #connectedMs = -Infinity
+
   constructor(name: string, ...members: Member[]) {
     this.#name = name
     this.failover = new Failover({
       self: `id-${name}`,
       rendezvous: (_, id) => (this.hashes++, 9 - Number(id.at(-1))),
       leases: { leftMs: () => 0, wasAnnounced: () => false },
+      links: {
+        ask: () =>
+          (this.#connectedMs = [ROUTER, CLIENT, '10.1.0.1'].some((one) => this.arp.has(one)) ? this.#nowMs : -Infinity),
+        connectedMs: () => this.#connectedMs,
+        isHostSilent: () => false,
+      },
       silentMs: 1_000,
       expectsPeers: false,
       fastFailover: undefined,
@@ -118,8 +126,6 @@ class Driver {
     const { failover } = this
     this.#actions.push(action)
     if (action.do === 'hook') failover.hookDone(action.address, action.epoch, true, this.#nowMs)
-    if (action.do === 'ask' && this.arp.has(action.target))
-      failover.neighbourAnswered(action.segment, action.target, this.#nowMs + 1)
     if (action.do !== 'probe' && action.do !== 'question') return
     const mac = this.arp.get(action.do === 'probe' ? action.address : action.target)
     const outcome = mac === undefined ? ({ is: 'silent' } as const) : ({ is: 'answers', mac } as const)
