@@ -1,7 +1,8 @@
 /** `dpr node stop --wait-for-dns`: drains the node, and waits until resolvers no longer return its node IPs. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { DnsJson, StatusJson } from '../node/base/schema/control-api.ts'
-import { controlGet, controlPost } from '../node/interfaces/api/control-client.ts'
+import { controlGet } from '../node/interfaces/api/control-client.ts'
+import { requestDrain } from './commands/node/drain.ts'
 import { NodeError } from '../node/base/errors.ts'
 import { duration } from '../node/base/format.ts'
 
@@ -20,7 +21,7 @@ export interface DnsWait {
 export function dnsWaitOn(socket: string): DnsWait {
   return {
     status: () => controlGet<StatusJson>(socket, '/v1/status'),
-    drain: () => controlPost(socket, '/v1/drain', {}),
+    drain: () => requestDrain(socket),
     sleep,
   }
 }

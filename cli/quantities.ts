@@ -13,6 +13,11 @@ export function milliseconds(flag: string, text: string): number {
   return Number(number) * scale
 }
 
+/** Parses a duration, or `none` as Infinity. */
+export function timeLimit(flag: string, text: string): number {
+  return text === 'none' ? Infinity : milliseconds(flag, text)
+}
+
 /** Parses a fraction between 0 and 1. */
 export function share(flag: string, text: string): number {
   const [, number, percent] = /^(\d+(?:\.\d+)?)\s*(%?)$/u.exec(text) ?? []

@@ -34,6 +34,7 @@ import * as documents from '../node/features/configuration/document-messages.ts'
 import { documentOf } from './world/documents.ts'
 import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/features/ownership/vips/failover-runner.ts'
+import * as drainTurns from '../node/features/maintenance/drain/drain-turns.ts'
 import { encodeClients, HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from '../node/features/flows/affinity/messages.ts'
 import * as longLived from '../node/features/flows/resets/list-messages.ts'
 import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/interfaces/api/flow-request.ts'
@@ -598,6 +599,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return response !== undefined
     },
   },
+  'a drain request': {
+    valid: [Buffer.from(JSON.stringify({ ticket: 3 }))],
+    parse: (bytes) => drainTurns.TOPIC_DRAIN.read(bytes) !== undefined,
+  },
+  'a drain response': {
+    valid: [Buffer.from(JSON.stringify({ isFirst: false, digest: 7, hasPaused: true }))],
+    parse: (bytes) => drainTurns.readResponse(bytes) !== undefined,
+  },
   'a request for sticky clients': {
     valid: [Buffer.from(JSON.stringify({ services: [7], slotCount: 8, slots: 'AQ==', pinned: 2 }))],
     parse: (bytes) => {
@@ -774,6 +783,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_DOCUMENT_HEADER: ['a document header', 'the signed text of a document header'],
   TOPIC_DOCUMENT_PAGE: ['a request for a document page', 'a document body with a correct hash', 'a list of services'],
   TOPIC_DEPLOY: ['a deploy request', 'a deploy response'],
+  TOPIC_DRAIN: ['a drain request', 'a drain response'],
   TOPIC_RESPONSES: ['a request about web responses', 'a report of web responses'],
   TOPIC_HELD: ['a request for sticky clients', 'a list of sticky clients'],
   TOPIC_PORTS: ['a port report'],

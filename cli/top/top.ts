@@ -5,7 +5,7 @@ import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { controlGet, controlLines, controlPost } from '../../node/interfaces/api/control-client.ts'
 import { queryOf } from '../../node/interfaces/api/flow-request.ts'
 import { NodeError, sentenceOf } from '../../node/base/errors.ts'
-import { drainText } from '../commands/node/drain.ts'
+import { drainText, requestDrain } from '../commands/node/drain.ts'
 import { parseResponse } from '../output.ts'
 import { escapeInvisible } from '../../node/base/text.ts'
 import { pressed, type Effect } from './keys.ts'
@@ -115,7 +115,7 @@ async function ask(
 
 async function act(socket: string, what: 'drain' | 'undrain'): Promise<(state: TopState) => TopState> {
   try {
-    const left = await controlPost<DrainJson>(socket, `/v1/${what}`)
+    const left = await (what === 'drain' ? requestDrain(socket) : controlPost<DrainJson>(socket, '/v1/undrain'))
     const text = left.draining ? `draining: ${drainText(left)}` : 'accepting new connections'
     return (state) => ({ ...state, notice: { text: escapeInvisible(text), style: 'good' } })
   } catch (error) {

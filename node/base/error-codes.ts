@@ -75,7 +75,7 @@ export const ERROR_GROUPS = {
     },
     E_DRAIN_TIMEOUT: {
       exitCode: 51,
-      meaning: 'The drain timed out and the node is still draining, or another command canceled the drain.',
+      meaning: 'A drain or a deploy timed out while it waited for connections, or another command canceled the drain.',
       remedy: 'keep waiting with dpr node drain, cancel with dpr node undrain, or stop the daemon with dpr node stop',
     },
     E_DEPLOY_COMMAND: {

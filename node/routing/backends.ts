@@ -4,7 +4,8 @@ import { bestOf, TIER } from '../../policy/preference.ts'
 import { present } from '../state/claims.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
 import { groupAt, tierIn, type ServiceGroup, type ServiceState } from '../state/service-state.ts'
-import { selectedOf } from './group-table.ts'
+import { servicesWhere } from '../state/successors.ts'
+import { selectedOf, viewOf } from './group-table.ts'
 
 type View = Pick<ClusterState, 'known' | 'services' | 'nowMs'>
 
@@ -24,6 +25,17 @@ export function backendsOf(view: View, group: ServiceGroup): KnownMember[] {
   const usable = healthy.filter((one) => one.status !== 'dead' && tierIn(group, one) <= TIER.drained)
   const best = new Set(bestOf(usable, (one) => tierIn(group, one)))
   return healthy.filter((one) => one.member.self || best.has(one))
+}
+
+/** Returns the services whose new connections this node gets although it is drained. */
+export function lastResortsOf(state: ClusterState): string[] {
+  if (!state.own.drained) return []
+  const view = { members: state.known.map(({ policy }) => policy) }
+  return servicesWhere(state, (group) =>
+    viewOf({ group, restrictions: undefined }, view, state.nowMs).members.some(
+      ({ self, draining, health }) => self && !draining && health !== 'refused',
+    ),
+  )
 }
 
 /** Returns the services at an address for which this node reaches a healthy backend node, which may be itself. */

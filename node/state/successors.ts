@@ -13,25 +13,41 @@ import { GARP_SCHEDULE_MS } from '../base/constants.ts'
 import { someOf } from '../base/format.ts'
 import { rendezvous } from './name-hashes.ts'
 import { mayServe, type ClusterState } from './cluster-state.ts'
-import { groupAt, type ServiceGroup } from './service-state.ts'
+import { groupAt, type Backend, type ServiceGroup } from './service-state.ts'
 
 /** Returns the names of the peers to which this node may redirect new flows. */
 export function takersOf({ known }: ClusterState): string[] {
   return known.filter((one) => !one.member.self && mayServe(one)).map(({ member }) => member.record.name)
 }
 
+/** Whether a peer, which has this fixed share of a service, stays in service. */
+export type Stays = (id: string, share: number | undefined) => boolean
+
+/** Returns the services of which this node is the last healthy backend node, as `servicesWhere` names them. */
+export function lastServicesOf(state: ClusterState, among?: readonly string[], stays: Stays = () => true): string[] {
+  const takers = state.known.filter((one) => !one.member.self && mayServe(one))
+  const isHealthy = (backend: Backend | undefined): backend is Backend =>
+    backend?.health === 'healthy' && !backend.lacksVip
+  const isLast = ({ backends }: ServiceGroup): boolean =>
+    isHealthy(backends.get(state.self.index)) &&
+    !takers.some(({ id, index }) => {
+      const backend = backends.get(index)
+      return isHealthy(backend) && !backend.isStopping && stays(id, backend.share)
+    })
+  return servicesWhere(state, isLast, among)
+}
+
 /**
- * Returns the services of which this node is the last healthy backend node, for display. If that is true only for some
- * of a service's addresses, the text names them: `web over IPv6`, `web at 10.1.0.101`.
+ * Returns this node's services whose group passes a test, for display. If that is true only for some of a service's
+ * addresses, the text names them: `web over IPv6`, `web at 10.1.0.101`.
  */
-export function lastServicesOf({ addresses, known, services }: ClusterState, among?: readonly string[]): string[] {
-  const takers = known.filter((one) => one.member.self || mayServe(one))
-  const isLast = ({ backends }: ServiceGroup): boolean => {
-    const healthy = takers.filter(
-      ({ index }) => backends.get(index)?.health === 'healthy' && !backends.get(index)!.lacksVip,
-    )
-    return healthy.length === 1 && healthy[0]!.member.self
-  }
+export function servicesWhere(
+  { addresses, services }: ClusterState,
+  test: (group: ServiceGroup) => boolean,
+  among?: readonly string[],
+): string[] {
+  const results = new Map<ServiceGroup, boolean>()
+  const passes = (group: ServiceGroup): boolean => results.getOrInsertComputed(group, test)
   // Clients cannot reach this node at a peer's alias address.
   const shown = new Map(
     addresses
@@ -43,9 +59,8 @@ export function lastServicesOf({ addresses, known, services }: ClusterState, amo
     if (state.group.isRemote || among?.includes(name) === false) return []
     const all = vips?.filter((vip) => shown.has(vip)) ?? [...shown.keys()]
     // A cluster without addresses yet has only the default group.
-    if (all.length === 0) return isLast(state.group) ? name : []
-    const groups = new Set([...new Set(all.map((address) => groupAt(state, address)))].filter(isLast))
-    const last = all.filter((address) => groups.has(groupAt(state, address)))
+    if (all.length === 0) return passes(state.group) ? name : []
+    const last = all.filter((address) => passes(groupAt(state, address)))
     if (last.length === 0) return []
     if (last.length === all.length) return name
     const isIpv6 = isIpv6Text(last[0]!)

@@ -109,6 +109,27 @@ test('a deploy that starts on all nodes at once runs on one after another and fa
   expect(Object.keys(await countNames(lab, vipOf('h1'), 50)).toSorted()).toEqual(HOSTS.map((host) => `${host} v2`))
 })
 
+test('of two drains at once one is refused, and the drained node serves while the other server is down', async () => {
+  const drains = await Promise.all(HOSTS.map((host) => dpr(host, 'node', 'drain')))
+  expect(drains.map(({ code }) => code).toSorted((a, b) => a - b)).toEqual([0, 50])
+  const [drained, other] = (drains[0]!.code === 0 ? HOSTS : HOSTS.toReversed()) as [string, string]
+  expect(drains[HOSTS.indexOf(drained)]!.stdout).toContain('waiting for connections for up to 5 min')
+
+  await lab.exec(other, release(other, 'none'))
+  const lastResort = async () => (await get<DrainJson>(drained, '/v1/drain')).lastResort ?? []
+  await eventually('the last resort', lastResort, (services) => services.includes('web'))
+  expect(await countNames(lab, vipOf(other), 20)).toEqual({ [`${drained} v2`]: 20 })
+  const again = await dpr(drained, 'node', 'drain', '--timeout', '1.5s')
+  expect([again.code, again.stderr]).toEqual([51, expect.stringContaining('as the last resort')])
+
+  await lab.exec(other, release(other, '200', 'v2'))
+  await eventually('the end of the last resort', lastResort, (services) => services.length === 0)
+  expect(await countNames(lab, vipOf(other), 20)).toEqual({ [`${other} v2`]: 20 })
+  await dpr(drained, 'node', 'undrain')
+  await untilAllEligible()
+  takeJournal()
+})
+
 test(
   'a bad release stops at the first node, which blocks the others until a deploy repairs it',
   { tags: 'long' },

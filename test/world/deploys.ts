@@ -35,7 +35,6 @@ export function deploy(c: Cluster, name: string, options: Options = {}): Promise
     command: { run, interruptedBy: undefined },
     force,
     services,
-    drainMs: Infinity,
     healthMs: 30_000,
     say: () => undefined,
   })

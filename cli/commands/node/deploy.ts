@@ -6,7 +6,7 @@ import type { LastDeployJson } from '../../../node/base/schema/deploy-api.ts'
 import { escapeInvisible } from '../../../node/base/text.ts'
 import { DeployPidFile } from '../../../node/host/process/deploy-pid-file.ts'
 import { jsonText } from '../../output.ts'
-import { milliseconds } from '../../quantities.ts'
+import { milliseconds, timeLimit } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { controlGet } from '../../../node/interfaces/api/control-client.ts'
 import { DeployClient, daemonAt } from '../../../node/interfaces/api/deploy-client.ts'
@@ -28,7 +28,8 @@ export default class NodeDeploy extends Command {
   static override strict = false
   static override flags = {
     timeout: Flags.string({
-      summary: 'how long to wait for local connections before running the command anyway; default: no limit',
+      summary:
+        'how long to wait for local connections before running the command anyway, or none; by default the deploy is canceled after 5min',
       helpValue: 'TIME',
     }),
     'health-timeout': Flags.string({
@@ -57,7 +58,7 @@ export default class NodeDeploy extends Command {
     if (file === undefined) throw misplaced
     const { flags, argv } = await this.parse(NodeDeploy, this.argv.slice(0, end))
     if (argv.length > 0) throw misplaced
-    const drainMs = flags.timeout === undefined ? Infinity : milliseconds('timeout', flags.timeout)
+    const drainMs = flags.timeout === undefined ? undefined : timeLimit('timeout', flags.timeout)
     const healthMs = milliseconds('health-timeout', flags['health-timeout'])
     const pidFile = new DeployPidFile(flags.socket)
     const command = new DeployCommand(file, args, flags.json, pidFile)

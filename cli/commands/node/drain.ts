@@ -2,15 +2,18 @@
 import type { AddressJson, StatusJson } from '../../../node/base/schema/control-api.ts'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
-import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
+import { DRAIN_WAIT_MS, type DrainJson } from '../../../node/base/schema/drain-api.ts'
 import { controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { MOVE_TIMEOUT_MS_MAX } from '../../../node/base/config/floating-ip-keys.ts'
 import { NodeError } from '../../../node/base/errors.ts'
-import { milliseconds } from '../../quantities.ts'
+import { duration, someOf } from '../../../node/base/format.ts'
+import { timeLimit } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 
 const POLL_MS = 500
+/** The daemon first asks its peers, which may be unresponsive. */
+const REQUEST_MS = 15_000
 /**
  * Minimum time before the drain is reported as complete, because peers keep redirecting new connections to this node
  * until they learn of the drain.
@@ -23,16 +26,17 @@ export default class NodeDrain extends Command {
   static override summary = 'Stop accepting new connections and wait for existing ones to finish.'
   static override description =
     "New connections go to other nodes, which also take over this node's VIPs. Existing connections continue. " +
-    'Exits with 0 when no connections remain and all VIPs have moved. The node stays drained until dpr node ' +
-    'undrain, even if this command is interrupted or times out, or the daemon restarts.'
+    'Exits with 0 when no connections remain and all VIPs have moved. A timeout resets no connection. The node stays ' +
+    'drained until dpr node undrain, even if this command is interrupted or times out, or the daemon restarts. It ' +
+    'gets new connections again while no undrained node of a service is healthy.'
   static override examples = [
     '<%= config.bin %> node drain',
-    '<%= config.bin %> node drain --timeout 5min',
+    '<%= config.bin %> node drain --timeout none',
     '<%= config.bin %> node drain --local-only',
   ]
   static override flags = {
     timeout: Flags.string({
-      summary: 'how long to wait, such as 30s, 5min or 0s; default: no limit',
+      summary: 'how long to wait, such as 30s or 0s, or none for no limit; default: 5min',
       helpValue: 'TIME',
     }),
     'local-only': Flags.boolean({
@@ -44,7 +48,7 @@ export default class NodeDrain extends Command {
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeDrain)
-    const timeoutMs = flags.timeout === undefined ? Infinity : milliseconds('timeout', flags.timeout)
+    const timeoutMs = flags.timeout === undefined ? DRAIN_WAIT_MS : timeLimit('timeout', flags.timeout)
     const startMs = performance.now()
     const endMs = startMs + timeoutMs
     const progress = flags.json ? undefined : progressOn(process.stdout)
@@ -52,13 +56,22 @@ export default class NodeDrain extends Command {
       flags['local-only']
         ? { connections: left.local, untaken: [] }
         : { connections: left.local + left.redirected, untaken: left.untaken }
-    let left = await controlPost<DrainJson>(flags.socket, '/v1/drain', { force: flags.force })
+    let left = await requestDrain(flags.socket, flags.force)
+    // With --force, the operator has accepted that this node may be the last one.
+    const isNeeded = ({ lastResort }: DrainJson): boolean => lastResort !== undefined && !flags.force
+    if (!flags.json && timeoutMs > 0)
+      this.log(
+        `waiting for connections ${timeoutMs === Infinity ? 'without a limit' : `for up to ${duration(timeoutMs)}`}`,
+      )
     for (;;) {
       progress?.show(left)
       const forMs = performance.now() - startMs
       const { connections, untaken } = awaited(left)
       const isOver =
-        connections === 0 && forMs >= PROPAGATION_MS && !(await awaitsHandover(flags.socket, untaken, forMs))
+        connections === 0 &&
+        !isNeeded(left) &&
+        forMs >= PROPAGATION_MS &&
+        !(await awaitsHandover(flags.socket, untaken, forMs))
       if (isOver || performance.now() >= endMs) break
       await sleep(Math.min(POLL_MS, endMs - performance.now()))
       left = await controlGet<DrainJson>(flags.socket, '/v1/drain')
@@ -72,8 +85,10 @@ export default class NodeDrain extends Command {
         remedy: 'run dpr node drain again if the node should be drained',
       })
     }
-    if (awaited(left).connections > 0) {
-      throw new NodeError('E_DRAIN_TIMEOUT', `${drainText(left)} after ${flags.timeout ?? ''}`)
+    if (awaited(left).connections > 0 || isNeeded(left)) {
+      const message = `${drainText(left)} after ${flags.timeout ?? duration(timeoutMs)}; the node stays drained, and no connection was reset`
+      const remedy = 'do not stop this node or its servers before another node of the service is healthy and undrained'
+      throw new NodeError('E_DRAIN_TIMEOUT', message, isNeeded(left) ? { remedy } : {})
     }
     if (awaited(left).untaken.length > 0) {
       throw new NodeError('E_DRAIN_TIMEOUT', `no peer has taken over ${left.untaken.join(', ')} yet`, {
@@ -81,8 +96,13 @@ export default class NodeDrain extends Command {
           'before you shut down this host, wait until dpr status no longer lists them under "announces"; its warnings may say why',
       })
     }
-    if (!flags.json) this.log('drain complete; run dpr node undrain to accept new connections again')
+    if (left.lastResort) this.warn(`stopping this node or its servers causes an outage of ${someOf(left.lastResort)}`)
+    else if (!flags.json) this.log('drain complete; run dpr node undrain to accept new connections again')
   }
+}
+
+export function requestDrain(socket: string, force = false): Promise<DrainJson> {
+  return controlPost(socket, '/v1/drain', { force }, REQUEST_MS)
 }
 
 /** Whether to keep waiting for VIPs that no peer has taken over. A floating IP gets as long as its move takes. */
@@ -123,7 +143,8 @@ export function progressOn(stream: { isTTY?: boolean; write(text: string): unkno
 }
 
 /** Formats the drain status, for example `12 local connections, 3 redirected; announces 10.1.0.101`. */
-export function drainText({ local, redirected, announces }: DrainJson): string {
+export function drainText({ local, redirected, announces, lastResort }: DrainJson): string {
   const addresses = announces.length === 0 ? '' : `; announces ${announces.join(', ')}`
-  return `${local} local ${local === 1 ? 'connection' : 'connections'}, ${redirected} redirected${addresses}`
+  const serves = lastResort === undefined ? '' : `; serves ${someOf(lastResort)} as the last resort`
+  return `${local} local ${local === 1 ? 'connection' : 'connections'}, ${redirected} redirected${addresses}${serves}`
 }

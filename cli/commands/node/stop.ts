@@ -133,9 +133,10 @@ async function refuseToExposeServers(directory: string): Promise<void> {
 async function warnBeforeStop(command: Pick<Command, 'warn'>, socket: string): Promise<void> {
   // A hung or absent daemon must not delay the stop.
   const status = await controlGet<StatusJson>(socket, '/v1/status', STATUS_MS).catch(() => undefined)
-  // These warnings say why a move will fail, and disappear with the daemon.
+  // These warnings say why a move or a service will fail, and disappear with the daemon.
   for (const { code, text } of status?.conditions ?? []) {
-    if (code === 'provider-unusable' || code.startsWith('floating-ip-')) command.warn(text)
+    if (code === 'provider-unusable' || code === 'drain-last-resort' || code.startsWith('floating-ip-'))
+      command.warn(text)
   }
   for (const { service, role } of status?.services ?? []) {
     if (role === 'primary')

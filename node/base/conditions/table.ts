@@ -440,6 +440,12 @@ export const RAISED_CONDITIONS = {
       explainedBy: { 'node-draining': ['node'] },
     },
   ),
+  'drain-last-resort': warning(
+    'node',
+    'A drained node gets new connections, because no undrained node is healthy',
+    'repair or undrain another node of the service',
+    { category: 'drain' },
+  ),
   'deploy-failed': warning(
     'node',
     'The last deploy failed, and blocks other deploys',

@@ -1,8 +1,11 @@
 /** JSON types of the control API routes that take a node out of service. */
 
+/** How long `dpr node drain` and `dpr node deploy` wait for connections by default. */
+export const DRAIN_WAIT_MS = 300_000
+
 /** Response to `GET /v1/drain`, `POST /v1/drain` and `POST /v1/undrain`. */
 export interface DrainJson {
-  /** Whether this node is draining and accepts no new flows. */
+  /** Whether this node is draining. It then gets only the new flows of `lastResort`. */
   draining: boolean
   /** Time since the operator requested the drain, in ms; null if no drain was requested. */
   forMs: number | null
@@ -24,4 +27,6 @@ export interface DrainJson {
   untaken: string[]
   /** Peers that can accept new flows from this node. */
   takers: string[]
+  /** The services that this drained node still serves, because no undrained node is healthy. Absent if none. */
+  lastResort?: string[]
 }

@@ -5,6 +5,7 @@ import type { DrainParts } from '../../features/maintenance/drain/drain.ts'
 import type { OwnSockets } from '../../features/health/load/own-sockets.ts'
 import { breaksAtStop, localTargetsOf } from '../../features/flows/resets/local-clients.ts'
 import type { LocalClientTable } from '../../host/sockets.ts'
+import { lastResortsOf } from '../../routing/backends.ts'
 import { announcedByMs, lastServicesOf, returningOf, takersOf, untakenOf } from '../../state/successors.ts'
 import { isFloatingIpHere } from '../../state/vip-owners.ts'
 import { isCheckSocket } from '../../../system/sockets/local-sockets.ts'
@@ -43,7 +44,8 @@ export function drainedHost(
       return { self: self.index, addresses: numbers, texts: announced }
     },
     takers: () => takersOf(control.clusterState),
-    lastServices: (among) => lastServicesOf(control.latest(), among),
+    lastServices: (among, stays) => lastServicesOf(control.latest(), among, stays),
+    lastResorts: () => lastResortsOf(control.clusterState),
     returning: () => returningOf(control.clusterState),
     untaken: () => [...untakenOf(control.clusterState), ...untakenIps()],
     announcedByMs: () => announcedByMs(control.clusterState),

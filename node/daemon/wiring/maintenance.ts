@@ -8,6 +8,7 @@ import type { HealthWatch } from '../../features/health/checks/health-watch.ts'
 import type { ResponseWatch } from '../../features/health/responses/response-watch.ts'
 import { Deploys } from '../../features/maintenance/deploy/deploys.ts'
 import { Drain } from '../../features/maintenance/drain/drain.ts'
+import { DrainTurns } from '../../features/maintenance/drain/drain-turns.ts'
 import { servedFlows, type ServedFlows } from '../../features/maintenance/drain/served-flows.ts'
 import { ServiceDrain } from '../../features/maintenance/drain/service-drain.ts'
 import type { Core } from './core.ts'
@@ -86,10 +87,16 @@ export function wireDrains(wiring: Wiring, { datapath, control, sockets, localCl
     if (since !== undefined) eventLog.note({ type: 'draining', why: 'drain requested; accepting no new connections' })
     else if (was) eventLog.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
   }
+  const turns = new DrainTurns({ membership, hasPaused: () => serviceDrain.selection !== undefined, nowMs })
+  undo.add('drain turns', turns.serve())
   const moves = new PendingMoves()
   const host = drainedHost(control, sockets, localClients, () => moves.addresses())
   const parts = { datapath, control: host, flows, services: serviceDrain, pinnedCount, keep, wallMs: Date.now, nowMs }
-  return { drain: new Drain({ ...parts, settle: () => saver.settle() }, saved.drainedSince), serviceDrain, moves }
+  return {
+    drain: new Drain({ ...parts, turns, settle: () => saver.settle() }, saved.drainedSince),
+    serviceDrain,
+    moves,
+  }
 }
 
 export function wireDeploys(

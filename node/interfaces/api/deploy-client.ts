@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { controlGet, controlPost } from './control-client.ts'
 import type { DeployJson, DeployPhase, DeployStep } from '../../base/schema/deploy-api.ts'
-import type { DrainJson } from '../../base/schema/drain-api.ts'
+import { DRAIN_WAIT_MS, type DrainJson } from '../../base/schema/drain-api.ts'
 import type { ErrorCode } from '../../base/error-codes.ts'
 import { NodeError, errnoOf } from '../../base/errors.ts'
 import { duration, someOf } from '../../base/format.ts'
@@ -58,8 +58,8 @@ export interface DeployClientOptions extends DeployDaemon {
   command: { run: () => Promise<CommandResult>; readonly interruptedBy: string | undefined }
   force: boolean
   services?: string[] | undefined
-  /** Maximum wait for local connections. */
-  drainMs: number
+  /** After this wait for local connections, the command runs anyway. The default is to cancel after `DRAIN_WAIT_MS`. */
+  drainMs?: number | undefined
   healthMs: number
   say: (text: string) => void
 }
@@ -115,6 +115,8 @@ export class DeployClient {
   /** Gets the turn, drains the node and waits for its connections. */
   async #prepare(): Promise<void> {
     const { command, drainMs, countLocal, pause, nowMs } = this.#options
+    const limitMs = drainMs ?? DRAIN_WAIT_MS
+    const limit = limitMs === Infinity ? '' : `, for up to ${duration(limitMs)}`
     let step: DeployStep = 'drain'
     let drainedMs: number | undefined
     for (;;) {
@@ -130,8 +132,10 @@ export class DeployClient {
         const local = await unlessUnreachable(countLocal())
         if (local !== undefined) this.#local = local
         const open = `${local} local ${local === 1 ? 'connection' : 'connections'}`
-        if (local === 0 || (local !== undefined && nowMs() - drainedMs >= drainMs)) step = 'run'
-        if (local) this.#say(step === 'run' ? `timed out; continuing with ${open}` : `waiting for ${open}`)
+        const isLate = local !== undefined && nowMs() - drainedMs >= limitMs
+        if (local && isLate && drainMs === undefined) throw timeoutError(open)
+        if (local === 0 || isLate) step = 'run'
+        if (local) this.#say(step === 'run' ? `timed out; continuing with ${open}` : `waiting for ${open}${limit}`)
       }
       if (phase === undefined) this.#refuseIfGone('E_DEPLOY_CANCELED')
       await pause()
@@ -214,6 +218,12 @@ export class DeployClient {
     if (text !== this.#said) this.#options.say(text)
     this.#said = text
   }
+}
+
+function timeoutError(open: string): NodeError {
+  return new NodeError('E_DRAIN_TIMEOUT', `${open} after ${duration(DRAIN_WAIT_MS)}; the command did not run`, {
+    remedy: 'use --timeout TIME to run the command anyway after that time, or --timeout none to wait without a limit',
+  })
 }
 
 function unlessUnreachable<T>(response: Promise<T>): Promise<T | undefined> {

@@ -102,7 +102,7 @@ export const HOST_STATES = {
   draining: {
     tone: 'warning',
     serves: false,
-    explanation: 'the node accepts no new connections; existing connections continue',
+    explanation: 'the node gets new connections only as the last resort; existing connections continue',
   },
   'older version': {
     tone: 'warning',

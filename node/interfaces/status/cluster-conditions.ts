@@ -250,7 +250,7 @@ const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) =
     isStarting(host) || host.draining
       ? undefined
       : ['node-unresponsive', `the node is alive but did not report its status: ${host.silent}`],
-  draining: () => ['node-draining', 'the node is drained and accepts no new connections'],
+  draining: () => ['node-draining', 'the node is drained'],
 }
 
 function lost(host: HostWithStates): Described {

@@ -235,10 +235,13 @@ export class Deploy {
     else if (phase === 'draining') {
       const isSeen = this.#isSeenAs(services ? undefined : 'drained') && this.#phaseMs >= PROPAGATION_MS
       const isMoving = !services && this.#parts.isMoving?.(this.#phaseMs) === true
-      if ((isSeen || this.#phaseMs >= ALL_PEERS_MS) && !isMoving) this.#enter('drained')
+      if ((!isSeen && this.#phaseMs < ALL_PEERS_MS) || isMoving) return
+      // A peer's drain may have begun at the same moment. By now its record has arrived, and the deploy yields.
+      if (!force && failure === null) drain.refuseIfLast(services)
+      this.#enter('drained')
     } else if (phase === 'drained' && step === 'run') {
       // Peers may have failed while the connections were finishing.
-      if (!force && !staysDrained && failure === null) drain.refuseIfLast(services)
+      if (!force && failure === null) drain.refuseIfLast(services)
       turn.start()
       this.#enter('starting')
     } else if (phase === 'starting' && step === 'run' && turn.isStartConfirmed && this.#hasReleased()) {

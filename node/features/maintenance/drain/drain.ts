@@ -1,5 +1,6 @@
 /**
- * Connection draining. A draining node marks its member record, so peers send it no new flows. It redirects its own new
+ * Connection draining. A draining node marks its member record, so that it gets new flows only as the last resort
+ * (policy/preference.ts). It redirects its own new
  * flows to peers and hands over its VIPs, while existing connections finish. A drain lasts until the operator undrains
  * the node, stops the daemon or reboots the host. A file preserves it across daemon restarts.
  *
@@ -25,6 +26,8 @@ import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { firstWord, someOf } from '../../../base/format.ts'
 import type { Service } from '../../../state/services/service.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
+import type { Stays } from '../../../state/successors.ts'
+import type { DrainTurns } from './drain-turns.ts'
 import { serviceLookup, type ServedFlows } from './served-flows.ts'
 import type { ServiceDrain } from './service-drain.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
@@ -54,7 +57,9 @@ export interface DrainParts {
     /** Names of the peers that can accept new flows from this node. */
     takers(): string[]
     /** Services of which this node is the last healthy backend node. */
-    lastServices(among?: readonly string[]): string[]
+    lastServices(among?: readonly string[], stays?: Stays): string[]
+    /** Services whose new flows this node gets although it is drained. */
+    lastResorts(): string[]
     /** Names of restarting peers that can accept new flows once they are back. */
     returning(): string[]
     /** VIPs that this node still claims although a peer could take them over. */
@@ -65,6 +70,7 @@ export interface DrainParts {
     anycast(): ReadonlySet<number>
     services(): ServiceTable
   }
+  turns: Pick<DrainTurns, 'take'>
   flows: ServedFlows
   services: Pick<ServiceDrain, 'selection' | 'isArriving' | 'update'>
   /** See `HeldClients.pinnedCount`. */
@@ -95,19 +101,16 @@ export class Drain {
     return this.#sinceWallMs
   }
 
-  /** Warnings for `dpr status`: when the drain began, and whether any peer can accept the new flows. */
+  /** Warnings for `dpr status`: when the drain began, and whether this node is the last resort. */
   conditions(): Condition[] {
     const since = this.#sinceWallMs
     if (since === undefined) return []
     const at = new Date(since).toISOString().slice(0, 19)
     const text = `draining since ${at}Z: run dpr node undrain to accept new connections again`
-    const isAlone = this.#parts.control.takers().length === 0
-    return [
-      {
-        code: 'drain-active',
-        text: isAlone ? `${text}; no peer is available, so this node still serves new connections` : text,
-      },
-    ]
+    const found: Condition[] = [{ code: 'drain-active', text }]
+    const services = this.#parts.control.lastResorts()
+    if (services.length > 0) found.push({ code: 'drain-last-resort', text: lastResortText(services) })
+    return found
   }
 
   /**
@@ -125,12 +128,18 @@ export class Drain {
   }
 
   /**
-   * Like `begin`, and waits for the disk. A stuck disk does not delay the drain.
+   * Like `begin`, but takes turns with the drains of peers, and waits for the disk. A stuck disk does not delay the drain.
    * @throws NodeError E_DRAIN_LAST, or E_FILE_UNWRITABLE after undoing the drain
    */
   async request(force: boolean): Promise<void> {
     if (this.#sinceWallMs !== undefined) return
-    this.begin(force)
+    const { turns, control } = this.#parts
+    const decide = (stays: Stays): void => {
+      if (this.#sinceWallMs === undefined) this.refuseIfLast(undefined, stays)
+      this.begin(true)
+    }
+    if (force) this.begin(true)
+    else await turns.take((stays) => control.lastServices(undefined, stays).length === 0, decide)
     await this.settle().catch((error: unknown) => {
       this.end()
       throw error
@@ -143,8 +152,8 @@ export class Drain {
   }
 
   /** @throws NodeError E_DRAIN_LAST if this node is the last healthy backend node of a service, or of one of these */
-  refuseIfLast(among?: readonly string[]): void {
-    const services = this.#parts.control.lastServices(among)
+  refuseIfLast(among?: readonly string[], stays?: Stays): void {
+    const services = this.#parts.control.lastServices(among, stays)
     if (services.length === 0) return
     const names = someOf(services, SERVICES_NAMED_MAX)
     const { all } = this.#parts.control.services()
@@ -159,7 +168,8 @@ export class Drain {
         'not move the primary. With --force, this node keeps getting the connections while its check passes'
       throw new NodeError('E_DRAIN_LAST', `cannot drain: this node is the primary of ${primary}${last}`, { remedy })
     }
-    throw new NodeError('E_DRAIN_LAST', `cannot drain: this is the last healthy node of ${names}`)
+    const others = 'any others are drained, unhealthy or unreachable'
+    throw new NodeError('E_DRAIN_LAST', `cannot drain: this is the last healthy node of ${names}; ${others}`)
   }
 
   /** Ends the drain, so that the node accepts new flows again. Idempotent. */
@@ -264,6 +274,7 @@ export class Drain {
     const { control, wallMs } = this.#parts
     const local = await this.#local(isLast)
     const since = this.#sinceWallMs
+    const lastResort = control.lastResorts()
     return {
       draining: control.isDrained(),
       forMs: since === undefined ? null : Math.max(0, wallMs() - since),
@@ -274,6 +285,7 @@ export class Drain {
       announces: [...control.announced().texts],
       untaken: control.untaken(),
       takers: control.takers(),
+      ...(lastResort.length > 0 && { lastResort }),
     }
   }
 
@@ -340,6 +352,11 @@ export function openConnections(
     isSelected(vip[i]!, ports[i]! & 0xffff, client[i]!) &&
     (counted.size === 0 || !counted.has(`${client[i]} ${ports[i]! >>> 16}`))
   return sockets.state.reduce((open, _, i) => open + Number(isOpen(i)), clients.length)
+}
+
+function lastResortText(services: readonly string[]): string {
+  const names = someOf(services, SERVICES_NAMED_MAX)
+  return `this node is drained, but serves ${names} as the last resort: do not stop it or its servers`
 }
 
 /** Whether no connections remain. */

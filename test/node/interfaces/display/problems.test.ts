@@ -98,9 +98,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
         own: raising('drain-active', 'draining', null),
       },
     ],
-    [
-      'warning h2, for 2.0 h: the node is drained and accepts no new connections; to return it to service, run dpr node undrain on that node',
-    ],
+    ['warning h2, for 2.0 h: the node is drained; to return it to service, run dpr node undrain on that node'],
   ],
   [
     'overload, and a problem on several nodes listed once with the longest duration',

@@ -104,12 +104,14 @@ function node(
       announced: () => ({ self: HERE, addresses: new Set(options.announced ?? [P1]), texts: [] }),
       takers: () => takers,
       lastServices: () => (takers.length === 0 ? ['web', 'mail over IPv6'] : []),
+      lastResorts: () => (takers.length === 0 ? ['web'] : []),
       returning: () => [],
       untaken: () => [],
       announcedByMs: () => -Infinity,
       anycast: () => new Set(options.anycast),
       services: () => options.services ?? SERVICES,
     },
+    turns: { take: async (_isEnough, decide) => decide(() => true) },
     async flows(each) {
       const flow = { service: SERVICES.all[1]!, client: [1, 0], isActive: true, isSession: true, lastMs: 0 } as const
       for (const { protocol, destination } of entries) if (protocol === 17 && destination === HERE) each(flow)
@@ -260,7 +262,7 @@ describe('a drain request', () => {
     )
   })
 
-  it('is shown with its start time, and with a warning if no peer is available', () => {
+  it('is shown with its start time, and with a warning if it is the last resort', () => {
     const { drain, nobodyElse } = node([])
     expect(textsOf(drain.conditions())).toEqual([])
     drain.begin(false)
@@ -268,7 +270,8 @@ describe('a drain request', () => {
     expect(textsOf(drain.conditions())).toEqual([text])
     nobodyElse()
     expect(textsOf(drain.conditions())).toEqual([
-      `${text}; no peer is available, so this node still serves new connections`,
+      text,
+      'this node is drained, but serves web as the last resort: do not stop it or its servers',
     ])
   })
 

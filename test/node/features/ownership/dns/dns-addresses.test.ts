@@ -87,7 +87,7 @@ describe('a node IP', () => {
     ['has been suspected by several peers for a while', host('h3', P3, SILENT), 'lost'],
     ['has been suspected by one peer for a while', host('h3', P3, { ...SILENT, accusers: 1 }), 'up'],
     ['is dead', host('h3', P3, { status: 'dead', deadReason: 'silent' }), 'lost'],
-    ['drains', host('h3', P3, {}, { draining: true }), 'down'],
+    ['drains', host('h3', P3, {}, { draining: true }), 'drained'],
     ['is unhealthy', host('h3', P3, {}, { services: [{ protocol: 'tcp', port: 80, health: 'failing' }] }), 'down'],
   ])('whose node %s', (_name, h3, expected) => {
     const members = [h1, h2, h3]
