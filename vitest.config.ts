@@ -2,6 +2,7 @@ import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { defineConfig } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
+import { SIMULATION_FLAGS } from './test/world/v8-flags.ts'
 
 /**
  * Node strips types with WebAssembly in each of the many threads that kernel tests start and stop. V8's tier-up of
@@ -152,7 +153,7 @@ const LONGEST = [
   'simulated-clusters',
   'test/updates',
   'git-url',
-  'world/seeds',
+  'world/sample',
   'docker/acceptance',
   'docs/jobs',
   'integration/matrix',
@@ -203,6 +204,7 @@ export default defineConfig({
           ...UNPRIVILEGED,
           name: 'simulation',
           include: SIMULATIONS,
+          execArgv: [NO_TIERING, ...SIMULATION_FLAGS],
           ...ON_SPARE_TIME,
           // Simulations never wait, and each further worker compiles the daemon again.
           maxWorkers: availableParallelism(),

@@ -56,6 +56,10 @@ const WEIGHTS: Partial<Record<StepKind, number>> = {
   reassign: 0,
   'old-primary': 0,
   'remove-service': 0,
+  // These are only enumerated.
+  'power-all': 0,
+  'restart-all': 0,
+  'stop-all': 0,
 }
 const DEFAULT_WEIGHT = 3
 

@@ -1,4 +1,6 @@
 import { spawnSync } from 'node:child_process'
+import { mkdtempDisposableSync, readFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { randomPlan } from '../../lab/world/plan.ts'
@@ -24,6 +26,19 @@ it('a failure prints the command and the timeline', { tags: 'long' }, async () =
   )
 })
 
-it('refuses a reversed range of seeds', () => {
-  expect(simulate('--seeds', '5-3')).toMatchObject({ status: 2, stdout: '' })
+it('a sweep writes one line per run', { tags: 'long' }, () => {
+  using directory = mkdtempDisposableSync(join(tmpdir(), 'dpr-sweep-'))
+  const out = join(directory.path, 'runs.jsonl')
+  expect(simulate('--single-faults', '^vip-2/power-loss/h1/6s', '--out', out).stdout).toContain('1 runs passed')
+  expect(JSON.parse(readFileSync(out, 'utf8'))).toMatchObject({
+    name: 'vip-2/power-loss/h1/6s',
+    moves: { '10.1.0.101': 2 },
+  })
+})
+
+it.each([
+  ['a reversed range of seeds', ['--seeds', '5-3']],
+  ['a filter that matches nothing', ['--single-faults', 'vip-99']],
+])('refuses %s', (_, args) => {
+  expect(simulate(...args)).toMatchObject({ status: 2, stdout: '' })
 })

@@ -1,30 +1,41 @@
 /** `npm run simulate`: runs whole daemons in a simulated world. Exit code: 1 after a failure, 2 for wrong arguments. */
+import { availableParallelism } from 'node:os'
 import { parseArgs } from 'node:util'
-import { type Plan, randomPlan } from '../../lab/world/plan.ts'
+import type { Plan } from '../../lab/world/plan.ts'
 import { runPlan } from '../../lab/world/run.ts'
 import { formatEntry } from '../../lab/world/timeline.ts'
+import { chosenOverlaps } from './overlaps.ts'
 import { causeOf, failuresOf, summaryOf } from './report.ts'
 import { SCENARIOS } from './scenarios.ts'
+import { planOf, type Selection, selectorOf } from './selection.ts'
+import { SINGLE_FAULTS } from './single-faults.ts'
+import { sweep } from './sweep.ts'
 
-const USAGE = `usage: npm run simulate -- OPTION...
-  --seed N          replay a random run, and print its timeline
-  --scenario NAME   replay a named run; with --seed or --seeds, only its timing varies
+const USAGE = `usage: npm run simulate -- OPTION... [FILTER...]
+One run, with its timeline:
+  --seed N          a random run
+  --scenario NAME   a named run; with --seed or --seeds, only its timing varies
   --packets TEXT    add the frames whose description contains TEXT, such as :40012 or ARP
-  --seeds A-B,C     run many seeds, and print those that fail
-  --bail            stop at the first seed that fails
-  --list            print the names of the scenarios`
+Many runs, of which the failures are printed:
+  --single-faults   every kind of fault and operation on each kind of site
+  --overlaps        long faults with a restart, crash, stop, join or drain inside
+  --scenarios       the scripted scenarios
+  FILTER            a regular expression that selects among their names, such as ^vip-2/ or stall.*35s
+  --seeds A-B,C     random runs
+  --list            print the names instead
+  --jobs N          the number of worker processes; default: one per core
+  --out FILE        write one JSON line per run
+  --bail            start no further run after a failure`
 const SEEDS_MAX = 1_000_000
 
-/** A plan, and the arguments that select it. */
-type Selection = readonly [plan: Plan, selector: string]
-
-function select(scenario: string | undefined, seed: number | undefined): Selection {
-  if (scenario === undefined) return [randomPlan(seed!), `--seed ${seed}`]
-  const plan = { ...SCENARIOS[scenario]!, ...(seed !== undefined && { seed }) }
-  return [plan, `--scenario ${scenario} --seed ${plan.seed}`]
+const SETS = {
+  'single-faults': () => SINGLE_FAULTS.map(({ name }) => name),
+  overlaps: () => chosenOverlaps().map(({ name }) => name),
+  scenarios: () => Object.keys(SCENARIOS),
 }
+type SetName = keyof typeof SETS
 
-async function replay([plan, selector]: Selection, packets: string | undefined): Promise<boolean> {
+async function replay(plan: Plan, selector: string, packets: string | undefined): Promise<boolean> {
   const run = await runPlan(plan, packets)
   const { timeline } = run.world
   console.log(`${timeline.entries.map(formatEntry).join('\n')}\n\n${summaryOf(run, selector)}`)
@@ -34,29 +45,6 @@ async function replay([plan, selector]: Selection, packets: string | undefined):
   const verdict = run.violations.length > 0 ? 'only known problems' : 'passed'
   console.log(`${hasPassed ? verdict : 'failed'}; trace ${timeline.digest()}`)
   return hasPassed
-}
-
-async function sweep(scenario: string | undefined, seeds: readonly number[], bails: boolean): Promise<boolean> {
-  const known = new Map<string, number[]>()
-  const totals = { passed: 0, failed: 0, connections: 0, virtualMs: 0 }
-  for (const seed of seeds) {
-    const [plan, selector] = select(scenario, seed)
-    const run = await runPlan(plan)
-    const hasFailed = failuresOf(run).length > 0
-    if (hasFailed) console.log(`${summaryOf(run, selector)}\n`)
-    totals[hasFailed ? 'failed' : 'passed']++
-    totals.connections += run.world.history.connections.length + run.world.history.attempts.length
-    totals.virtualMs += run.world.scheduler.now()
-    for (const cause of new Set(run.violations.flatMap((violation) => causeOf(violation, run) ?? [])))
-      known.set(cause, [...(known.get(cause) ?? []), seed])
-    if (hasFailed && bails) break
-  }
-  for (const [cause, some] of known)
-    console.log(`known problem ${cause}: ${some.length} of the seeds, such as ${some[0]}`)
-  const { user, system } = process.cpuUsage()
-  const times = `${Math.round(totals.virtualMs / 1e3)} virtual seconds in ${Math.round((user + system) / 1e6)} CPU seconds`
-  console.log(`${totals.passed} seeds passed, ${totals.failed} failed; ${totals.connections} connections; ${times}`)
-  return totals.failed === 0
 }
 
 function seedOf(text: string): number {
@@ -72,21 +60,58 @@ function seedsOf(range: string): number[] {
   return Array.from({ length }, (_, i) => first! + i)
 }
 
+function namesOf(sets: readonly SetName[], filters: readonly string[]): string[] {
+  const patterns = filters.map((filter) => new RegExp(filter, 'u'))
+  const names = sets
+    .flatMap((set) => SETS[set]())
+    .filter((name) => patterns.length === 0 || patterns.some((pattern) => pattern.test(name)))
+  if (names.length === 0) throw new Error(`no name matches ${filters.join(' or ')}`)
+  return names
+}
+
 /** Returns the job that the arguments ask for. @throws Error */
 function parse(): () => Promise<boolean> {
   const [text, flag] = [{ type: 'string' }, { type: 'boolean' }] as const
-  const { values } = parseArgs({
-    options: { seed: text, scenario: text, packets: text, seeds: text, bail: flag, list: flag, help: flag },
+  const { values, positionals: filters } = parseArgs({
+    options: {
+      seed: text,
+      scenario: text,
+      packets: text,
+      seeds: text,
+      jobs: text,
+      out: text,
+      'single-faults': flag,
+      overlaps: flag,
+      scenarios: flag,
+      bail: flag,
+      list: flag,
+      help: flag,
+    },
+    allowPositionals: true,
   })
-  const { seed, scenario, packets, seeds, bail = false, list, help } = values
-  if (list || help) return async () => (console.log(help ? USAGE : Object.keys(SCENARIOS).join('\n')), true)
-  if ((seed ?? scenario ?? seeds) === undefined) throw new Error('pass --seed, --scenario or --seeds')
-  if (scenario !== undefined && !Object.hasOwn(SCENARIOS, scenario))
-    throw new Error(`there is no scenario ${JSON.stringify(scenario)}`)
-  if (seeds === undefined)
-    return replay.bind(undefined, select(scenario, seed === undefined ? undefined : seedOf(seed)), packets)
-  if ((seed ?? packets) !== undefined) throw new Error('--seeds cannot be combined with --seed or --packets')
-  return sweep.bind(undefined, scenario, seeds.split(',').flatMap(seedsOf), bail)
+  const { seed, scenario, packets, seeds, jobs = `${availableParallelism()}`, out, bail = false, list, help } = values
+  const sets = (Object.keys(SETS) as SetName[]).filter((set) => values[set])
+  const print = (lines: string) => async () => (console.log(lines), true)
+  if (help) return print(USAGE)
+  if (list) return print(namesOf(sets.length > 0 ? sets : ['scenarios'], filters).join('\n'))
+  if (!/^[1-9]\d{0,2}$/u.test(jobs)) throw new Error('--jobs needs a number from 1 to 999')
+  const sweepOf = (selections: Selection[]) => () => sweep(selections, { jobs: Number(jobs), bail, out })
+  if (sets.length > 0) {
+    if ((seed ?? scenario ?? seeds ?? packets) !== undefined)
+      throw new Error(`--${sets[0]} cannot be combined with --seed, --seeds, --scenario or --packets`)
+    return sweepOf(namesOf(sets, filters).map((name) => ({ scenario: name })))
+  }
+  if (filters.length > 0) throw new Error('a filter needs --single-faults, --overlaps or --scenarios')
+  const withSeed = (one: number): Selection => (scenario === undefined ? { seed: one } : { scenario, seed: one })
+  if (seeds !== undefined) {
+    if ((seed ?? packets) !== undefined) throw new Error('--seeds cannot be combined with --seed or --packets')
+    if (scenario !== undefined) planOf({ scenario })
+    return sweepOf(seeds.split(',').flatMap(seedsOf).map(withSeed))
+  }
+  if ((seed ?? scenario) === undefined) throw new Error('select the runs')
+  if (out !== undefined) throw new Error('--out is for many runs')
+  const selection = seed === undefined ? { scenario: scenario! } : withSeed(seedOf(seed))
+  return replay.bind(undefined, planOf(selection), selectorOf(selection), packets)
 }
 
 let job: (() => Promise<boolean>) | undefined

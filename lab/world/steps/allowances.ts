@@ -6,6 +6,7 @@ import type { SiteSpec } from '../spec.ts'
 
 const ROWS: Readonly<Record<StepKind, keyof typeof GUARANTEES>> = {
   restart: 'unnoticed',
+  'restart-all': 'unnoticed',
   reload: 'unnoticed',
   'remove-service': 'unnoticed',
   'api-down': 'unnoticed',
@@ -15,9 +16,11 @@ const ROWS: Readonly<Record<StepKind, keyof typeof GUARANTEES>> = {
   deploy: 'maintenance',
   reassign: 'host',
   stop: 'stop',
+  'stop-all': 'stop',
   switchover: 'switchover',
   'old-primary': 'switchover',
   'power-loss': 'host',
+  'power-all': 'host',
   isolation: 'host',
   'carrier-loss': 'host',
   'no-transmit': 'port',
@@ -43,12 +46,14 @@ const ROWS: Readonly<Record<StepKind, keyof typeof GUARANTEES>> = {
 
 const PLANNED: readonly StepKind[] = [
   'restart',
+  'restart-all',
   'reload',
   'remove-service',
   'drain',
   'deploy',
   'join',
   'stop',
+  'stop-all',
   'switchover',
 ]
 

@@ -5,7 +5,7 @@ import { GOSSIP_PORT } from '../../simulate/identities.ts'
 import { hasPort, isIpv4, PROTOCOL_AT } from '../network/frames.ts'
 import type { DropRule, Hop } from '../network/switch.ts'
 import type { SimulatedProcess } from '../time/scheduler.ts'
-import { sustained, type StepContext, type StepType } from './step.ts'
+import { onAllNodes, sustained, type StepContext, type StepType } from './step.ts'
 
 /** Peers declare no node dead that stalls for less. */
 export const SHORT_STALL_MS = 1_300
@@ -16,8 +16,11 @@ const STICKY_STALL_MS = { bpf: 4_500, tun: SHORT_STALL_MS }
 const LOSS = 0.05
 const JITTER_MS = 30
 
+const POWER_LOSS = sustained('NODE loses power', (context) => [outage(context, 'host'), context.node.kill('power')])
+
 export const FAULTS = {
-  'power-loss': sustained('NODE loses power', (context) => [outage(context, 'host'), context.node.kill('power')]),
+  'power-loss': POWER_LOSS,
+  'power-all': onAllNodes('all nodes lose power', POWER_LOSS.run),
   crash: sustained('the daemon of NODE is killed', (context) => [
     outage(context, 'ineligible'),
     context.node.kill('daemon'),

@@ -4,7 +4,7 @@ import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
 import { DeployClient } from '../../../node/interfaces/api/deploy-client.ts'
 import { addressesOf } from '../spec.ts'
 import { outage } from './faults.ts'
-import type { StepContext, StepType } from './step.ts'
+import { onAllNodes, type StepContext, type StepType } from './step.ts'
 
 const SERVER_RESTART_MS = 1_000
 /** Time beyond its drain after which the operator interrupts a deploy. */
@@ -19,6 +19,8 @@ export const OPERATIONS = {
   drain: { text: 'NODE is drained', run: (context) => maintain(context, drain) },
   deploy: { text: 'a deploy restarts the server of NODE', run: (context) => maintain(context, deploy) },
   stop: { text: 'NODE is stopped', run: (context) => maintain(context, stop) },
+  'restart-all': onAllNodes('all daemons restart', restart),
+  'stop-all': onAllNodes('all nodes are stopped', (context) => maintain(context, stop)),
   reload: { text: 'NODE reloads with another capacity', run: reload },
   switchover: { text: 'the database of NODE becomes the primary', run: switchOver },
   'old-primary': {

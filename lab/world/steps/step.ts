@@ -28,3 +28,11 @@ export function sustained(text: string, apply: (context: StepContext) => (() => 
     },
   }
 }
+
+/** Makes a step that does the same on all nodes at once. */
+export function onAllNodes(text: string, run: StepType['run']): StepType {
+  return {
+    text,
+    run: async (context) => void (await Promise.all(context.site.nodes.map((node) => run({ ...context, node })))),
+  }
+}

@@ -2,6 +2,7 @@
  * Chooses the rows that cover the client location, the bind address, the source filter and checksum offload pairwise with
  * all other dimensions, by the greedy method. A row tries every address family of its cluster. Pure.
  */
+import { cover } from '../../cover.ts'
 import { CLUSTERS, isFloatingIp, isNodeIp, isRented, type Cluster } from './clusters.ts'
 import { SET_UPS, type SetUp } from './set-ups.ts'
 
@@ -75,22 +76,10 @@ function pairsOf({ cluster, setUp, location, ownServer, bind, sourceFilter, offl
 }
 
 export function chooseRows(): Row[] {
-  const candidates = combinationsIn(CLUSTERS).map((combination) => ({
-    combination,
-    open: new Set(pairsOf(combination)),
-  }))
-  const withPair = Map.groupBy(
-    candidates.flatMap(({ open }) => [...open].map((pair) => ({ pair, open }))),
-    ({ pair }) => pair,
-  )
-  const rows: Row[] = []
-  for (;;) {
-    const { combination, open } = candidates.reduce((best, one) => (one.open.size > best.open.size ? one : best))
-    if (open.size === 0) return rows
-    for (const pair of open) for (const other of withPair.get(pair)!) other.open.delete(pair)
-    const port = FIRST_PORT + rows.length
+  return cover(combinationsIn(CLUSTERS), pairsOf).map((combination, index) => {
+    const port = FIRST_PORT + index
     // Every other target port is the service port.
-    const targetPort = port + (rows.length % 2) * TARGET_OFFSET
-    rows.push({ ...combination, port, ...(combination.bind === 'node IP' && { targetPort }) })
-  }
+    const targetPort = port + (index % 2) * TARGET_OFFSET
+    return { ...combination, port, ...(combination.bind === 'node IP' && { targetPort }) }
+  })
 }

@@ -1,0 +1,3 @@
+import { sampleTests } from './sample.ts'
+
+sampleTests((index) => index % 2 === 1)

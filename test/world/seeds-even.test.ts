@@ -1,3 +1,0 @@
-import { seedTests } from './seeds.ts'
-
-seedTests((seed) => seed % 2 === 0)
