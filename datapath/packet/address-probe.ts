@@ -29,9 +29,13 @@ export function isOwnerProbe(packet: IpView): boolean {
   return packet.ttl >= OWNER_PROBE_TTL_MIN && isAddressProbe(packet) && packet.flags === TCP_SYN
 }
 
-/** Returns the answer (../rules/owner-answer.ts) in the reply to an owner probe; undefined if a kernel has replied. */
+/**
+ * Returns the answer (../rules/owner-answer.ts) in the reply to an owner probe; undefined if a kernel has replied,
+ * or the reply may have been forged on the Internet.
+ */
 export function ownerAnswerIn(packet: IpView): number | undefined {
-  return addressProbeReply(packet) === 'closed' && packet.sequence !== 0 ? packet.sequence : undefined
+  const isAnswer = addressProbeReply(packet) === 'closed' && packet.sequence !== 0 && packet.ttl >= OWNER_PROBE_TTL_MIN
+  return isAnswer ? packet.sequence : undefined
 }
 
 /** Returns the state of the probed port, or undefined if the packet is no reply to a probe. */

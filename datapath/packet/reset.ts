@@ -38,13 +38,14 @@ export function writeReset(
   sequence: number,
   kind: ResetKind = 'reset',
   ack = 0,
+  ttl = TTL,
 ): void {
   bytes.fill(0, at, at + RESET_BYTES)
   bytes[at] = 0x45
   put16(bytes, at + 2, RESET_BYTES)
   // DF is set, so the IP ID can stay 0 (RFC 6864, 4.1).
   bytes[at + 6] = 0x40
-  bytes[at + 8] = TTL
+  bytes[at + 8] = ttl
   bytes[at + 9] = PROTOCOL_TCP
   put32(bytes, at + 12, vip)
   put32(bytes, at + 16, client)
@@ -60,12 +61,13 @@ export function writeIpv6Reset(
   sequence: number,
   kind: ResetKind,
   ack = 0,
+  ttl = TTL,
 ): void {
   bytes.fill(0, at, at + 8)
   bytes[at] = 0x60
   put16(bytes, at + 4, TCP_BYTES)
   bytes[at + 6] = PROTOCOL_TCP
-  bytes[at + 7] = TTL
+  bytes[at + 7] = ttl
   bytes.fill(0, at + IPV6_HEADER_BYTES, at + IPV6_RESET_BYTES)
   writeSegment(bytes, at, IPV6_HEADER_BYTES, ports, sequence, kind, ack)
 }

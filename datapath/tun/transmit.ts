@@ -10,6 +10,7 @@ import type { SendReset } from '../rules/dead-flows.ts'
 import * as libc from '../../system/linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
 import { decrementTtl } from '../packet/checksum.ts'
+import { OWNER_PROBE_TTL } from '../packet/address-probe.ts'
 import { IPV6_DESTINATION, IPV6_SOURCE } from '../packet/ip-view.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from '../packet/reset.ts'
 import { isOneOf } from '../paths/arp-responder.ts'
@@ -249,8 +250,8 @@ export class Transmitter {
     if (isIpv6) {
       slot.copyWithin(IP_AT + IPV6_DESTINATION, IP_AT + IPV6_SOURCE, IP_AT + IPV6_DESTINATION)
       addresses.write(vip, slot, IP_AT + IPV6_SOURCE)
-      writeIpv6Reset(slot, IP_AT, ports, ack, 'refusal', answer)
-    } else writeReset(slot, IP_AT, source, vip, ports, ack, 'refusal', answer)
+      writeIpv6Reset(slot, IP_AT, ports, ack, 'refusal', answer, OWNER_PROBE_TTL)
+    } else writeReset(slot, IP_AT, source, vip, ports, ack, 'refusal', answer, OWNER_PROBE_TTL)
     const ownMac = slot.slice(FRAME_AT, FRAME_AT + MAC_BYTES)
     slot.copyWithin(FRAME_AT, FRAME_AT + MAC_BYTES, FRAME_AT + 2 * MAC_BYTES).set(ownMac, FRAME_AT + MAC_BYTES)
     slot.fill(0, VNET_AT, FRAME_AT)

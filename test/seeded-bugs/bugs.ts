@@ -76,8 +76,8 @@ const BUGS: readonly SeededBug[] = [
   {
     name: 'candidates-skip-turns',
     file: 'node/features/ownership/vips/claim-attempts.ts',
-    correct: '?? -Infinity) + delayMs',
-    faulty: '?? -Infinity)',
+    correct: 'delayMs = place * TURN_MS + ',
+    faulty: 'delayMs = ',
     harm: 'All failover candidates claim a vacant VIP at once, so it has several owners until gossip converges.',
     caughtBy: 'test/node/features/ownership/vips/failover.test.ts',
     scenario: 'several-candidates-for-vip',

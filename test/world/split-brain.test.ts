@@ -1,5 +1,7 @@
 /** A floating VIP in a partition whose sides both reach the router. The VIP starts on h1. */
 import { describe, expect, it } from 'vitest'
+import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
+import { hasPort } from '../../lab/world/network/frames.ts'
 import { longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
@@ -125,6 +127,18 @@ describe('without a view', () => {
       expect([holders(c), await owners(c)]).toEqual(['h1 h2 h1', ['h1']])
     }))
 })
+
+it.each([5, 30])('a drain whose first candidate loses its gossip after %i ms has one owner at a time', (afterMs) =>
+  inCluster({ nodes: 2 }, async (c) => {
+    void c.post('h1', 'drain')
+    await c.pass(afterMs)
+    const heal = c.partition(['h2'], (frame) => hasPort(frame, GOSSIP_PORT))
+    const seen = await c.watch(8_000, async () => (await owners(c)).join())
+    expect(seen).not.toContain('h1,h2')
+    heal()
+    await c.within(8_000, async () => (await owners(c)).join() === 'h2')
+  }),
+)
 
 it('a router that has missed a failover learns of it as soon as it answers again', () =>
   inCluster({}, async (c) => {

@@ -6,6 +6,7 @@ import { Stack } from '../../lab/world/machine/stack.ts'
 import { hasPort, isIpv4 } from '../../lab/world/network/frames.ts'
 import { ROUTER } from '../../lab/world/network/router.ts'
 import { parseIpv4 } from '../../system/ip/ip-text.ts'
+import { BRIEF_WAIT_MS } from '../../node/features/ownership/takeover-rule.ts'
 import { firstInCi } from '../long.ts'
 import { type Cluster, inCluster } from './cluster.ts'
 import { withScriptedPeer } from './scripted-peer.ts'
@@ -86,7 +87,7 @@ describe('failover', () => {
   it('of several VIPs goes to live candidates', () =>
     inCluster({ nodes: 5, vips: 5 }, async (c) => {
       for (const name of ['h1', 'h2', 'h3']) c.powerOff(name)
-      await c.pass(6_000)
+      await c.pass(6_000 + BRIEF_WAIT_MS)
       expect(await allOwners(c)).toEqual(c.names.map(() => expect.toBeOneOf(['h4', 'h5'])))
     }))
 
@@ -97,7 +98,7 @@ describe('failover', () => {
     inCluster({ vips: 3 }, async (c) => {
       c.isolate(isolated)
       c.powerOff('h1')
-      expect(await c.watch(8_000, () => owners(c, vipOf(other)))).toEqual([other])
+      expect(await c.watch(8_000 + BRIEF_WAIT_MS, () => owners(c, vipOf(other)))).toEqual([other])
       expect([await allOwners(c), await failovers(c, [isolated])]).toEqual([[other, other, other], []])
     }),
   )
@@ -131,7 +132,8 @@ describe('failover', () => {
       inCluster({ vips: 3 }, async (c) => {
         const boots = new Map(c.names.map((name) => [name, c.powerOff(name)]))
         for (const name of returning) boots.get(name)!()
-        await c.within(10_000, async () => (await allOwners(c)).every((owner) => returning.includes(owner)))
+        const waitMs = returning.length === 1 ? BRIEF_WAIT_MS : 0
+        await c.within(10_000 + waitMs, async () => (await allOwners(c)).every((owner) => returning.includes(owner)))
       }),
   )
 
@@ -165,10 +167,10 @@ describe('failover', () => {
       }),
     ))
 
-  it('in a partition gives each side an owner, and leaves one within 3 s of healing', () =>
+  it('in a partition without a view gives each side an owner, and leaves one within 3 s of healing', () =>
     inCluster({ nodes: 5, vips: 5 }, async (c) => {
       const heal = c.partition(['h1', 'h2'])
-      await c.pass(10_000)
+      await c.pass(6_000 + BRIEF_WAIT_MS)
       expect(await allOwners(c)).toEqual(c.names.map(() => expect.stringMatching(/^h[12] h[345]$/u)))
       heal()
       await c.within(3_000, async () => (await allOwners(c)).every((owner) => c.names.includes(owner)))
@@ -211,7 +213,7 @@ describe('the preferred owner', () => {
       const boot = c.powerOff('h2')
       await untilAllAt('h3', 5_000)
       c.powerOff('h3')
-      await untilAllAt('h1', 8_000)
+      await untilAllAt('h1', 8_000 + BRIEF_WAIT_MS)
       boot()
       await untilAllAt('h2', 12_000)
     }))

@@ -7,7 +7,7 @@ import {
   ARRIVAL_PORTS,
 } from '../../../datapath/packet/probes-layout.generated.ts'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
-import type { Harness } from '../../../lab/harness/core-harness.ts'
+import { type Harness, P2 } from '../../../lab/harness/core-harness.ts'
 import { ipipPacket, type TcpFields, tcpPacket } from '../../../lab/harness/packets.ts'
 import { block, restrict } from './client-filters.ts'
 
@@ -53,6 +53,18 @@ export function addressProbeRules(Kind: typeof Harness): void {
     const [h, packet] = make([block('10.9.0.0/24')])
     expect(h.send(packet)).toMatch(/^drop/u)
     expectOnlyProbes(h, 1)
+  })
+
+  it.each<[string, TcpFields, boolean, RegExp]>([
+    ['is answered by the owner', {}, true, /^probe$/u],
+    ['is answered at a port without a service', { destinationPort: 9 }, true, /^probe$/u],
+    ['is not answered by another node', { destination: P2 }, true, /^drop/u],
+    ['is not answered after the lease', {}, false, /^drop/u],
+    ['from beyond the next router is an address probe', { ttl: 253 }, true, /^local$/u],
+  ])('an owner probe %s', (_name, fields, leaseFresh, verdict) => {
+    const h = new Kind()
+    h.core.leaseFresh = leaseFresh
+    expect(h.send(syn({ ttl: 254, ...fields }))).toMatch(verdict)
   })
 
   it.each<[string, TcpFields]>([
