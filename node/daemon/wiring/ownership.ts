@@ -47,6 +47,7 @@ export function wireOwnership(
       isReached: (address, sinceMs) => fitness.isReached(address, sinceMs),
       isProven: (address) => fitness.isProven(address),
       hasBackend: (address) => servableAt(control.clusterState, address).length > 0,
+      hasPathTo: (id) => control.clusterState.known.some((one) => one.id === id && one.policy.reachable),
       coverageOf: (address) => coverageOf(control.clusterState, address),
       handshakeMs: (address) => evidence.handshakeMs(address),
     },

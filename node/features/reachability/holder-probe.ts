@@ -78,6 +78,8 @@ export class HolderProbe {
     const snapshot = snapshotOf()
     if (reply === 'silent') return reply
     if (reply === 'failed' || snapshot === undefined) return undefined
+    // The gateway has just forwarded, so an ARP rate limit need not end the view.
+    this.#gateways.set(gatewayKey(route), { mac, atMs: cluster.nowMs })
     const { services, tables, members, self } = snapshot
     const answer = compareAnswers(reply, ownerAnswer(services, tables, members[self]!.address, ipNumber(address)))
     // A suspect's servers still count here, although they may be on the owner's side.
@@ -85,9 +87,10 @@ export class HolderProbe {
     return answer === 'serves-less' && !isSettled ? 'serves' : answer
   }
 
-  async #gatewayOf({ link, router }: ClientRoute, nowMs: number): Promise<string | undefined> {
+  async #gatewayOf(route: ClientRoute, nowMs: number): Promise<string | undefined> {
+    const { link, router } = route
     if (router === undefined) return undefined
-    const key = `${link.ifindex} ${router}`
+    const key = gatewayKey(route)
     const known = this.#gateways.get(key)
     if (known !== undefined && nowMs - known.atMs < GATEWAY_MS) return known.mac
     const reply = await this.#prober.neighbour('address-watch', link, router, HOST_ARP_TIMEOUT_MS)
@@ -95,6 +98,10 @@ export class HolderProbe {
     this.#gateways.set(key, { mac: reply.mac, atMs: nowMs })
     return reply.mac
   }
+}
+
+function gatewayKey({ link, router }: ClientRoute): string {
+  return `${link.ifindex} ${router}`
 }
 
 /** A probe tests only the holder's own server. Returns whether another node on its side may serve its clients. */

@@ -321,7 +321,11 @@ export class ClaimAttempts {
       actions.wake(dueMs - AHEAD_MS)
       return undefined
     }
-    const takeoverMs = views.takeoverAtMs(address, attempt.isBarred && place > 1, nowMs, attempt.vacantMs)
+    // A claimant with a path to this node is not lost. It yields to a higher epoch, and its connections survive.
+    const isReachable = isUnverified && claimants.unverified.every(({ member }) => input.hasPathTo(member.record.id))
+    const takeoverMs = isReachable
+      ? attempt.vacantMs
+      : views.takeoverAtMs(address, attempt.isBarred && place > 1, nowMs, attempt.vacantMs)
     const isLate = nowMs < (takeoverMs ?? -Infinity) - AHEAD_MS
     if (attempt.isBarred && isLate) {
       attempt.probes = undefined
@@ -366,7 +370,7 @@ export class ClaimAttempts {
     if (isFree) return mayTake ? { reason, previous } : undefined
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
     if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isPreferredOwner, input, nowMs)
-    else if (nowMs >= dueMs + TURN_MS && !isPreferredOwner && !arp.isOn(segment, nowMs)) {
+    else if (nowMs >= dueMs + TURN_MS && !isPreferredOwner && !attempt.isBarred && !arp.isOn(segment, nowMs)) {
       const why = 'no router, peer or client on the segment answers ARP, so this node may be isolated'
       this.#reportNotClaimed(address, attempt, 'wire', undefined, why)
     }

@@ -14,6 +14,8 @@ export interface Ability {
   isProven: (address: string) => boolean
   /** Whether this node reaches a healthy backend node of any service at the VIP. */
   hasBackend: (address: string) => boolean
+  /** Whether this node can forward packets to a peer. */
+  hasPathTo: (id: string) => boolean
   coverageOf: (address: string) => Coverage
   /** Time of the latest TCP handshake of a client that has entered here. */
   handshakeMs: (address: string) => number

@@ -61,6 +61,7 @@ function run(
       isReached: () => true,
       isProven: () => true,
       hasBackend: () => true,
+      hasPathTo: () => true,
       coverageOf: () => 'comparable',
       handshakeMs: () => -Infinity,
     },

@@ -50,6 +50,7 @@ class Driver {
     isReached: () => true,
     isProven: () => true,
     hasBackend: () => true,
+    hasPathTo: () => true,
     coverageOf: () => 'comparable',
     handshakeMs: () => Infinity,
     hasMasterHook: false,
