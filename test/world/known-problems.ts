@@ -6,6 +6,7 @@ import type { Violation } from '../../lab/invariants/invariants.ts'
 import { ISOLATION_MS_MAX, isUnreported } from '../../lab/invariants/outages.ts'
 import type { StepKind } from '../../lab/world/plan.ts'
 import type { Run, TakenStep } from '../../lab/world/run.ts'
+import { nodesOf } from '../../lab/world/spec.ts'
 
 export interface KnownProblem {
   name: string
@@ -19,7 +20,7 @@ interface Scope<Name> {
   /** The violation must occur during such a step, or within `withinS` of its end. */
   causes: readonly StepKind[]
   withinS: number
-  /** Whether one fault is enough. The table in docs/failures.md must then name the problem. */
+  /** Whether one fault is enough. docs/failures.md must then name the problem. */
   isSingle?: true
 }
 
@@ -45,9 +46,13 @@ const UDP_COPIED_MS = 3_000
 const CLIENT_LATENCY_MS = 5
 const SYN_RETRY_MS = 1_000
 
-/** Returns the steps of some kinds that overlap an interval. */
-function stepsIn({ steps }: Run, kinds: readonly StepKind[], fromMs: number, toMs = fromMs): TakenStep[] {
-  return steps.filter((step) => kinds.includes(step.kind) && step.fromMs <= toMs && step.toMs >= fromMs)
+/** Returns the steps of some kinds that overlap an interval. A power failure of the site counts as one of each node. */
+function stepsIn({ steps, world }: Run, kinds: readonly StepKind[], fromMs: number, toMs = fromMs): TakenStep[] {
+  const ofEachNode = (step: TakenStep): TakenStep[] =>
+    nodesOf(world.spec).map(({ name }) => ({ ...step, kind: 'power-loss', node: name }))
+  return steps
+    .flatMap((step) => (step.kind === 'power-all' ? ofEachNode(step) : step))
+    .filter((step) => kinds.includes(step.kind) && step.fromMs <= toMs && step.toMs >= fromMs)
 }
 
 function holderOf({ world }: Run, address: string, atMs: number): string | undefined {
