@@ -3,10 +3,12 @@ import type { MapMemory } from '../kernel/loader/bpf-maps.ts'
 import { secondsOf } from './clock.ts'
 import { DELIVERY, GATE, GATE_FAILS_CLOSED, GATE_LOCAL_CLIENTS, GATE_REDUCED } from './layout.generated.ts'
 
+const NEVER = 0xffff_ffff
+
 export interface GateSettings {
-  /** Whether new flows need a passing verdict. */
+  /** Whether new flows need an open gate. */
   failsClosed: boolean
-  /** If set, new flows need an open gate too, which is open at first until this time (CLOCK_BOOTTIME). */
+  /** If set, the gate is open at first until this time (CLOCK_BOOTTIME). */
   openUntilMs?: number | undefined
   /** The server's port at the node IP. */
   targetPort: number | undefined
@@ -24,8 +26,7 @@ export class Gate {
   /** Applies a service's settings, or removes the gate. The verdict of a slot that stays fail-closed is kept. */
   configure(settings: GateSettings | undefined): void {
     const view = this.#view
-    const { openUntilMs, targetPort = 0 } = settings ?? {}
-    const failsClosed = settings?.failsClosed === true || openUntilMs !== undefined
+    const { failsClosed = false, openUntilMs, targetPort = 0 } = settings ?? {}
     if (openUntilMs !== undefined) for (const isIpv6 of [false, true]) this.open(isIpv6, openUntilMs)
     const before = view.getUint16(this.#at + GATE.flags, true)
     const isReduced =
@@ -56,7 +57,7 @@ export class Gate {
 
   /** Lets new flows pass until a time (CLOCK_BOOTTIME), rounded up to the programs' time unit. */
   open(isIpv6: boolean, untilMs: number): void {
-    this.#view.setUint32(this.#until(isIpv6), secondsOf(untilMs) + 1, true)
+    this.#view.setUint32(this.#until(isIpv6), Math.min(secondsOf(untilMs) + 1, NEVER), true)
   }
 
   shut(isIpv6: boolean): void {

@@ -105,6 +105,7 @@ export const PROBE = {
 export const GATE_FAILS_CLOSED = 1
 export const GATE_LOCAL_CLIENTS = 2
 export const GATE_REDUCED = 4
+export const GATE_HANDOVER_SECONDS = 15
 export const GATE = {
   until: 0,
   target: 8,

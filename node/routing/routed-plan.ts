@@ -2,10 +2,11 @@
 import type { RoutedAddress, RoutedPlan, RoutedRule } from '../../datapath/host/routed-rules.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
-import { failsClosed, hasGate, needsDaemon, needsEnforcement } from '../base/config/gates.ts'
+import { failsClosed, hasGate, needsEnforcement } from '../base/config/gates.ts'
 import { enclosingBlocks } from '../base/config/ip.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { longestMatch } from '../host/links/pool-subnets.ts'
+import { mayGetSuccessor } from '../state/gate-lease.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import { arrivingNodeIps } from '../state/own-record.ts'
 import { groupAt, type ServiceState } from '../state/service-state.ts'
@@ -149,7 +150,7 @@ function decide(state: ServiceState, { vip, awaitsStart }: Address, inputs: Rout
   return {
     action: 'stay',
     ...(isAnchored && { anchor: cluster.config.floatingIps!.anchors![vip]! }),
-    ...((closed || needsDaemon(service)) && { failsClosed: true as const }),
+    ...((closed || mayGetSuccessor(service, cluster.members)) && { failsClosed: true as const }),
     ...(targetPort !== undefined && { targetPort }),
     ...(needsSource && (placesAll ? hasGate(service) : targetPort !== undefined) && { isMasqueraded: true }),
     ...(protocol === 'udp' && (service.mode !== undefined || !hasPeer()) && { stale: 'leaving' }),

@@ -34,6 +34,7 @@ import type { Config } from '../base/config/keys.ts'
 import { isPlaceholder } from '../base/config/placeholder.ts'
 import { isAliasAddress } from '../../system/ip/alias-address.ts'
 import { isUnrouted } from './fitness.ts'
+import { acceptsWithoutDaemon, peerLeaseMs } from './gate-lease.ts'
 import type { ClaimState, EjectionState, RequestState } from './inputs.ts'
 import type { HostAttachment } from '../host/links/host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
@@ -446,8 +447,11 @@ function conclude(
   // Only a daemon answers path probes, so after a crash the path that worked last is assumed to work still.
   // After this daemon's own restart, its saved peers are dead until it has met them.
   const isUnmetPeer = isAwaiting && status === 'dead' && member.metAt === undefined
+  // The same holds for a hung daemon, which matters as long as its gates admit clients, and until it answers again.
+  const isBack = status === 'alive' && nowMs - member.statusSinceMs < REOPEN_WITHIN_MS
+  const mayHang = (history.followHost(member, existingFlows === 'forward') || isBack) && acceptsWithoutDaemon(member)
   const mayWork =
-    member.deadReason === 'daemon-only' || isUnmetPeer || (status !== 'dead' && mayReopen(path, isAwaiting, nowMs))
+    member.deadReason === 'daemon-only' || mayHang || isUnmetPeer || (status !== 'dead' && mayReopen(path, isAwaiting, nowMs))
   const isUsable = isOpen || (mayWork && last !== undefined)
   const isForwarding =
     mode !== undefined &&
@@ -456,7 +460,7 @@ function conclude(
     (isStarting || isReturning || isSlowToStart || (isUsable && acceptsOurs))
   const lacksOnlyGossip = status === 'dead' && isOpen && lastPathReplyMs(path) > member.statusSinceMs
   const isLeased =
-    status === 'dead' && (isReturning || isUnmetPeer || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)
+    status === 'dead' && (isReturning || isUnmetPeer || nowMs - member.statusSinceMs < peerLeaseMs(member, config))
   return {
     ...basis,
     member,

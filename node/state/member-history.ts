@@ -43,6 +43,7 @@ interface Remembered {
   draining: { is: boolean; sinceMs: number } | undefined
   wasDrained?: boolean
   wasUnprobed?: boolean
+  wasHostLost?: boolean
   generation?: number
   isJoining?: boolean
 }
@@ -127,6 +128,14 @@ export class MemberHistory {
 
   wasUnprobed(id: string): boolean {
     return this.#byId.get(id)?.wasUnprobed === true
+  }
+
+  /** Returns whether a dead peer's host has answered ever since the death, so that it cannot have rebooted. */
+  followHost({ record, status, dial }: Member, isAnswering: boolean): boolean {
+    const known = this.#remembered(record.id)
+    // A host that receives nothing still sends ARP requests, whereas the port of a hung daemon accepts connections.
+    known.wasHostLost = status === 'dead' && (known.wasHostLost === true || !isAnswering || dial === 'no-answer')
+    return status === 'dead' && !known.wasHostLost
   }
 
   /**

@@ -207,12 +207,14 @@ function programCases(make: () => TestedPrograms): void {
       expect(send(syn(PROBE), true)).toBe(`RST, ack ${PROBE.sequence + 1}`)
     })
 
-    it('that expires refuses only new connections', async () => {
+    it('that expires defers new connections, and later refuses them', async () => {
       const gate = await gateWith(LOCAL_TABLE)
       gate.open(false, node.now() + 600_000)
       expect(connect()).toEqual(['local', 'local'])
       gate.open(false, node.now() - 2_000)
-      expect([send(ack()), send(syn({ sourcePort: 2 }))]).toEqual(['local', REFUSED])
+      expect([send(ack()), send(syn({ sourcePort: 2 }))]).toEqual(['local', 'dropped'])
+      gate.open(false, node.now() - 20_000)
+      expect([send(ack()), send(syn({ sourcePort: 3 }))]).toEqual(['local', REFUSED])
     })
 
     it('does not apply to redirected connections', async () => {

@@ -1,9 +1,10 @@
 /** Who has a service's role after partitions, restarts and promotions, and what happens to the loser's sessions. */
 import { describe, expect, it } from 'vitest'
+import type { Attempt } from '../../lab/invariants/history.ts'
 import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { hasPort } from '../../lab/world/network/frames.ts'
 import { addressesOf, PORTS } from '../../lab/world/spec.ts'
-import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
+import { ATTEMPT_MS, ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
@@ -137,6 +138,80 @@ describe('an active node in node-IP mode, whose clients still arrive without a d
       start()
       await c.pass(10_000)
       expect([await backendAt(0), await backendAt(1)]).toEqual(['h1', 'h1'])
+    }),
+  )
+})
+
+describe('the active node loses its daemon', () => {
+  const DB = { name: 'db', protocol: 'tcp', port: PORTS.db, mode: 'active-passive', nodes: ['h1', 'h2'] }
+  const setupOf = (site: Setup, keys = {}): Setup => ({
+    ...ACTIVE_PASSIVE,
+    nodes: 2,
+    config: { services: [{ ...DB, ...keys }] },
+    ...site,
+  })
+
+  /** Connects ten times a second. @returns the outcomes in their order, and when each was first seen */
+  async function outcomes(c: Cluster, ms: number) {
+    const { world } = c.site
+    const [machine, address, fromMs] = [new ClientMachine(world), addressesOf(world.spec)[0]!, c.nowMs]
+    const seen: { backend: string; afterMs: number }[] = []
+    const note = ({ backend, startedMs, endedMs }: Attempt): void => {
+      // A client that times out has only waited for the failover.
+      if (backend === undefined && endedMs - startedMs >= ATTEMPT_MS) return
+      if (seen.at(-1)?.backend !== (backend ?? 'refused')) seen.push({ backend: backend ?? 'refused', afterMs: endedMs - fromMs })
+    }
+    while (c.nowMs < fromMs + ms) {
+      machine.attempt({ service: 'db', address, client: 0 }, { target: address, isServable: true }, note)
+      await c.pass(100)
+    }
+    return { backends: seen.map(({ backend }) => backend), lastMs: seen.at(-1)!.afterMs }
+  }
+
+  const rows = (['anycast', 'floating-vip', 'floating-ip'] as const).flatMap((mode) =>
+    (['bpf', 'tun'] as const).flatMap((datapath) =>
+      (['stall', 'crash'] as const).map((kind) => ({ mode, datapath, kind })),
+    ),
+  )
+  rows.forEach(({ kind, ...site }, row) =>
+    it(`it stops accepting before its peer starts: ${kind}, ${site.mode}, ${site.datapath}`, optionsOf(row), () =>
+      inCluster(setupOf(site), async (c) => {
+        await c.pass(STARTED_MS)
+        c[kind]('h1')
+        const { backends, lastMs } = await outcomes(c, 20_000)
+        expect(backends.join()).toMatch(/^(?:h1,)?h2$/u)
+        expect(lastMs).toBeLessThan(15_000)
+      }),
+    ),
+  )
+
+  it.each([
+    ['a power loss', (c: Cluster) => c.powerOff('h1'), 2_500],
+    ['a host that receives nothing', (c: Cluster) => c.drop(({ to }) => to === 'h1'), 5_000],
+  ])('its peer does not wait for the lease after %s', { tags: 'long' }, (_, fault, limitMs) =>
+    inCluster(setupOf({ mode: 'anycast' }), async (c) => {
+      await c.pass(STARTED_MS)
+      fault(c)
+      const { backends, lastMs } = await outcomes(c, 12_000)
+      expect(backends).toEqual(['h2'])
+      expect(lastMs).toBeLessThan(limitMs)
+    }),
+  )
+
+  it('a stall within the lease does not move the role', { tags: 'long' }, () =>
+    inCluster(setupOf({ mode: 'anycast' }, { failback: false }), async (c) => {
+      await c.pass(STARTED_MS)
+      setTimeout(c.stall('h1'), 6_000)
+      expect((await outcomes(c, 15_000)).backends).toEqual(['h1'])
+    }),
+  )
+
+  it('the only node of a service keeps accepting', { tags: 'long' }, () =>
+    inCluster(setupOf({}, { nodes: ['h1'] }), async (c) => {
+      await c.pass(STARTED_MS)
+      c.stall('h1')
+      await c.pass(30_000)
+      expect((await outcomes(c, 1_000)).backends).toEqual(['h1'])
     }),
   )
 })

@@ -127,12 +127,12 @@ inline_always void prepare_lookup(const struct config *config, struct per_cpu *p
 }
 
 /* Refuses a new flow. A redirected packet is only dropped: the entry node answers the retransmission. */
-inline_always int refuse(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)
+inline_always int refuse(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet, int is_deferred)
 {
 	count_packet(per_cpu, packet, COUNT_NO_BACKEND);
 	/* Keep the packet from the meter. */
 	packet->has_service = 0;
-	return packet->is_tunnelled || ((packet->from_member || is_learning(config_of(packet))) && !is_address_probe(packet)) ?
+	return packet->is_tunnelled || ((packet->from_member || is_deferred || is_learning(config_of(packet))) && !is_address_probe(packet)) ?
 		       TC_ACT_SHOT : refuse_client(skb);
 }
 
@@ -144,8 +144,8 @@ inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu
 	int result = d ? deliver(skb, IN_PLACE, d, packet, came, &link) : 0, action;
 
 	next_stage(packet);
-	if (result == REFUSED)
-		return refuse(skb, per_cpu, packet);
+	if (result == REFUSED || result == DEFERRED)
+		return refuse(skb, per_cpu, packet, result == DEFERRED);
 	action = result != 0 || (packet->alias == 0 && clamp_at_alias(skb, packet) != 0) ? TC_ACT_SHOT : hand_over(skb, link, came);
 	count_packet(per_cpu, packet, action == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
 	return action;
@@ -267,7 +267,7 @@ int dpr_tc(struct __sk_buff *skb)
 		if (verdict == TO_MEMBER)
 			action = forward(skb, config, per_cpu, packet);
 		else if (would_pass_gate(per_cpu, packet))
-			return refuse(skb, per_cpu, packet);
+			return refuse(skb, per_cpu, packet, 0);
 		next_stage(packet);
 		meter_redirected(skb, packet);
 		return action == TC_ACT_UNSPEC && fails_screening(config, per_cpu, packet) ? TC_ACT_SHOT : action;

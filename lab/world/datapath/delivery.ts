@@ -3,7 +3,12 @@
  * of the request meter. Like the eBPF maps, it outlives the daemon.
  */
 import { secondsOf } from '../../../datapath/delivery/clock.ts'
-import { DELIVERY, GATE, GATE_FAILS_CLOSED } from '../../../datapath/delivery/layout.generated.ts'
+import {
+  DELIVERY,
+  GATE,
+  GATE_FAILS_CLOSED,
+  GATE_HANDOVER_SECONDS,
+} from '../../../datapath/delivery/layout.generated.ts'
 import { CELLS, ServiceSlots } from '../../../datapath/delivery/service-slots.ts'
 import type { MapMemory } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { CELL } from '../../../datapath/kernel/state/layout.ts'
@@ -37,6 +42,12 @@ export class SimulatedDelivery {
     if (!packet.mayOpenFlow) return false
     const flags = this.#state.view.getUint16(DELIVERY.gates + this.#slotOf(packet) * GATE.bytes + GATE.flags, true)
     return (flags & GATE_FAILS_CLOSED) !== 0
+  }
+
+  /** Whether the lease of a packet's gate has just ended. */
+  isHandingOver(packet: Headers): boolean {
+    const until = this.#state.view.getUint32(DELIVERY.gates + this.#slotOf(packet) * GATE.bytes + GATE.until, true)
+    return until !== 0 && secondsOf(this.#now()) - until < GATE_HANDOVER_SECONDS
   }
 
   /** Meters a packet for the local stack. @returns false if its gate refuses it */

@@ -114,7 +114,9 @@ export class SimulatedPrograms {
       if (!this.#delivery.needsOpenGate(packet)) return packet.mayOpenFlow && table.isRemote === true && !isTunnelled
     }
     this.#count(packet, DROP['no-backend'])
-    if (packet.isSyn && !isTunnelled && (!isFromPeer || isAddressProbe(packet))) this.#kernel.output(refusalOf(packet))
+    const isDeferred =
+      isFromPeer || (outcome === 'local' && vip === destination && this.#delivery.isHandingOver(packet))
+    if (packet.isSyn && !isTunnelled && (!isDeferred || isAddressProbe(packet))) this.#kernel.output(refusalOf(packet))
     return true
   }
 

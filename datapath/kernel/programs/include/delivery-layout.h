@@ -156,6 +156,7 @@ struct probe {
 #define GATE_FAILS_CLOSED 1
 #define GATE_LOCAL_CLIENTS 2 /* connections from this host to a VIP are placed too */
 #define GATE_REDUCED 4 /* a reload has removed the gate or its target port, which open connections may still need */
+#define GATE_HANDOVER_SECONDS 15 /* time after a lease's end in which routers and providers move the clients to a peer */
 
 /* The settings of a service slot that the backend node enforces, also while no daemon runs. */
 struct gate {

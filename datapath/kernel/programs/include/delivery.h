@@ -10,8 +10,9 @@
 #include "gates.h"
 
 #define DATAGRAM_SECONDS 30
-/* Result of `deliver` for an unchanged packet that the gate refuses. */
+/* Results of `deliver` for an unchanged packet that the gate does not admit. A deferred client gets no RST. */
 #define REFUSED 2
+#define DEFERRED 3
 
 /* Returns the state, or NULL while packets enter the stack unchanged. */
 inline_always struct delivery *active_delivery(void)
@@ -300,7 +301,7 @@ inline_always int deliver(struct __sk_buff *skb, enum access access, struct deli
 	if (gate && is_syn(packet) && (gate->target || is_shut(d, gate, packet)) && has_half_open_socket(skb))
 		gate = NULL;
 	if (is_shut(d, gate, packet))
-		return REFUSED;
+		return is_handing_over(d, gate, packet) ? DEFERRED : REFUSED;
 	if (packet->content == WHOLE_HEADER) {
 		if (translate_service(skb, access, d, packet, gate, came) != 0)
 			return -1;

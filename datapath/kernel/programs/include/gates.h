@@ -24,6 +24,14 @@ inline_always int is_shut(struct delivery *d, const struct gate *gate, const str
 	return gate && (gate->flags & GATE_FAILS_CLOSED) && may_open_flow(packet) && read_clock(d) >= gate->until[packet->is_ipv6 & 1];
 }
 
+/* True if a shut gate's lease has just ended, so that a retransmission may reach a peer. A node IP never moves. */
+inline_always int is_handing_over(const struct delivery *d, const struct gate *gate, const struct packet *packet)
+{
+	__u32 until = gate->until[packet->is_ipv6 & 1];
+
+	return until != 0 && d->now - until < GATE_HANDOVER_SECONDS && !is_own(d, packet);
+}
+
 /* True for a packet of a target port at the node IP. Its flow may be direct or translated. */
 inline_always int is_at_target(const struct delivery *d, const struct packet *packet)
 {

@@ -2,6 +2,7 @@
  * Acts on this node's own health verdicts for the services that have a gate (docs/design/primary.md): it lets the kernel
  * accept or refuse their connections, resets their sessions after a failure, and advertises this node's terms.
  */
+import type { Gate } from '../../../../datapath/delivery/gates.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import {
   failsClosed,
@@ -16,6 +17,7 @@ import type { HealthWatch } from '../../health/checks/health-watch.ts'
 import { Memo } from '../../../base/memo.ts'
 import { byAnyName, runsOn, type Health, type Service } from '../../../state/services/service.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
+import { mayGetSuccessor } from '../../../state/gate-lease.ts'
 import type { ServiceState } from '../../../state/service-state.ts'
 import type { GateStates } from './gate-states.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
@@ -78,7 +80,8 @@ export class ServiceGates {
       'gates',
       own.flatMap(({ service }) => this.#faultsOf(service, state)),
     )
-    if (own.some(({ group }) => group.selection?.isSticky)) this.#contact.update(state, nowMs)
+    if (own.some(({ group }) => group.selection?.isSticky === true || group.selection?.isSingle))
+      this.#contact.update(state, nowMs)
     const before = gates.verdicts
     const lastOf = (service: Service) => before.get(service.name) ?? byAnyName(service, (name) => before.get(name))
     const verdicts = own.map((one) => this.#decide(one, lastOf(one.service), state))
@@ -94,24 +97,27 @@ export class ServiceGates {
     publish(verdicts)
   }
 
-  #enforce(service: Service, { config }: ClusterState): void {
+  #enforce(service: Service, { config, members }: ClusterState): void {
     const nowMs = this.#parts.nowMs()
     const untilMs = nowMs + gateLeaseMs(config)
+    // Another node may have taken the role while this daemon was away.
+    const mayOpen = (gate: Gate, isIpv6: boolean): boolean =>
+      service.mode === undefined || !this.#contact.isCatchingUp || gate.isOpen(isIpv6, nowMs)
     if (needsDaemon(service)) {
-      for (const gate of this.#parts.gates.gatesOf(service)) for (const isIpv6 of FAMILIES) gate.open(isIpv6, untilMs)
+      const endMs = mayGetSuccessor(service, members) ? untilMs : Infinity
+      for (const gate of this.#parts.gates.gatesOf(service))
+        for (const isIpv6 of FAMILIES) if (mayOpen(gate, isIpv6)) gate.open(isIpv6, endMs)
       return
     }
     // The gate of a service that is about to fail closed must be open by then.
     if (!failsClosed(service) && service.transition === undefined) return
     const isOutranked = this.#roles.get(service.name)?.claim.isOutranked === true
-    // Another server may have become the primary while this daemon was away.
-    const mayOpen = service.mode !== 'single-primary' || !this.#contact.isCatchingUp
     for (const isIpv6 of FAMILIES) {
       const { health, isTested } = this.#parts.health.verdictOf(service, isIpv6)
       for (const gate of this.#parts.gates.gatesOf(service)) {
         if (health !== 'healthy' || isOutranked) gate.shut(isIpv6)
         // A verdict of the previous daemon is not renewed, so that a crash loop cannot keep it alive.
-        else if (isTested && (mayOpen || gate.isOpen(isIpv6, nowMs))) gate.open(isIpv6, untilMs)
+        else if (isTested && mayOpen(gate, isIpv6)) gate.open(isIpv6, untilMs)
       }
     }
   }
