@@ -21,6 +21,8 @@ export interface PingedHost {
   address: string
   /** The host's gossip port. */
   port: number
+  /** Sends no echo request, whose reply would hide a refusal. */
+  isTcpOnly?: boolean
 }
 
 const POLL_INTERVAL_MS = 10
@@ -57,8 +59,8 @@ export class HostPing {
   #timer: NodeJS.Timeout | undefined
 
   /** Checks whether a host is up. Never rejects. */
-  async ask({ address: host, port }: PingedHost, timeoutMs: number): Promise<PingResult> {
-    const address = isIPv4(host) ? parseIpv4(host) : undefined
+  async ask({ address: host, port, isTcpOnly }: PingedHost, timeoutMs: number): Promise<PingResult> {
+    const address = isIPv4(host) && !isTcpOnly ? parseIpv4(host) : undefined
     const tcp = new AbortController()
     const { promise: outcome, resolve: end } = Promise.withResolvers<PingResult>()
     if (address !== undefined) this.#listen(address, end)

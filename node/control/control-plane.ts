@@ -49,6 +49,7 @@ import { ownLinks, RouterWatch, type OwnLinks, readRouters } from '../host/links
 import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
 import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
 import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/snapshot-publisher.ts'
+import { FirstContact, type FirstContactOptions } from './first-contact.ts'
 import { RoundPace } from './round-pace.ts'
 import { UntrackedUdp } from './untracked-udp.ts'
 import { VipRollout } from './vip-rollout.ts'
@@ -121,6 +122,9 @@ export interface ControlPlaneOptions {
   mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot' | 'provenPeers'> | undefined
   encryptionStage?: RecordPublisherOptions['encryptionStage']
   reachability: DeadHostsOptions['reachability']
+  addressAnswers?: RoundFacts['addressAnswers']
+  /** Absent if this node expects no peers. */
+  firstContact?: FirstContactOptions
   /**
    * Lists this host's sockets. When a redirected handshake fails, the entry node asks whether this host answered it.
    */
@@ -147,6 +151,8 @@ export class ControlPlane {
   readonly #ranges: readonly IpBlock[]
   /** End of the startup period in which previously known peers may not have been rediscovered yet, ms. */
   readonly #awaitedUntilMs: number
+  readonly #firstContact: FirstContact | undefined
+  readonly #addressAnswers: RoundFacts['addressAnswers']
   /** Desired interfaces. The member record advertises only the interfaces that are already set up. */
   #wanted: readonly HostAttachment[]
   /** Link details of the interfaces in the member record. */
@@ -199,6 +205,8 @@ export class ControlPlane {
     this.#nowMs = options.nowMs
     const startedMs = this.#nowMs()
     this.#awaitedUntilMs = startedMs + awaitsMembersMs(config)
+    this.#firstContact = options.firstContact && new FirstContact(options.firstContact, startedMs)
+    this.#addressAnswers = options.addressAnswers
     this.#membership = membership
     this.#datapath = datapath
     this.#load = load
@@ -336,6 +344,7 @@ export class ControlPlane {
       this.#membership.version() === last.version &&
       (last.isCalm || this.#areFailuresHandled(last, nowMs)) &&
       (last.nowMs >= this.#learnsUntilMs || nowMs < this.#learnsUntilMs) &&
+      last.mayAnnounce &&
       !last.isStale &&
       !this.#isStale(nowMs) &&
       (this.#membership.lastExchangeAgeMs() < EXCHANGE_AGE_MS_MAX || (this.#pace.isStable(nowMs) && isAlone(last))) &&
@@ -405,12 +414,16 @@ export class ControlPlane {
       isStale || (this.#claims.claims.length > 0 && this.#membership.lastExchangeAgeMs() > SUSPICION_MIN_MS / 2)
     if (this.#mayLookDead && !mayLookDead) this.#guessesUntilMs = Math.max(this.#guessesUntilMs, nowMs + GUESSES_MS)
     this.#mayLookDead = mayLookDead
+    // Read the version before the members. If the membership changes between the two reads, the next control loop
+    // round then sees a new version.
+    const version = this.#membership.version()
+    const members = this.#membership.members()
     return {
       nowMs,
-      // Read the version before the members. If the membership changes between the two reads, the next control loop
-      // round then sees a new version.
-      version: this.#membership.version(),
-      members: this.#membership.members(),
+      version,
+      members,
+      ...(this.#firstContact?.update(members, nowMs) ?? { mayAnnounce: true, isUnjoined: false }),
+      addressAnswers: this.#addressAnswers,
       isStale,
       lastExchangeAgeMs: this.#membership.lastExchangeAgeMs(),
       engine: datapath,

@@ -31,7 +31,7 @@ import { ClusterWatch } from '../interfaces/cluster-query/watch.ts'
 import { serveConfig } from '../interfaces/configuration/routes.ts'
 import { convergenceRoutes } from '../interfaces/convergence/convergence.ts'
 import { TOPIC_CONVERGENCE } from '../interfaces/convergence/messages.ts'
-import { isUnjoined, NodeReporter } from '../interfaces/convergence/node-report.ts'
+import { NodeReporter } from '../interfaces/convergence/node-report.ts'
 import { pathTestRoutes } from '../interfaces/doctor/path-test.ts'
 import { PathTestResponder } from '../interfaces/doctor/path-test-responder.ts'
 import { VERSION } from '../base/version.ts'
@@ -180,9 +180,10 @@ function fallbackConditions(
   ])
 }
 
-function seedConditions({ cluster, startedMs }: Sources, state: ClusterState): Condition[] {
-  if (!state.own.announces || !isUnjoined(state, cluster.seeds)) return []
-  const text = `this node has not met a peer: no response from the seeds ${someOf(state.config.gossip.seeds)}`
+function seedConditions({ startedMs }: Sources, state: ClusterState): Condition[] {
+  if (!state.own.announces || !state.isUnjoined) return []
+  const effect = state.mayAnnounce ? '' : ', and announces nothing while it waits'
+  const text = `this node has not met a peer${effect}: no response from the seeds ${someOf(state.config.gossip.seeds)}`
   return [{ code: 'seeds-unreachable', text, sinceMs: startedMs }]
 }
 
@@ -296,7 +297,6 @@ function convergenceOf(sources: ServerSources): Routes {
     ...parts,
     floatingIps: parts.floatingIps?.failover,
     settings: () => membership.settings(),
-    seeds: () => cluster.seeds,
     appliedVersion: () => parts.datapath.state().snapshotVersion,
     isHostUpdated,
     isExiting: () => exits.request !== undefined,

@@ -146,12 +146,14 @@ export class ClusterStateBuilder {
    * to its peers. As soon as a route exists, routers may send this node UDP packets that it must forward to a peer.
    */
   #routes(
-    { own, config, stored, nowMs }: RoundFacts,
+    { own, config, stored, mayAnnounce, nowMs }: RoundFacts,
     { addresses }: MembershipState,
     { self, known, services }: Pick<ClusterState, 'self' | 'known' | 'services'>,
   ): RoutePlan | undefined {
     // The previous daemon may have announced addresses that have since been removed from the configuration.
     if (!own.announces || (config.anycast.length === 0 && !this.#hadAnycast)) return undefined
+    // A restart withdraws nothing, so the routes of the previous daemon are renewed at once.
+    if (!mayAnnounce && this.#options.left.anycast.length === 0) return undefined
     this.#hadAnycast = true
     this.#readySinceMs ??= nowMs
     this.#hasReachedPeers ||=

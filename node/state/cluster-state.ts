@@ -93,6 +93,8 @@ export interface RoundFacts {
   readonly existing: (id: string) => SnapshotMember['existing']
   /** Returns whether a peer's host has answered the latest probe; undefined without a recent result. */
   readonly hostAnswers?: (id: string) => boolean | undefined
+  /** Returns whether an address without a reachable owner answers probes through the gateway. */
+  readonly addressAnswers?: ((address: string) => boolean) | undefined
   readonly starts?: Pick<RestartLeases, 'startSinceMs'>
   /** Backend nodes that are ejected because client handshakes with them fail. Only routing applies them. */
   readonly ejections: EjectionState
@@ -103,6 +105,10 @@ export interface RoundFacts {
   readonly requests?: RequestState | undefined
   /** True during the startup period in which previously known peers may not have been rediscovered yet. */
   readonly isAwaiting: boolean
+  /** Whether this daemon has met a peer or has waited for one (../control/first-contact.ts). */
+  readonly mayAnnounce: boolean
+  /** Whether this node has seeds, but knows no peer. */
+  readonly isUnjoined: boolean
   /**
    * Time until which peers may forward packets of unknown flows (flow misses) to this host in case its kernel has the
    * socket, ms.
@@ -451,7 +457,10 @@ function conclude(
   const isBack = status === 'alive' && nowMs - member.statusSinceMs < REOPEN_WITHIN_MS
   const mayHang = (history.followHost(member, existingFlows === 'forward') || isBack) && acceptsWithoutDaemon(member)
   const mayWork =
-    member.deadReason === 'daemon-only' || mayHang || isUnmetPeer || (status !== 'dead' && mayReopen(path, isAwaiting, nowMs))
+    member.deadReason === 'daemon-only' ||
+    mayHang ||
+    isUnmetPeer ||
+    (status !== 'dead' && mayReopen(path, isAwaiting, nowMs))
   const isUsable = isOpen || (mayWork && last !== undefined)
   const isForwarding =
     mode !== undefined &&

@@ -122,6 +122,8 @@ export function factsOf(chosen: Chosen): RoundFacts {
     existing: chosen.existing ?? (() => 'forward'),
     ejections: chosen.ejections ?? NO_EJECTIONS,
     isAwaiting: false,
+    mayAnnounce: true,
+    isUnjoined: false,
     guessesUntilMs: 0,
     wgIngress: undefined,
     wireguard: chosen.wireguard,

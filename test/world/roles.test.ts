@@ -159,7 +159,8 @@ describe('the active node loses its daemon', () => {
     const note = ({ backend, startedMs, endedMs }: Attempt): void => {
       // A client that times out has only waited for the failover.
       if (backend === undefined && endedMs - startedMs >= ATTEMPT_MS) return
-      if (seen.at(-1)?.backend !== (backend ?? 'refused')) seen.push({ backend: backend ?? 'refused', afterMs: endedMs - fromMs })
+      if (seen.at(-1)?.backend !== (backend ?? 'refused'))
+        seen.push({ backend: backend ?? 'refused', afterMs: endedMs - fromMs })
     }
     while (c.nowMs < fromMs + ms) {
       machine.attempt({ service: 'db', address, client: 0 }, { target: address, isServable: true }, note)

@@ -152,6 +152,7 @@ function probeAddress(
 }
 
 function ping(stack: Stack, process: Process, host: PingedHost, timeoutMs: number): Promise<PingResult> {
+  if (host.isTcpOnly) return connect(stack, process, host, timeoutMs)
   const { promise, resolve } = Promise.withResolvers<PingResult>()
   const address = parseIpv4(host.address)
   const delayMs = Math.min(ECHO_FIRST_MS, timeoutMs / 2)

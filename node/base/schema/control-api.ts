@@ -405,6 +405,8 @@ export interface AddressJson {
   floatingIp?: FloatingIpJson
   /** Set if no reachable node announces the address, but a dead peer may. */
   unknown?: true
+  /** Set if such an address answers probes through the gateway. */
+  answers?: true
   /** Whether this node is the VIP owner. */
   here: boolean
   /** Epoch of the current owner's claim to the VIP; 0 if no node claims the VIP. */

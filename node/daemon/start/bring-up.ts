@@ -220,6 +220,8 @@ export class BringUp {
     const { parts, reloader, left, undo } = this.#options
     const { control, failover, health } = parts
     await health.first(configuredVips(reloader.config), plan.vips)
+    // Peers may select this node at once, so its gates must be open by then.
+    parts.gates.tick()
     control.setAccepted(plan.vips)
     failover.start()
     this.#isServing = true

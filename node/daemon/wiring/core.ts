@@ -14,9 +14,16 @@ import { MemberIndexFile } from '../../state/member-index.ts'
 import { RestartLeases } from '../../state/restart-leases.ts'
 import { createDatapath } from '../start/datapath-settings.ts'
 import { wireEnder } from './ender.ts'
+import { otherSeeds } from '../start/cluster-past.ts'
 import type { Wiring } from './wiring.ts'
 
 export type Core = ReturnType<typeof wireCore>
+
+/** Returns the seeds other than this node. A host name without an address stays in the list. */
+function seedsOf({ reloader: { config }, cluster: { seeds } }: Wiring): string[] {
+  const resolved = otherSeeds(config, seeds)
+  return resolved.length === 0 && seeds.length < config.gossip.seeds.length ? [...config.gossip.seeds] : resolved
+}
 
 export function wireCore(wiring: Wiring) {
   const { host, config, reloader, attachments, left, keys, membership, mesh, choice, early, undo, eventLog } = wiring
@@ -35,6 +42,7 @@ export function wireCore(wiring: Wiring) {
     nowMs: boottimeMs,
   })
   undo.add('reachability', () => reachability.close())
+  const watched = reachability.addresses(() => undefined)
   const openSocketReader = host.sockets.readers(choice.transparent?.table, (link, target, timeoutMs) =>
     prober.neighbour('dnat-server', link, target, timeoutMs, 'in-use'),
   )
@@ -81,6 +89,8 @@ export function wireCore(wiring: Wiring) {
     mesh,
     encryptionStage: wiring.encryption.stage,
     reachability,
+    addressAnswers: (address) => watched.viewOf(address).is.startsWith('serves'),
+    firstContact: { seeds: () => seedsOf(wiring), hadPeers: membership.addresses().length > 0, prober },
     routes: host.interfaces.routes,
     nowMs: boottimeMs,
     sockets: socketReader,

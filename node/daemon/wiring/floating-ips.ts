@@ -93,12 +93,12 @@ function viewOf(
   hasJoined: boolean,
   nowMs: number,
 ): Omit<ClusterView, 'probedPort'> {
-  const { members, self, own, isStale, isAwaiting, config, hasHealthyService } = clusterState
+  const { members, self, own, isStale, isAwaiting, mayAnnounce, config, hasHealthyService } = clusterState
   const ownAddresses = [config.nodeAddress, config.reachedAt]
   return {
     members,
     self: self.member,
-    isActive: (own.serves || own.isHeldBack) && !isStale,
+    isActive: (own.serves || own.isHeldBack) && mayAnnounce && !isStale,
     // A daemon that crashes advertises no lease.
     isRestarting: ({ record, deadReason, statusSinceMs }) =>
       record.restartLeaseMs > 0

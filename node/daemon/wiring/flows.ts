@@ -27,7 +27,7 @@ export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
     sockets,
     prober,
     known: cluster.knownBefore,
-    hasSeeds: config.gossip.seeds.length > 0,
+    isUnjoined: () => control.clusterState.isUnjoined,
     resumed: isContinued ? configuredVips(config) : [],
     isContinued,
     sessionFile: programs ? undefined : { files: host.files, directory: config.runtimeDirectory, bootId: host.bootId },

@@ -2,7 +2,6 @@
  * Defines when one node is settled: it has no work left that would change its members, owners, paths, health or tables
  * without a new cause. The report is computed only on request.
  */
-import { hostOf } from '../../../gossip/endpoint.ts'
 import type { MemberRecord, Setting } from '../../../gossip/types.ts'
 import { someOf } from '../../base/format.ts'
 import { Memo } from '../../base/memo.ts'
@@ -25,8 +24,6 @@ export interface ReportSources {
   documentSync?: { readonly unsettled: readonly string[] }
   handoff: { isPulled(address: string): boolean }
   settings: () => Setting[]
-  /** The seeds, with host names resolved. */
-  seeds: () => readonly string[]
   /** Version of the snapshot that the datapath uses. */
   appliedVersion: () => number
   isHostUpdated: () => boolean
@@ -66,7 +63,7 @@ export class NodeReporter {
   }
 
   #reasons(state: ClusterState, membersSeenMs: number): Partial<Record<Subject, Reason[]>> {
-    const { failover, floatingIps, health, handoff, seeds, isExiting, isHostUpdated, nowMs } = this.#of
+    const { failover, floatingIps, health, handoff, isExiting, isHostUpdated, nowMs } = this.#of
     if (isExiting()) return { members: ['the daemon is stopping or restarting'] }
     if (!state.own.announces) return { members: ['the daemon is starting'] }
     const peers = (matches: (peer: KnownMember) => boolean): string[] =>
@@ -80,7 +77,7 @@ export class NodeReporter {
     return {
       members: [
         state.isStale && 'process stalled; cluster state may be stale',
-        isUnjoined(state, seeds()) && naming('no response from the seeds', state.config.gossip.seeds),
+        state.isUnjoined && naming('no response from the seeds', state.config.gossip.seeds),
         naming('waiting for a response from suspect', suspects),
         naming('waiting for the start or restart of', expected),
       ],
@@ -109,13 +106,6 @@ export class NodeReporter {
 
 function naming(text: string, names: readonly string[]): Reason {
   return names.length > 0 && `${text} ${someOf([...new Set(names)])}`
-}
-
-/** Whether the node has never met a peer, although it has a seed other than itself. */
-export function isUnjoined({ members, lastExchangeAgeMs, config }: ClusterState, seeds: readonly string[]): boolean {
-  if (members.length > 1 || lastExchangeAgeMs < Infinity) return false
-  const own = [config.nodeAddress, config.nodeAddressIpv6, config.reachedAt]
-  return seeds.length < config.gossip.seeds.length || seeds.some((seed) => !own.includes(hostOf(seed)))
 }
 
 /** With `exits.restartLeaseMs: 0`, a starting daemon shows only by not accepting the VIPs that it has configured. */

@@ -21,7 +21,8 @@ export interface Announcing {
 export function announcing(address: AddressJson): Announcing {
   const { announcer: vipOwner, anycast, homes, inner, floatingIp } = address
   if (address.unknown && floatingIp?.observed !== true) {
-    const text = inner === undefined ? `owner ${UNKNOWN}` : `${someOf(homes)}, ${UNKNOWN}`
+    const text =
+      inner === undefined ? `${address.answers ? 'answers, ' : ''}owner ${UNKNOWN}` : `${someOf(homes)}, ${UNKNOWN}`
     return { text, by: inner === undefined ? [] : homes, wrong: { text, tone: 'warning' } }
   }
   if (floatingIp !== undefined) return receiving(vipOwner, floatingIp)

@@ -129,7 +129,12 @@ function isUnreachable({ self, status, silent = null }: HostWithStates): boolean
   return status === 'dead' || (!self && silent !== null)
 }
 
-function unannounced({ address, why, forMs }: AddressJson, hosts: readonly HostWithStates[]): ConditionJson {
+function unannounced({ address, answers, why, forMs }: AddressJson, hosts: readonly HostWithStates[]): ConditionJson {
+  if (answers) {
+    const text = `this VIP answers probes through the gateway, but its owner is ${UNKNOWN} (${why})`
+    const remedy = 'restore the gossip with its last owner; the VIP stays there while it serves'
+    return conditionJson({ code: 'address-owner-unknown', subject: address, text, remedy }, forMs)
+  }
   // A node that seems dead or does not respond may only be beyond a partition, and serve the address there.
   if (hosts.some(isUnreachable)) {
     const text = `the owner is ${UNKNOWN}: no reachable node announces this VIP (${why})`

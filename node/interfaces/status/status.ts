@@ -386,7 +386,7 @@ export function controlFigures(
     vipCount: addresses.length,
     announced: (isStale ? 0 : announced.length) + floatingIpsHere(clusterState).length,
     anycast: addresses.filter(({ isAnycast }) => isAnycast).length,
-    unannounced: addresses.filter(({ vipOwners }) => vipOwners.length === 0).length,
+    unannounced: addresses.filter((row, at) => row.vipOwners.length === 0 && !cluster.addresses[at]!.answers).length,
     floatingIps: addresses
       .filter(({ isFloatingIp }) => isFloatingIp)
       .map((row) => ({
@@ -468,6 +468,7 @@ function addressJson(row: AnnouncedAddress, clusterState: ClusterState): Address
     announcer: isAnycast === true ? null : (vipOwners[0]?.record.name ?? null),
     ...(isAnycast && { anycast: vipOwners.map(({ record }) => record.name) }),
     ...(isUnknown && { unknown: true as const }),
+    ...(isUnknown && clusterState.addressAnswers?.(address) === true && { answers: true as const }),
     here: vipOwners.some(({ self }) => self),
     epoch,
     forMs: Math.max(0, Math.round(nowMs - sinceMs)),

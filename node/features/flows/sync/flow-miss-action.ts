@@ -28,7 +28,7 @@ export interface FlowMissInputs {
   prober: Pick<Prober, 'neighbour'>
   /** Ids of the peers known before this daemon started. */
   known: Iterable<string>
-  hasSeeds?: boolean
+  isUnjoined?: () => boolean
   /** Whether a dead peer may still have flows because its host is not confirmed down. */
   isAnyUndecided: () => boolean
 }
@@ -41,7 +41,6 @@ export class FlowMissActions {
   readonly #startedMs: number
   /** Previously known peers that have not reported their flows since startup. */
   readonly #unseen: Set<string>
-  #hasMetPeer = false
   #actions = ''
   #version = 0
   #isOutdated = false
@@ -166,8 +165,7 @@ export class FlowMissActions {
   }
 
   get #isJoining(): boolean {
-    this.#hasMetPeer ||= this.#context.membership.members().some(({ self }) => !self)
-    return this.#context.hasSeeds === true && !this.#hasMetPeer
+    return this.#context.isUnjoined?.() === true
   }
 
   get #isAlone(): boolean {

@@ -44,7 +44,7 @@ const PROBED_PORTS_MAX = 3
 const TASK_DIGITS = 16
 
 type Settings = Pick<Config, 'name' | 'nodeAddress' | 'names' | 'hooks'>
-export type DnsClusterState = DnsInput & Pick<ClusterState, 'isStale' | 'isAwaiting' | 'stored'>
+export type DnsClusterState = DnsInput & Pick<ClusterState, 'isStale' | 'isAwaiting' | 'mayAnnounce' | 'stored'>
 
 /** The I/O of DNS failover. */
 export interface DnsNetwork {
@@ -134,7 +134,10 @@ export class DnsUpdates {
     if (clusterState !== this.#seen) this.#see(clusterState)
     if (!this.#isUsed) return
     if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#verify(clusterState, nowMs)
-    const isReady = nowMs - this.#firstMs >= LEARNT_MS && !clusterState.isAwaiting
+    const { mayAnnounce, isAwaiting, members } = clusterState
+    // Known peers that are not back yet would lose their records.
+    const isComplete = !isAwaiting || members.every(({ status }) => status !== 'dead')
+    const isReady = nowMs - this.#firstMs >= LEARNT_MS && mayAnnounce && isComplete
     for (const task of isReady ? this.#tasks : []) {
       task.isUpdater = dnsUpdaterOf(task.advertised.task, clusterState)?.self === true
       task.running?.reconciler.tick(task.isUpdater)

@@ -61,6 +61,11 @@ export class Contact {
     return isRecent && this.#missing.size > 0 && this.reach !== 'nothing' && this.#quorum.confirmedMs > sinceMs
   }
 
+  /** Whether a cluster state is from after the last stall. */
+  isCurrent({ isStale, nowMs }: ClusterState): boolean {
+    return !isStale && nowMs >= this.#lastMs.resumed
+  }
+
   /** Detects starts and stalls. Call it several times a second. */
   tick(nowMs: number): void {
     const last = this.#lastMs
@@ -72,10 +77,10 @@ export class Contact {
   update(state: ClusterState, nowMs: number): void {
     const last = this.#lastMs
     if (state !== this.#state) this.#followMembers(state, nowMs)
-    const isCurrent = !state.isStale && state.nowMs >= last.resumed
+    const isCurrent = this.isCurrent(state)
     const isWhole = state.isCalm && state.members.length > 1
-    const expectsPeers = state.members.length > 1 || state.config.gossip.seeds.length > 0
-    this.isCatchingUp = expectsPeers && nowMs - last.resumed < CATCH_UP_MS && !(isCurrent && isWhole)
+    const missesPeers = state.members.length > 1 && nowMs - last.resumed < CATCH_UP_MS && !(isCurrent && isWhole)
+    this.isCatchingUp = !state.mayAnnounce || missesPeers
     if (isWhole) [last.minority, last.isolated] = [-Infinity, -Infinity]
     else if (this.#quorum.share !== 'majority' || state.members.length === 1) last.minority = nowMs
     const isCutOff = !state.isCalm && this.#links.isCutOff('outside', last.settled, ISOLATED_MS)

@@ -80,8 +80,7 @@ export class ServiceGates {
       'gates',
       own.flatMap(({ service }) => this.#faultsOf(service, state)),
     )
-    if (own.some(({ group }) => group.selection?.isSticky === true || group.selection?.isSingle))
-      this.#contact.update(state, nowMs)
+    if (own.some(({ group }) => group.selection?.isSticky)) this.#contact.update(state, nowMs)
     const before = gates.verdicts
     const lastOf = (service: Service) => before.get(service.name) ?? byAnyName(service, (name) => before.get(name))
     const verdicts = own.map((one) => this.#decide(one, lastOf(one.service), state))
@@ -97,12 +96,16 @@ export class ServiceGates {
     publish(verdicts)
   }
 
-  #enforce(service: Service, { config, members }: ClusterState): void {
+  #enforce(service: Service, cluster: ClusterState): void {
+    const { config, members, mayAnnounce, own } = cluster
     const nowMs = this.#parts.nowMs()
     const untilMs = nowMs + gateLeaseMs(config)
     // Another node may have taken the role while this daemon was away.
-    const mayOpen = (gate: Gate, isIpv6: boolean): boolean =>
-      service.mode === undefined || !this.#contact.isCatchingUp || gate.isOpen(isIpv6, nowMs)
+    const isInformed =
+      service.mode === 'single-primary'
+        ? !this.#contact.isCatchingUp
+        : service.mode === undefined || (mayAnnounce && (!own.announces || this.#contact.isCurrent(cluster)))
+    const mayOpen = (gate: Gate, isIpv6: boolean): boolean => isInformed || gate.isOpen(isIpv6, nowMs)
     if (needsDaemon(service)) {
       const endMs = mayGetSuccessor(service, members) ? untilMs : Infinity
       for (const gate of this.#parts.gates.gatesOf(service))

@@ -88,7 +88,7 @@ export class RoleClaim {
   /** `failback: false`: the selected node claims the role, so that a recovered node does not displace it. */
   #followSelection(input: ClaimInput): void {
     const { cluster, state, contact, nowMs } = input
-    if (!cluster.own.announces || cluster.isStale) return
+    if (!cluster.own.announces || !cluster.mayAnnounce || cluster.isStale) return
     if (!activeNodesOf(cluster, state)!.includes(cluster.self)) return this.#withdraw()
     if (cluster.isAwaiting && this.term === 0 && !this.#mayClaimEarly(input)) return
     this.#claim(contact.reach, input)
