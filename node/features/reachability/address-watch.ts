@@ -47,7 +47,8 @@ export class AddressWatch {
   readonly #nowMs: () => number
   readonly #changed: () => void
   readonly #watched = new Map<string, Watched>()
-  #timer: NodeJS.Timeout | undefined
+  /** The ticks until the next probe is due are skipped. */
+  #sleep: { timer: NodeJS.Timeout; ticks: number; sinceMs: number } | undefined
   #routine: ReadonlySet<string> = new Set()
   #tick = 0
   #hasChanged = false
@@ -69,11 +70,11 @@ export class AddressWatch {
     const wanted = new Set(addresses).union(this.#routine)
     for (const address of this.#watched.keys()) if (!wanted.has(address)) this.#watched.delete(address)
     for (const address of wanted.difference(this.#watched)) {
+      this.#wake()
       const view = { is: 'pending', sinceMs: this.#nowMs() } as const
       this.#watched.set(address, { view, startTick: this.#tick, dueTick: 0, sent: 0, misses: 0, servedMs: -Infinity })
     }
-    if (wanted.size > 0) this.#timer ??= setInterval(() => this.#run(), TICK_MS).unref()
-    else this.close()
+    if (wanted.size === 0) this.close()
   }
 
   /** An address that is not followed is `silent`. */
@@ -87,13 +88,26 @@ export class AddressWatch {
   }
 
   close(): void {
-    clearInterval(this.#timer)
-    this.#timer = undefined
+    clearTimeout(this.#sleep?.timer)
+    this.#sleep = undefined
     this.#watched.clear()
   }
 
-  #run(): void {
-    const tick = ++this.#tick
+  #schedule(ticks: number): void {
+    clearTimeout(this.#sleep?.timer)
+    const timer = setTimeout(() => this.#run(ticks), ticks * TICK_MS).unref()
+    this.#sleep = { timer, ticks, sinceMs: this.#nowMs() }
+  }
+
+  #wake(): void {
+    if (this.#sleep?.ticks === 1) return
+    const { ticks = 0, sinceMs = this.#nowMs() } = this.#sleep ?? {}
+    this.#tick += Math.min(ticks, Math.floor((this.#nowMs() - sinceMs) / TICK_MS))
+    this.#schedule(1)
+  }
+
+  #run(ticks: number): void {
+    const tick = (this.#tick += ticks)
     const all = [...this.#watched]
     // If one address answers, the others may only be waiting for their turn.
     if (all.every(([, { view }]) => view.is !== 'serves'))
@@ -103,11 +117,17 @@ export class AddressWatch {
       const isMissing = one.view.is === 'serves' && one.misses > 0
       const usual = this.#routine.has(address) ? Math.max(ROUTINE_TICKS, this.#routine.size) : PAUSE_TICKS.usual
       one.dueTick = tick + (++one.sent < TRIES ? 1 : isMissing ? PAUSE_TICKS.missing : usual)
-      void this.#probe(address).then((answer) => this.#note(one, answer))
+      void this.#ask(address, one)
     }
+    this.#schedule(Math.max(1, Math.min(...all.map(([, one]) => (one.view.is === 'pending' ? 0 : one.dueTick))) - tick))
     if (!this.#hasChanged) return
     this.#hasChanged = false
     this.#changed()
+  }
+
+  async #ask(address: string, one: Watched): Promise<void> {
+    this.#note(one, await this.#probe(address))
+    if (this.#hasChanged && this.#watched.size > 0) this.#wake()
   }
 
   #note(one: Watched, answer: HolderAnswer): void {
