@@ -115,7 +115,16 @@ test('of two drains at once one is refused, and the drained node serves while th
   const [drained, other] = (drains[0]!.code === 0 ? HOSTS : HOSTS.toReversed()) as [string, string]
   expect(drains[HOSTS.indexOf(drained)]!.stdout).toContain('waiting for connections for up to 5 min')
 
+  // The other node notices at once that its server has stopped only if it is drained too.
+  await dpr(other, 'node', 'drain', '--force', '--timeout', '0s')
   await lab.exec(other, release(other, 'none'))
+  await eventually(
+    'the stopped server',
+    () => lab.peers(drained),
+    (peers) => peers.some(({ healthy }) => !healthy),
+  )
+  await dpr(other, 'node', 'undrain')
+  await untilConverged(lab, HOSTS)
   const lastResort = async () => (await get<DrainJson>(drained, '/v1/drain')).lastResort ?? []
   await eventually('the last resort', lastResort, (services) => services.includes('web'))
   expect(await countNames(lab, vipOf(other), 20)).toEqual({ [`${drained} v2`]: 20 })

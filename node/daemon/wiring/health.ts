@@ -97,6 +97,7 @@ export function wireHealth(wiring: Wiring, core: Core) {
     ownOf: (by) => new Map(arrivingNodeIps(by).map(({ address, inner }) => [inner, address])),
     note: (event) => eventLog.note(event),
     isDrained: (service) => record.isDrained(service),
+    mayBeStopped: (service) => record.isDrained(service) && !record.standing.isDeploying,
   })
   undo.add('health checks', () => health.stop())
   deliveryWatch?.onFaults((faults) => health.setFaults('delivery', faults))

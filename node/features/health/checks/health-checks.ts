@@ -88,6 +88,8 @@ export interface HealthChecksOptions {
   passed?: Pick<PassedChecks, 'has' | 'add'> | undefined
   /** Whether a server answers no client (hung-servers.ts). */
   isHung?: (service: string) => boolean
+  /** Whether the operator may stop a service's server. One refusal then suffices, so that it is no last resort. */
+  mayBeStopped?: ((service: string) => boolean) | undefined
   /**
    * Returns the state of a new check before its first result, if it is not the usual one.
    * @param isContinued whether the same check was already running at another address of the family
@@ -130,6 +132,7 @@ export class HealthChecks {
   readonly #isIdle: HealthChecksOptions['isIdle']
   readonly #passed: HealthChecksOptions['passed']
   readonly #isHung: HealthChecksOptions['isHung']
+  readonly #mayBeStopped: HealthChecksOptions['mayBeStopped']
   #services: readonly CheckedService[]
   /** Checks by service and address. */
   #checks = new Map<string, Check>()
@@ -146,7 +149,8 @@ export class HealthChecks {
   #health: [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] | undefined
   #results = { passed: 0, failed: 0, refused: 0, unknown: 0 }
 
-  constructor({ services, run, seed, onChange, initial, isIdle, passed, isHung }: HealthChecksOptions) {
+  constructor({ services, run, seed, onChange, initial, isIdle, passed, isHung, mayBeStopped }: HealthChecksOptions) {
+    this.#mayBeStopped = mayBeStopped
     this.#passed = passed
     this.#isHung = isHung
     this.#isIdle = isIdle
@@ -182,7 +186,8 @@ export class HealthChecks {
     for (const check of this.#checksOf(serviceName(server))) {
       if (check.target.port !== server.port || check.misses > 0) continue
       if (reachesServicePort(check.spec, check.target)) this.#expect(check, isClosed ? 'refused' : 'passed')
-      if (check.stretch > 1 && check.earlyMs === Infinity) check.earlyMs = this.#nowMs
+      const isUrgent = check.stretch > 1 || this.#mayBeStopped?.(check.service) === true
+      if (isUrgent && check.earlyMs === Infinity) check.earlyMs = this.#nowMs
     }
     this.#dueMs = -Infinity
   }
@@ -448,7 +453,8 @@ export class HealthChecks {
       return
     }
     this.#results[result.outcome]++
-    check.state = afterResult(before, result, check.spec, this.#nowMs)
+    const isStopped = result.outcome === 'refused' && this.#mayBeStopped?.(check.service) === true
+    check.state = afterResult(before, result, isStopped ? { ...check.spec, fall: 1 } : check.spec, this.#nowMs)
     const { health, why } = check.state
     if (health === before.health) return
     const { service, address } = check

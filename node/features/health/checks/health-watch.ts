@@ -71,6 +71,8 @@ export interface HealthWatchOptions extends LocalServersOptions, HealthLogOption
   /** See `IdleServices`. */
   activityOf?: (service: string) => number | undefined
   hasHealthyPeer?: (service: string) => boolean
+  /** See `HealthChecksOptions.mayBeStopped`. */
+  mayBeStopped?: (service: string) => boolean
   /** Absent if the responses of UDP servers cannot be observed. */
   udpTraffic?: UdpTraffic | undefined
   /** Set for a trial, whose programs must not overlap with those of the checks in force. */
@@ -146,6 +148,7 @@ export class HealthWatch {
         addressesOf: servers.addressesOf.accepted,
       }),
       report: (faults) => this.setFaults('listeners', faults.map(servers.atAlias)),
+      mayBeStopped: options.mayBeStopped,
       changed: (server, isClosed) => this.#checks.expedite(server, isClosed),
       failed: (error) =>
         log.warn(
@@ -206,6 +209,7 @@ export class HealthWatch {
     this.#checks = new HealthChecks({
       services: this.#updated,
       passed: options.passed,
+      mayBeStopped: options.mayBeStopped,
       isHung: (service) => this.#hung.names.includes(service) || this.#hungUdp?.names.includes(service) === true,
       run: options.responses?.judging(run, () => this.#checks.states()) ?? run,
       seed: id,

@@ -198,7 +198,7 @@ export class ListenerStates {
     for (const key of this.#seenBy.keys()) if (!this.#ports.has(key)) this.#seenBy.delete(key)
   }
 
-  probed(target: ProbeTarget, result: ProbeResult, nowMs: number): void {
+  probed(target: ProbeTarget, result: ProbeResult, nowMs: number, mayBeStopped = false): void {
     const key = portKey(target)
     if (result === 'open' && !this.#seenBy.has(key)) this.#seenBy.set(key, 'probe')
     const port = this.#ports.get(key)?.find(({ isIpv6 }) => isIpv6 === isIpv6Text(target.address))
@@ -206,7 +206,7 @@ export class ListenerStates {
     if (tracked === undefined) return
     if (result !== undefined) tracked.answeredMs = nowMs
     else if (tracked.isRefusing && isRateLimited(target) && nowMs - tracked.answeredMs < REFUSAL_LIFETIME_MS) return
-    record(tracked, result === 'closed' ? REFUSED : PASSED, nowMs)
+    record(tracked, result === 'closed' ? REFUSED : PASSED, nowMs, mayBeStopped ? 1 : THRESHOLDS.fall)
   }
 
   /** Faults at the addresses that no health check covers. */
@@ -308,9 +308,9 @@ function newTracked(port: Port, address: string, wasServed: boolean, nowMs: numb
   return { port, address, destinations: [], state, probedMs: -Infinity, answeredMs: -Infinity, isRefusing: false }
 }
 
-function record(tracked: Tracked, result: CheckResult, nowMs: number): void {
+function record(tracked: Tracked, result: CheckResult, nowMs: number, fall = THRESHOLDS.fall): void {
   tracked.isRefusing = result.outcome === 'refused'
-  tracked.state = afterResult(tracked.state, result, THRESHOLDS, nowMs)
+  tracked.state = afterResult(tracked.state, result, { ...THRESHOLDS, fall }, nowMs)
 }
 
 const portKey = (service: OwnService): string => `${serviceName(service)} ${service.protocol}/${service.port}`

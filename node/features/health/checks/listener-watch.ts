@@ -6,7 +6,7 @@ import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import type { ServerProbes } from '../../../host/probes.ts'
 import type { ListenerSource } from '../../../host/sockets.ts'
-import type { OwnService } from '../../../state/services/service.ts'
+import { serviceName, type OwnService } from '../../../state/services/service.ts'
 import type { Fault } from './faults.ts'
 import { TICK_ALLOWANCE_MS } from './health-checks.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
@@ -30,6 +30,8 @@ export interface ListenerWatchOptions {
   report: (faults: readonly Fault[]) => void
   /** Called when a socket on a service's port has opened or closed. */
   changed?: (server: OwnService, isClosed: boolean) => void
+  /** See `HealthChecksOptions.mayBeStopped`. */
+  mayBeStopped?: ((service: string) => boolean) | undefined
   /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void
 }
@@ -150,7 +152,13 @@ export class ListenerWatch {
       listeners,
       isClosedInContainer: (endpoint) => this.published.isClosed(endpoint),
     })
-    for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], this.#options.nowMs())
+    for (const [index, target] of targets.entries())
+      this.#states.probed(
+        target,
+        results[index],
+        this.#options.nowMs(),
+        this.#options.mayBeStopped?.(serviceName(target)),
+      )
     if (this.#isClosed) return
     this.#options.report(this.published.explain(this.#states.faults()))
     this.#plainMs = this.published.hasNoContainers && this.#states.hasOnlyWildcards ? this.#options.nowMs() : -Infinity
