@@ -76,6 +76,12 @@ export function countOffers(offers: Uint8Array): number {
   return (offers.length - 1) / offers[0]!
 }
 
+/** Whether there are offers, and all have `isStopping`. */
+export function areAllStopping(offers: Uint8Array): boolean {
+  for (let at = 1; at < offers.length; at += offers[0]!) if ((offers[at + STATE]! & STOPPING) === 0) return false
+  return countOffers(offers) > 0
+}
+
 /** Whether two members have the same ids and digests. */
 export function haveSameDefinitions(a: Uint8Array, b: Uint8Array): boolean {
   if (countOffers(a) !== countOffers(b)) return false

@@ -5,6 +5,7 @@
 import { announcingMs } from '../../datapath/datapath.ts'
 import type { Member } from '../../gossip/types.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { relieves } from './candidates.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from './claims.ts'
 import { enforcedServices, Enforcement } from './enforcement.ts'
 import { isFitter } from './fitness.ts'
@@ -16,8 +17,10 @@ import { mayServe, type ClusterState } from './cluster-state.ts'
 import { groupAt, type Backend, type ServiceGroup } from './service-state.ts'
 
 /** Returns the names of the peers to which this node may redirect new flows. */
-export function takersOf({ known }: ClusterState): string[] {
-  return known.filter((one) => !one.member.self && mayServe(one)).map(({ member }) => member.record.name)
+export function takersOf({ known, self }: ClusterState): string[] {
+  return known
+    .filter((one) => one !== self && one.status === 'alive' && one.hasServer && one.policy.reachable)
+    .flatMap(({ member: { record } }) => (relieves(record, self.member.record) ? record.name : []))
 }
 
 /** Whether a peer, which has this fixed share of a service, stays in service. */
@@ -90,7 +93,9 @@ export function untakenOf({ addresses, claims, known, members, self, stored }: C
       !isFitter(self.member.record, member.record, one.address)
     return (
       sharedAddresses([one], [self.member, ...back.filter(mayOwn)]).length > 0 ||
-      successors(one, segmentsFor(one, self.member), members, rendezvous).some(mayOwn)
+      successors(one, segmentsFor(one, self.member), members, rendezvous, true).some(
+        (member) => mayOwn(member) && relieves(member.record, self.member.record),
+      )
     )
   }
   return floatingVips(addresses)

@@ -101,6 +101,38 @@ describe('a drained node', () => {
     }),
   )
 
+  it.each(['floating-vip', 'floating-ip', 'anycast'] as const)('relieves a node that stops, in mode %s', LONG, (mode) =>
+    inCluster({ nodes: 2, mode }, async (c) => {
+      await c.post('h2', 'drain')
+      await c.pass(8_000)
+      c.node('h1').hold('daemon')
+      await c.post('h1', 'stop', {})
+      await c.pass(300)
+      expect(await c.get('h1', 'drain')).toMatchObject({ takers: ['h2'] })
+      const answers = []
+      for (let i = 0; i < 100; i++) {
+        answers.push(c.request())
+        await c.pass(100)
+      }
+      expect([new Set(await Promise.all(answers)), c.running]).toEqual([new Set(['h2']), ['h2']])
+      expect((await c.events('announcer', ['h2'])).join()).not.toContain('has left')
+    }),
+  )
+
+  firstInCi().each([{ check: { type: 'http', intervalMs: 60_000, fall: 10 } }, { check: 'none' }])(
+    'is no last resort once the operator has stopped its server, with %j',
+    (settings) =>
+      inCluster({ config: web(settings) }, async (c) => {
+        for (const name of ['h1', 'h2']) await c.post(name, 'drain')
+        await c.pass(3_000)
+        c.node('h1').kill('server')
+        await c.pass(1_500)
+        await c.post('h3', 'drain', { force: true })
+        await c.pass(300)
+        expect(await servers(c)).toBe('h2 h3')
+      }),
+  )
+
   it('that is the last resort refuses a deploy, and gets no more clients once it stops', LONG, () =>
     inCluster({ nodes: 2, config: web(CHECKED) }, async (c) => {
       await c.post('h2', 'drain')

@@ -1,6 +1,6 @@
 /** Decides which nodes may claim a floating IP, and when, so that they act one after another. Pure. */
 import type { Member, MemberRecord } from '../../../../gossip/types.ts'
-import { inCandidateOrder, isCandidate } from '../../../state/candidates.ts'
+import { inCandidateOrder, isCandidate, relieves } from '../../../state/candidates.ts'
 import { isDraining } from '../../../state/cluster-state.ts'
 import { isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
@@ -20,5 +20,5 @@ export function candidatesFor(address: string, members: readonly Member[], recei
 /** Whether a live node hands an address over to another one. */
 export function yieldsTo(holder: MemberRecord, other: MemberRecord, address: string): boolean {
   if (isFitter(other, holder, address)) return true
-  return isDraining(holder) && !other.draining && !isFitter(holder, other, address)
+  return isDraining(holder) && relieves(other, holder) && !isFitter(holder, other, address)
 }

@@ -12,6 +12,7 @@ import { NodeError, sentenceOf } from '../../../base/errors.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import { duration, someOf } from '../../../base/format.ts'
 import { ClaimIndex, present, type Claimants } from '../../../state/claims.ts'
+import { relieves } from '../../../state/candidates.ts'
 import { isDraining } from '../../../state/cluster-state.ts'
 import { FITNESS, fitnessOf, isFitter } from '../../../state/fitness.ts'
 import { floatingIpOf } from '../../../state/floating-ips.ts'
@@ -311,7 +312,8 @@ export class FloatingIps {
   /** The addresses that a stop would cut off, although a peer could take them, now or after its restart. */
   untaken(): string[] {
     const { members, self, isRestarting } = this.#options.view()
-    const heirs = members.filter((one) => !one.self && (present(one) ? !isDraining(one.record) : isRestarting(one)))
+    const isWilling = ({ record }: typeof self): boolean => !isDraining(record) || relieves(record, self.record)
+    const heirs = members.filter((one) => !one.self && (present(one) ? isWilling(one) : isRestarting(one)))
     const nowMs = this.#options.nowMs()
     return this.#tracked
       .filter(

@@ -1,5 +1,6 @@
 /** Says whether this node is a candidate for a VIP, in which place, and whether it should relieve a live owner. Pure. */
 import type { Member } from '../../../../gossip/types.ts'
+import { relieves } from '../../../state/candidates.ts'
 import {
   isNearFront,
   keeps,
@@ -75,7 +76,8 @@ export class Candidacy {
     // If the announce hook has failed for this VIP before, it would probably fail again, so do not take the VIP from a
     // working owner.
     const isLeft = claims.hasGivenUp(address) && !owner.record.draining && !isBetter
-    return (serving || (drained && isBetter)) && !isLeft && nowMs >= claims.givenUpUntilMs(address)
+    const isNeeded = isBetter || relieves(this.#self.record, owner.record)
+    return (serving || (drained && isNeeded)) && !isLeft && nowMs >= claims.givenUpUntilMs(address)
   }
 
   /** Returns why this node should take a VIP from its live owner; undefined if it should not. */

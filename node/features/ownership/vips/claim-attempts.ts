@@ -382,7 +382,7 @@ export class ClaimAttempts {
     const { actions, arp } = this.#parts
     const { vip, segment, isPreferredOwner, epoch } = now
     const { address } = vip
-    const place = kind === 'returned' ? 0 : placeOf(now, kind === 'unfit', nowMs)
+    const place = kind === 'returned' ? 0 : placeOf(now, kind !== 'excluded', nowMs)
     if (place === undefined) {
       this.#forget(address)
       return
