@@ -89,7 +89,7 @@ export interface RoundFacts {
   readonly claims: ClaimState
   /** Advertised gossip endpoints at which the advertising peer could not be reached. */
   readonly absent: ReadonlySet<string>
-  /** Returns whether existing flows to a peer are forwarded, held or reset (../features/flows/resets/host-watch.ts). */
+  /** Returns whether existing flows to a peer are forwarded, held or reset (../features/flows/resets/dead-hosts.ts). */
   readonly existing: (id: string) => SnapshotMember['existing']
   /** Returns whether a peer's host has answered the latest probe; undefined without a recent result. */
   readonly hostAnswers?: (id: string) => boolean | undefined
@@ -363,7 +363,7 @@ function basisOf(
       : !isAliasAddress(vip) && (isIpv6Text(vip) ? kept.some(isIpv6Text) : hasIpv4 && kept.length > 0)
   const refused = missing.filter((vip) => !isPerVip(vip))
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
-  // Dead peers are probed too, because their paths may work although gossip does not (../features/flows/resets/host-watch.ts).
+  // Dead peers are probed too, because their paths may work although gossip does not (../features/flows/resets/dead-hosts.ts).
   const probe = isPeer ? probeOf(record, allowedPaths, probeTargets, config.nodeAddress) : undefined
   const given = { index, generation }
   const path = isPeer ? choosePath(allowedPaths, datapath.paths, probe !== undefined, given, undefined) : undefined

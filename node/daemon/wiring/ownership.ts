@@ -63,7 +63,7 @@ export function wireOwnership(
     openProvider: host.providers.dns,
     hookProvider: (path, nodeName) => hookProvider(host.runProgram, path, nodeName),
     prober,
-    readAddressReach: host.interfaces.reachOf,
+    isOffline: (address) => reachability.isOffline(address),
   }
   const names = new DnsUpdates({ config, record, membership, warnings, eventLog, network, now: boottimeMs })
   undo.add('names', () => names.close())

@@ -26,6 +26,9 @@ const HELD_MAX = 4
 /** One caller's share of the address watch. */
 export type WatchedAddresses = Pick<AddressWatch, 'follow' | 'viewOf' | 'answerOf'>
 
+/** Interval between two readings of a local address, which take a few system calls. */
+const READ_EVERY_MS = 1_000
+
 export interface ReachabilityOptions {
   prober: Prober
   interfaces: HostInterfaces
@@ -43,6 +46,7 @@ export class Reachability {
   readonly #watchers = new Set<{ addresses: readonly string[]; routine: readonly string[]; changed: () => void }>()
   /** The addresses of silent hosts. The control loop runs with each probe of such a host anyway. */
   readonly #held = this.addresses(() => undefined)
+  readonly #local = new Map<string, { readMs: number; wasRouted: boolean; isOffline: boolean }>()
   /** The hosts whose next routed probe goes to a service port. */
   readonly #atServicePort = new Set<string>()
 
@@ -84,6 +88,21 @@ export class Reachability {
   close(): void {
     this.#watchers.clear()
     this.#watch.close()
+  }
+
+  /**
+   * Whether this host has lost one of its addresses, or its default route for it. No probe on the link shows that. A route
+   * counts as lost only if the daemon has seen it, because a host with on-link clients needs none.
+   */
+  isOffline(address: string): boolean {
+    const nowMs = this.#options.nowMs()
+    const last = this.#local.getOrInsert(address, { readMs: -Infinity, wasRouted: false, isOffline: false })
+    if (nowMs - last.readMs < READ_EVERY_MS) return last.isOffline
+    const reach = this.#options.interfaces.reachOf(address)
+    last.readMs = nowMs
+    last.wasRouted ||= reach === 'routed'
+    if (reach !== undefined) last.isOffline = reach === 'missing' || (reach === 'unrouted' && last.wasRouted)
+    return last.isOffline
   }
 
   /** Updates `hosts`, and probes those that are wanted. Call it in every control loop round. */

@@ -4,13 +4,13 @@
  *
  *     cluster state ─▶ address states ─▶ plan ─▶ reconciler ─▶ provider in `names`, or the `hooks.names` program
  *          ▲           address-states.ts  record-plan.ts       host/dns/
- *          ╰── witness.ts ◀── offline-addresses.ts
+ *          ╰── witness.ts
  */
 import { createHash } from 'node:crypto'
 import { isDialableHost } from '../../../../gossip/endpoint.ts'
 import { HELD_ADDRESSES_MAX, type DnsUpdateTask, type Membership } from '../../../../gossip/types.ts'
 import type { Config } from '../../../base/config/keys.ts'
-import type { HostInterfaces } from '../../../host/interfaces.ts'
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { AdvertisedDns } from '../../../state/own-record.ts'
 import { sentenceOf } from '../../../base/errors.ts'
@@ -21,7 +21,6 @@ import { AddressStates } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
 import { addressConditions, heldAddresses } from './dns-status.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
-import { OfflineAddresses } from './offline-addresses.ts'
 import { PortProbes } from './port-probes.ts'
 import type { DnsProvider, RecordChange } from '../../../host/dns/provider.ts'
 import type { NamesSettings } from '../../../host/dns/open.ts'
@@ -51,7 +50,8 @@ export interface DnsNetwork {
   openProvider: (names: NamesSettings) => Promise<DnsProvider>
   hookProvider: (path: string, nodeName: () => string) => DnsProvider
   prober: Pick<Prober, 'ports'>
-  readAddressReach: HostInterfaces['reachOf']
+  /** Whether a local address is offline. Witnesses need up to a minute to notice that. */
+  isOffline: (address: string) => boolean
 }
 
 export interface DnsUpdatesOptions {
@@ -90,7 +90,6 @@ export class DnsUpdates {
   readonly #network: DnsNetwork
   readonly #states = new AddressStates()
   readonly #witness: Witness
-  readonly #offline: OfflineAddresses
   readonly #ports: PortProbes
   #config: Settings
   #tasks: readonly Task[]
@@ -104,7 +103,6 @@ export class DnsUpdates {
     const { membership, now } = options
     this.#options = options
     this.#network = options.network
-    this.#offline = new OfflineAddresses(this.#network.readAddressReach)
     this.#witness = new Witness((endpoint, timeoutMs) => membership.identify(endpoint, timeoutMs), now)
     this.#ports = new PortProbes({
       canReach: (host) => this.#canReach(host),
@@ -133,7 +131,7 @@ export class DnsUpdates {
     if (clusterState.isStale) return
     if (clusterState !== this.#seen) this.#see(clusterState)
     if (!this.#isUsed) return
-    if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#verify(clusterState, nowMs)
+    if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#verify(clusterState)
     const { mayAnnounce, isAwaiting, members } = clusterState
     // Known peers that are not back yet would lose their records.
     const isComplete = !isAwaiting || members.every(({ status }) => status !== 'dead')
@@ -208,11 +206,13 @@ export class DnsUpdates {
     if (isChanged || !wasUsed) this.#witness.assign(clusterState.members)
   }
 
-  #verify({ members }: DnsClusterState, nowMs: number): void {
+  #verify({ members }: DnsClusterState): void {
     const { id, own = [] } = members.find(({ self }) => self)!.record
     const nodeIps = own.map(({ address }) => address)
-    this.#offline.poll(nodeIps, this.#config.nodeAddress, nowMs)
-    this.#witness.setOffline(id, this.#offline.addresses)
+    // Behind 1:1 NAT, the host's own IPv4 address differs from the node IP.
+    const isOffline = (address: string) =>
+      this.#network.isOffline(isIpv6Text(address) ? address : this.#config.nodeAddress)
+    this.#witness.setOffline(id, nodeIps.filter(isOffline))
     this.#witness.tick()
   }
 

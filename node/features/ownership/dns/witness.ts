@@ -7,7 +7,7 @@
  *
  * A witness reports a failure only if it has reached the address before, or if another node answers there. Otherwise it
  * may just be unable to probe, for example behind a NAT without hairpinning. For the same reason, a node whose own node
- * IP is offline (offline-addresses.ts) reports only that, and nothing about its peers in that address family.
+ * IP is offline reports only that, and nothing about its peers in that address family.
  */
 import { endpointText, isDialableHost } from '../../../../gossip/endpoint.ts'
 import { WITNESSED_MAX, type Member, type Membership, type WitnessedAddress } from '../../../../gossip/types.ts'
