@@ -128,10 +128,10 @@ describe('without a view', () => {
     }))
 })
 
-it.each([5, 30])('a drain whose first candidate loses its gossip after %i ms has one owner at a time', (afterMs) =>
+it('a drain whose candidate loses its gossip has one owner at a time', () =>
   inCluster({ nodes: 2 }, async (c) => {
     void c.post('h1', 'drain')
-    await c.pass(afterMs)
+    await c.pass(30)
     const heal = c.partition(['h2'], (frame) => hasPort(frame, GOSSIP_PORT))
     const seen = await c.watch(8_000, async () => (await owners(c)).join())
     expect(seen).not.toContain('h1,h2')

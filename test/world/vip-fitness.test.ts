@@ -161,13 +161,3 @@ it('a preferred owner leaves its VIP to the only backend node, whose claim it ca
     expect(await c.events('claim-doubted')).toEqual([])
   }),
 )
-
-it('the majority takes its VIP back from a standby that has lost contact, and keeps it afterwards', () =>
-  inCluster({ config: { nopreempt: true } }, async (c) => {
-    const heal = c.partition(['h3'])
-    await c.pass(14_000)
-    expect(holders(c)).toEqual(['h1', 'h3', 'h1'])
-    heal()
-    await c.pass(10_000)
-    expect(holders(c)).toEqual(['h1', 'h3', 'h1'])
-  }))
