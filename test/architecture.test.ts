@@ -110,6 +110,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'requests/push-table': ['host', 'requests'],
   'requests/request-meter': ['requests'],
   'requests/service-counters': ['requests'],
+  'rules/owner-answer': ['reachability'],
   'tun/hairpin-device': ['checks', 'host', 'linux', 'published-ports'],
   'tun/worker-datapath': ['host', 'linux'],
 }

@@ -137,8 +137,7 @@ it('a drain whose candidate loses its gossip has one owner at a time', () =>
     expect(seen).not.toContain('h1,h2')
     heal()
     await c.within(8_000, async () => (await owners(c)).join() === 'h2')
-  }),
-)
+  }))
 
 it('a router that has missed a failover learns of it as soon as it answers again', () =>
   inCluster({}, async (c) => {
