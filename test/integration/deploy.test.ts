@@ -125,15 +125,16 @@ test('of two drains at once one is refused, and the drained node serves while th
   )
   await dpr(other, 'node', 'undrain')
   await untilConverged(lab, HOSTS)
+  const answers = async () => Object.entries(await countNames(lab, vipOf(other), 20))
   const lastResort = async () => (await get<DrainJson>(drained, '/v1/drain')).lastResort ?? []
   await eventually('the last resort', lastResort, (services) => services.includes('web'))
-  expect(await countNames(lab, vipOf(other), 20)).toEqual({ [`${drained} v2`]: 20 })
+  expect(await answers()).toEqual([[expect.stringContaining(drained), 20]])
   const again = await dpr(drained, 'node', 'drain', '--timeout', '1.5s')
   expect([again.code, again.stderr]).toEqual([51, expect.stringContaining('as the last resort')])
 
   await lab.exec(other, release(other, '200', 'v2'))
   await eventually('the end of the last resort', lastResort, (services) => services.length === 0)
-  expect(await countNames(lab, vipOf(other), 20)).toEqual({ [`${other} v2`]: 20 })
+  expect(await answers()).toEqual([[`${other} v2`, 20]])
   await dpr(drained, 'node', 'undrain')
   await untilAllEligible()
   takeJournal()

@@ -49,12 +49,12 @@ it('a node that has lost its peers announces its route only while it has a serve
     expect(await routes(cluster, 10_000)).toEqual(['h1', 'h1 h2'])
   }))
 
-it('all routes stay while a database has no primary, and a drained primary withdraws its route', () =>
+it('all routes stay while a database has no primary, and while its primary is drained', () =>
   inCluster({ ...ANYCAST, services: ['db'] }, async (cluster) => {
     cluster.node('h1').isPrimary = false
     expect(await routes(cluster, 12_000)).toEqual(['h1 h2 h3'])
     cluster.node('h1').isPrimary = true
     await cluster.pass(5_000)
     await cluster.post('h1', 'drain', { force: true })
-    expect((await routes(cluster, 5_000)).at(-1)).toBe('h2 h3')
+    expect(await routes(cluster, 5_000)).toEqual(['h1 h2 h3'])
   }))

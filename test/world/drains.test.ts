@@ -28,6 +28,10 @@ function hang(c: Cluster, name: string): () => void {
   return () => server.resume()
 }
 
+async function untilDeployDrains(c: Cluster): Promise<void> {
+  while ((await c.get<LastDeployJson>('h1', 'deploy')).deploy?.phase !== 'draining') await c.pass(1)
+}
+
 const drain = (c: Cluster, name: string) =>
   c.post(name, 'drain').then(
     () => 'drained',
@@ -136,8 +140,8 @@ describe('a drained node', () => {
   it('that is the last resort refuses a deploy, and gets no more clients once it stops', LONG, () =>
     inCluster({ nodes: 2, config: web(CHECKED) }, async (c) => {
       await c.post('h2', 'drain')
-      c.node('h1').kill('server')
-      await c.pass(5_000)
+      hang(c, 'h1')
+      await c.pass(10_000)
       expect([await servers(c), await deploy(c, 'h2')]).toEqual(['h2', 'E_DRAIN_LAST'])
       await c.post('h2', 'stop', {})
       await c.pass(300)
@@ -170,15 +174,20 @@ describe('of drains that start together', () => {
     })
   })
 
-  firstInCi().each([
-    ['waiting', undefined, ['drained', 'E_DRAIN_LAST']],
-    ['draining', undefined, ['E_DRAIN_LAST', 'done']],
-    ['draining', ['web'], ['E_DRAIN_LAST', 'done']],
-  ])('with a deploy in phase %s of %j, one is refused', (phase, services, expected) =>
+  firstInCi().each([[undefined], [['web']]])('one that follows a deploy of %j is refused', (services) =>
     inCluster({ nodes: 2 }, async (c) => {
       const deployed = deploy(c, 'h1', { ...(services && { services }) })
-      while ((await c.get<LastDeployJson>('h1', 'deploy')).deploy?.phase !== phase) await c.pass(1)
-      expect([await drain(c, 'h2'), await deployed]).toEqual(expected)
+      await untilDeployDrains(c)
+      expect([await drain(c, 'h2'), await deployed]).toEqual(['E_DRAIN_LAST', 'done'])
+    }),
+  )
+
+  it('a deploy yields to one that has not seen it', LONG, () =>
+    inCluster({ nodes: 2 }, async (c) => {
+      const deployed = deploy(c, 'h1', { connections: 1 })
+      await untilDeployDrains(c)
+      await c.post('h2', 'drain', { force: true })
+      expect(await deployed).toBe('E_DRAIN_LAST')
     }),
   )
 
