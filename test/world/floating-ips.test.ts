@@ -190,14 +190,6 @@ describe('a loss of contact without a view', () => {
       await c.within(25_000, () => movers(c).length === 2)
     }))
 
-  it('causes no second move although the old receiver answers its own probes during a slow move', LONG, () =>
-    inCloud({ confirmsEarly: true, moves: { moveMs: 20_000 } }, async (c) => {
-      c.partition(['h1'])
-      await c.pass(50_000)
-      expect(new Set(movers(c))).toEqual(new Set(['h2']))
-    }),
-  )
-
   it('causes no second move when it ends', () =>
     inCloud({}, async (c) => {
       const heal = c.partition(['h1'])

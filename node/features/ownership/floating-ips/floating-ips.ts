@@ -209,12 +209,8 @@ export class FloatingIps {
       const claimants = index.of(address)
       const ids = [claimants.first?.member.record.id, receiver.sighting?.receiver]
       const hasLiveHolder = view.members.some(({ status, record }) => status === 'alive' && ids.includes(record.id))
-      const isWatched = view.isActive && !hasLiveHolder
-      if (isWatched) watched.push(address)
-      // While a peer's move has not taken effect, this node answers the watch. An arrival probe shows that, and ends it.
-      const mayAnswer = isWatched && receiver.mayReceive(nowMs)
-      const isUrgent = mayAnswer || receiver.isContested || path.isCutOff
-      if ((mayAnswer || isEntry(one, claimants)) && timer.takeProbe(isUrgent, nowMs))
+      if (view.isActive && !hasLiveHolder) watched.push(address)
+      if (isEntry(one, claimants) && timer.takeProbe(receiver.isContested || path.isCutOff, nowMs))
         this.#options.probes.arrival(address)
     }
     this.#watch.follow(watched)
