@@ -123,11 +123,11 @@ export class Reachability {
   #servingPeers({ addresses, isCalm, members, nowMs }: ClusterState, isWanted: (member: Member) => boolean): Member[] {
     const isSilent = (member: Member): boolean =>
       member.status === 'dead' && this.hosts.answers(member.record.id, nowMs) === false && isWanted(member)
-    const orphans =
+    const unowned =
       isCalm || !members.some(isSilent)
         ? []
         : addresses.filter(({ vipOwners, isAnycast, own }) => vipOwners.length === 0 && !isAnycast && !own)
-    const held = [...Map.groupBy(orphans, ({ receiver, gone }) => receiver ?? gone)].flatMap(([holder, rows]) =>
+    const held = [...Map.groupBy(unowned, ({ receiver, gone }) => receiver ?? gone)].flatMap(([holder, rows]) =>
       holder?.status === 'dead' ? rows.slice(0, HELD_MAX).map(({ address }) => ({ holder, address })) : [],
     )
     this.#held.follow(held.map(({ address }) => address))
