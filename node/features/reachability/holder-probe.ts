@@ -11,7 +11,7 @@ import type { ClusterState } from '../../state/cluster-state.ts'
 import { shareOf, votersOf } from '../../state/quorum.ts'
 import { groupAt, type ServiceState } from '../../state/service-state.ts'
 import { singlePorts } from '../../state/services/service.ts'
-import { ClientRoutes } from '../health/evidence/client-routes.ts'
+import { ClientRoutes } from './client-routes.ts'
 import type { HolderAnswer } from './address-watch.ts'
 import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
 

@@ -4,7 +4,7 @@
  *
  * The witness is the clients' router. Without a router that has answered this node or answers a peer, it is any host.
  */
-import type { ClientLink } from '../health/evidence/client-routes.ts'
+import type { ClientLink } from './client-routes.ts'
 import { CONCLUSIVE_MS, type Link, type Links, type Observations, type Witnesses } from './links.ts'
 
 /** Part of a silence that must follow a gossip exchange. When a link returns, gossip may recover before the next probe. */

@@ -21,7 +21,7 @@ import type { Diagnosis } from '../ejection/diagnosis.ts'
 import { serviceOfRow } from '../ejection/ejector.ts'
 import { AddressProbes } from './address-probes.ts'
 import { Arrivals } from './arrivals.ts'
-import { ClientRoutes } from './client-routes.ts'
+import { ClientRoutes } from '../../reachability/client-routes.ts'
 import { EntryReports } from './entry-reports.ts'
 import {
   answerPeers,

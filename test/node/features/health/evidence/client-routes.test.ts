@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { ClientRoutes } from '../../../../../node/features/health/evidence/client-routes.ts'
+import { ClientRoutes } from '../../../../../node/features/reachability/client-routes.ts'
 
 it('finds no route, instead of ending the daemon, while the interfaces cannot be read', () => {
   const addresses = (): never => {

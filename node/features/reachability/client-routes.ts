@@ -2,16 +2,16 @@
  * Finds the interface and next hop through which a client on this host's network would reach a service address. The
  * kernel cannot be asked, because the address is on `lo`.
  */
-import { NO_MAC } from '../../../../system/ip/bytes.ts'
-import { formatIpv4, formatIpv6, isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import { ipBlockOf, isIn, parseIp, parseIpPrefix } from '../../../base/config/ip.ts'
-import { Memo } from '../../../base/memo.ts'
-import type { HostInterfaces } from '../../../host/interfaces.ts'
-import { stableIpv6Of } from '../../../host/links/node-ipv6.ts'
-import { shownAddress, type Vip } from '../../../state/claims.ts'
-import type { ClusterState } from '../../../state/cluster-state.ts'
-import type { ClientRoute } from '../../reachability/prober.ts'
-import { isPlaceholder } from '../../../base/config/placeholder.ts'
+import { NO_MAC } from '../../../system/ip/bytes.ts'
+import { formatIpv4, formatIpv6, isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { ipBlockOf, isIn, parseIp, parseIpPrefix } from '../../base/config/ip.ts'
+import { Memo } from '../../base/memo.ts'
+import type { HostInterfaces } from '../../host/interfaces.ts'
+import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
+import { shownAddress, type Vip } from '../../state/claims.ts'
+import type { ClusterState } from '../../state/cluster-state.ts'
+import type { ClientRoute } from './prober.ts'
+import { isPlaceholder } from '../../base/config/placeholder.ts'
 
 /** Changes of the interfaces that DPR does not use are noticed only this often. */
 export const REREAD_MS = 60_000
