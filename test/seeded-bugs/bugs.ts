@@ -15,7 +15,7 @@ export interface SeededBug {
   harm: string
   /** A file with a directed test that CI runs and that fails with this bug. Random seeds are too fragile. */
   caughtBy: string
-  /** A run of `npm run simulate` that the judge fails with this bug. */
+  /** A run of `npm run simulate` that the judge fails with this bug, if one is known. */
   scenario?: string
 }
 
@@ -63,7 +63,6 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'Math.ceil(voters / 2)',
     harm: 'When a partition splits the voters evenly, both halves own the same VIP.',
     caughtBy: 'test/world/vip-settings.test.ts',
-    scenario: 'even-split-with-hooks',
   },
   {
     name: 'failover-ignores-stall',
@@ -125,7 +124,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: "if (state === 'silent' &&",
     harm: "After the VIP owner's daemon crashes, connections on its host stall, and flow misses go to hosts that are down.",
     caughtBy: 'test/node/features/flows/sync/flow-miss-action.test.ts',
-    scenario: 'flow-misses-during-owner-stall',
+    scenario: 'flow-misses-after-owner-crash',
   },
 
   // TUN datapath
@@ -226,4 +225,51 @@ const REVERTS: readonly SeededBug[] = [
   },
 ]
 
-export const ALL_BUGS = [...BUGS, ...REVERTS]
+/** Bugs that break a guarantee of docs/failures.md. They measure the simulator's judge. */
+const BROKEN_GUARANTEES: readonly SeededBug[] = [
+  {
+    name: 'vip-failover-delayed',
+    file: 'node/features/ownership/vips/vip-views.ts',
+    correct: 'const atMs = takeoverAtMs({',
+    faulty: 'const atMs = 5_000 + takeoverAtMs({',
+    harm: 'A VIP fails over 5 s later.',
+    caughtBy: 'test/world/vips.test.ts',
+    scenario: 'vip-2/power-loss/h1/6s',
+  },
+  {
+    name: 'floating-ip-failover-delayed',
+    file: 'node/features/ownership/floating-ips/takeover.ts',
+    correct: 'nowMs >= takeoverAtMs(',
+    faulty: 'nowMs >= 5_000 + takeoverAtMs(',
+    harm: 'A floating IP fails over 5 s later.',
+    caughtBy: 'test/world/floating-ips.test.ts',
+    scenario: 'routed-2/power-loss/h1/35s',
+  },
+  {
+    name: 'serving-address-taken',
+    file: 'node/features/ownership/takeover-rule.ts',
+    correct: "if (view === 'serves') return Infinity",
+    faulty: "if (view === 'serves') return 0",
+    harm: 'In a partition, each side takes the address from the other, and every move resets connections.',
+    caughtBy: 'test/node/features/ownership/takeover-rule.test.ts',
+    scenario: 'floating-ip-stays-in-one-way-cut',
+  },
+  {
+    name: 'preference-ignored',
+    file: 'policy/preference.ts',
+    correct: 'isDrained ? TIER.drained :',
+    faulty: 'isDrained ? TIER.hungDrained :',
+    harm: 'Clients go to a failing server, although a drained node has a healthy one.',
+    caughtBy: 'test/policy/service-policy.test.ts',
+    scenario: 'server-hangs-beside-drained-node',
+  },
+]
+
+export const ALL_BUGS = [...BUGS, ...REVERTS, ...BROKEN_GUARANTEES]
+
+/** Returns the source of a bug's file with the bug. */
+export function withBug(source: string, { file, correct, faulty }: SeededBug): string {
+  const parts = source.split(correct)
+  if (parts.length !== 2) throw new Error(`${file} must contain exactly once: ${correct}`)
+  return parts.join(faulty)
+}

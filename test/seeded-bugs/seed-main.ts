@@ -1,7 +1,7 @@
 /**
  * Measures the test suite: `npm run seeded-bugs -- [--only NAME]… [COMMAND…]`. Seeds each bug of bugs.ts alone into a
  * clone of HEAD, and runs COMMAND there, such as `.ci/run`. The default runs only the bug's `caughtBy` file, as CI would.
- * `--simulate` runs the bug's `scenario` in the simulator instead, and skips bugs without one.
+ * `--simulate` runs only the bug's `scenario`, on the working tree, and skips bugs without one.
  * A bug is caught if the command fails. The command must pass on the unchanged clone, which is checked first.
  *
  * Exit code: 0 if every bug was caught, 1 if any was missed, 2 if nothing could be measured.
@@ -12,7 +12,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
 import { describeError } from '../../lab/errors.ts'
-import { ALL_BUGS, type SeededBug } from './bugs.ts'
+import { ALL_BUGS, type SeededBug, withBug } from './bugs.ts'
+import { simulateBugs } from './simulated.ts'
 
 const PROJECT = join(import.meta.dirname, '..', '..')
 const CI_TESTS = ['env', 'TEST_TIER=ci', 'node_modules/.bin/vitest', 'run', '--bail=1', '--tags-filter=!long']
@@ -22,11 +23,10 @@ function inClone(clone: string, script: string): void {
 }
 
 /** Commits the bug with its formatting and compiled programs, so that only its behavior can fail a check. */
-function seed(clone: string, { file, correct, faulty }: SeededBug): void {
+function seed(clone: string, bug: SeededBug): void {
+  const { file } = bug
   const path = join(clone, file)
-  const parts = readFileSync(path, 'utf8').split(correct)
-  if (parts.length !== 2) throw new Error(`${file} must contain exactly once: ${correct}`)
-  writeFileSync(path, parts.join(faulty))
+  writeFileSync(path, withBug(readFileSync(path, 'utf8'), bug))
   inClone(clone, file.endsWith('.ts') ? `node_modules/.bin/prettier --write ${file}` : 'sh datapath/kernel/compile.sh')
   inClone(clone, 'git -c user.name=test -c user.email=test@example.com commit -qam "seed a bug"')
 }
@@ -50,15 +50,20 @@ function main(): number {
     (bug) => !values.simulate || bug.scenario !== undefined,
   )
   if (bugs.length === 0) throw new Error('the selected bugs have no scenario')
-  const commandFor = (bug: SeededBug): string[] => {
-    if (values.simulate) return ['npm', 'run', 'simulate', '--', `--scenario=${bug.scenario}`]
-    return positionals.length > 0 ? positionals : [...CI_TESTS, bug.caughtBy]
-  }
+  const caught = values.simulate ? simulateBugs(bugs) : testBugs(bugs, positionals)
+  console.log(`${caught} of ${bugs.length} caught`)
+  return caught === bugs.length ? 0 : 1
+}
+
+/** @returns the number of caught bugs */
+function testBugs(bugs: readonly SeededBug[], given: string[]): number {
+  const commandFor = (bug: SeededBug): string[] => (given.length > 0 ? given : [...CI_TESTS, bug.caughtBy])
   const directory = mkdtempSync(join(tmpdir(), 'dpr-seeded-'))
   const clone = join(directory, 'clone')
   console.log(`logs: ${directory}`)
   try {
     execFileSync('git', ['clone', '--quiet', PROJECT, clone])
+    execFileSync('sh', ['lab/setup.sh', 'all'], { cwd: PROJECT, stdio: 'inherit' })
     inClone(clone, 'sh lab/setup.sh')
     // vitest also fails if CI runs none of the given files, so each command is checked separately.
     for (const command of new Map(bugs.map((bug) => [commandFor(bug).join(' '), commandFor(bug)])).values()) {
@@ -73,8 +78,7 @@ function main(): number {
       if (isCaught) caught++
       inClone(clone, 'git reset --quiet --hard HEAD~')
     }
-    console.log(`${caught} of ${bugs.length} caught`)
-    return caught === bugs.length ? 0 : 1
+    return caught
   } finally {
     rmSync(clone, { recursive: true, force: true })
   }

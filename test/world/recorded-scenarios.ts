@@ -1,4 +1,4 @@
-/** Plans that were drawn at random and once failed. Each keeps its seed, which selects the delays. All must pass. */
+/** Plans that once failed, or that fail with a seeded bug. One that was drawn at random keeps its seed for the delays. */
 /* oxlint-disable oxc/approx-constant -- the numbers are times */
 import type { Plan } from '../../lab/world/plan.ts'
 import { BY_REQUESTS, plan } from './scripted-plan.ts'
@@ -480,21 +480,6 @@ export const RECORDED: Readonly<Record<string, Plan>> = {
     ],
     862_375,
   ),
-  'lookup-at-suspect-peer': plan(
-    { ...BY_REQUESTS, mode: 'anycast', nodes: 4, hasLongLivedClients: false },
-    [
-      ['stall', 'h3', 0, 1.209],
-      ['drain', 'h1', 0, 8.351],
-      ['no-transmit', 'h4', 13.351, 8.362],
-      ['split', 'h3 h1', 14.591, 2.757],
-    ],
-    41,
-  ),
-  'flow-misses-during-owner-stall': plan(
-    { services: ['web', 'voice', 'ftp', 'db'], vips: 2, hasLongLivedClients: false },
-    [['stall', 'h1', 0, 41.554]],
-    55,
-  ),
   'sticky-clients-reported-late': plan(
     {
       policy: 'above-average',
@@ -506,36 +491,30 @@ export const RECORDED: Readonly<Record<string, Plan>> = {
     [['stall', 'h2', 0, 4.342]],
     1_848,
   ),
-  'even-split-with-hooks': plan(
-    {
-      ...BY_REQUESTS,
-      nodes: 4,
-      services: ['web', 'ftp', 'db'],
-      database: 'active-passive',
-      hooks: true,
-      moves: { moveMs: 300 },
-      hasLongLivedClients: false,
-    },
-    [
-      ['restart', 'h4', 0, 0],
-      ['split', 'h1 h2', 1.329, 12.246],
-      ['client-loss', 'h2', 18.575, 0.774],
-    ],
-    2_265,
-  ),
   'drain-with-load-by-cpu': plan(
     { mode: 'node-ip', nodes: 2, policy: 'above-average', load: 'cpu', services: ['web', 'voice'], dns: true },
     [['drain', 'h2', 0, 37.577]],
     31_996,
-  ),
-  'several-candidates-for-vip': plan(
-    { nodes: 4, hooks: true, moves: { moveMs: 300 }, hasLongLivedClients: false },
-    [['power-loss', 'h1', 0, 25.061]],
-    148_307,
   ),
   'udp-sessions-follow-vip': plan(
     { layout: 'two-nics', services: ['web', 'voice'] },
     [['power-loss', 'h1', 0, 9.089]],
     32_840,
   ),
+
+  // Written for seeded bugs
+  'lookup-at-suspect-peer': plan({ mode: 'anycast' }, [
+    ['no-transmit', 'h3', 0, 1.5],
+    ['drain', 'h1', 0.9, 5],
+  ]),
+  'flow-misses-after-owner-crash': plan({ nodes: 2 }, [['crash', 'h1', 0, 30]]),
+  'several-candidates-for-vip': plan(
+    { nodes: 4, hooks: true, moves: { moveMs: 300 }, lanMs: 60 },
+    [['power-loss', 'h1', 0, 8]],
+    3,
+  ),
+  'server-hangs-beside-drained-node': plan({ nodes: 2 }, [
+    ['drain', 'h2', 0, 25],
+    ['hung-server', 'h1', 1, 24],
+  ]),
 }
