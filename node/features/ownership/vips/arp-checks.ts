@@ -22,9 +22,6 @@ export interface ArpChecksOptions {
   onAnswer?: () => void
   /** Time without any response after which this host may be isolated; several gossip probe intervals. */
   silentMs: number
-  /** Whether there may be peers that have not been discovered yet. */
-  expectsPeers: boolean
-  nowMs: number
 }
 
 export class ArpChecks {
@@ -38,7 +35,7 @@ export class ArpChecks {
   #holdDownMs: number | undefined
   /** Time since which there have been peers that should respond; Infinity if there are none. */
   #expectedMs = Infinity
-  #lapsed: boolean
+  #lapsed = false
   #isPassive = false
   #hasRecovered = false
   #links: FailoverInput['links'] = []
@@ -47,8 +44,6 @@ export class ArpChecks {
   constructor(actions: FailoverActions, options: ArpChecksOptions) {
     this.#actions = actions
     this.#options = options
-    this.#lapsed = options.expectsPeers
-    this.#holdDownMs = options.expectsPeers ? options.nowMs : undefined
   }
 
   /** Whether announcements are suspended because this host may be isolated. */
@@ -103,17 +98,18 @@ export class ArpChecks {
     return this.#links.some(({ gateways }) => gateways.length > 0)
   }
 
-  update({ members, links, lastExchangeAgeMs, isStale }: FailoverInput, nowMs: number): void {
+  update(input: FailoverInput, nowMs: number): void {
+    const { members, links, lastExchangeAgeMs, isStale, mayAnnounce = true, isUnjoined = false } = input
     this.#links = links
     this.#members = members
     const exchangeMs = nowMs - lastExchangeAgeMs
     const carrier = links.some(({ up }) => up)
-    const lapsed = this.#updateHoldDown(carrier, exchangeMs, nowMs)
-    this.#updatePassive(exchangeMs, nowMs)
+    const lapsed = this.#updateHoldDown(carrier, exchangeMs, nowMs) || !mayAnnounce
+    this.#updatePassive(exchangeMs, isUnjoined, nowMs)
     if (lapsed) this.#actions.wakeSoon(nowMs)
     if (lapsed === this.#lapsed) return
     this.#lapsed = lapsed
-    if (lapsed) this.lapses++
+    if (lapsed && mayAnnounce) this.lapses++
     // Record no event after a stall, which is reported separately, or for the suspension that follows every startup.
     if (isStale || this.lapses === 0) return
     const why = carrier ? 'no peer responds, and no neighbor replies to ARP' : 'no interface has a carrier'
@@ -125,7 +121,7 @@ export class ArpChecks {
   /**
    * To an isolated node all peers appear dead, but it must not take over their VIPs when its switch port comes back. If
    * all links lose carrier, or neither a peer nor a witness responds, announcements are therefore suspended until a
-   * gossip exchange succeeds or `HOLD_DOWN_MS` has passed. The same applies after startup.
+   * gossip exchange succeeds or `HOLD_DOWN_MS` has passed.
    * @returns whether announcements are suspended
    */
   #updateHoldDown(carrier: boolean, exchangeMs: number, nowMs: number): boolean {
@@ -144,9 +140,9 @@ export class ArpChecks {
     return nowMs - (this.#holdDownMs ?? -Infinity) < HOLD_DOWN_MS
   }
 
-  #updatePassive(exchangeMs: number, nowMs: number): void {
-    const { links, silentMs, expectsPeers, onAnswer } = this.#options
-    const hasPeers = expectsPeers || this.#members.some(({ self, status }) => !self && status !== 'left')
+  #updatePassive(exchangeMs: number, isUnjoined: boolean, nowMs: number): void {
+    const { links, silentMs, onAnswer } = this.#options
+    const hasPeers = isUnjoined || this.#members.some(({ self, status }) => !self && status !== 'left')
     if (hasPeers && nowMs - exchangeMs > silentMs / 2) links.ask('any', LONE_CHECK_MS, undefined, onAnswer)
     const isCutOff = nowMs - Math.max(exchangeMs, links.connectedMs('any')) > silentMs + LONE_CHECK_MS
     // On a segment without a router, a node that starts alone has no host to ask, and its clients need the announcement.

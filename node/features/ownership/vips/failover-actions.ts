@@ -34,6 +34,9 @@ export interface FailoverInput extends Ability {
   /** Whether this node is ready but drained by the operator. It then claims only VIPs that no other node can take. */
   drained: boolean
   isStale: boolean
+  /** See `ClusterState`. The defaults are those of a node that has met its peers. */
+  mayAnnounce?: boolean
+  isUnjoined?: boolean
   /** Whether an announce hook moves the VIPs. If so, ARP may not show which node has a VIP. */
   isHooked: boolean
   hasMasterHook: boolean

@@ -68,7 +68,7 @@ const RECORDED_AS: Record<FailoverEvent['type'], EventType> = {
 export type ClaimClusterState = Pick<
   ClusterState,
   'version' | 'members' | 'addresses' | 'isStale' | 'lastExchangeAgeMs'
-> & {
+> & Partial<Pick<ClusterState, 'mayAnnounce' | 'isUnjoined'>> & {
   links: { claimLinks: readonly ClaimLink[] }
   own: Pick<ClusterState['own'], 'serves' | 'isHeldBack' | 'withheld'>
   stored: { table: Pick<ServiceTable, 'all'> }
@@ -95,7 +95,7 @@ export interface FlowSync {
 
 export interface FailoverRunnerOptions {
   config: Pick<Config, 'gossip' | 'hooks' | 'name'>
-  membership: Pick<Membership, 'addresses' | 'ask' | 'id' | 'onAsk' | 'onEvent'>
+  membership: Pick<Membership, 'ask' | 'id' | 'onAsk' | 'onEvent'>
   control: ClaimControl
   runProgram: RunProgram
   /** Monotonic clock, ms. */
@@ -145,9 +145,7 @@ export class FailoverRunner {
       links: options.reachability.links,
       onAnswer: () => this.#evaluateSoon(),
       silentMs: this.#isolationMs,
-      expectsPeers: config.gossip.seeds.length > 0 || membership.addresses().length > 0,
       fastFailover: config.gossip.preset === 'lan' ? lanConfig() : undefined,
-      nowMs: this.#options.nowMs(),
     })
     this.#watch = options.reachability.addresses(() => {
       this.#failover.viewChanged()
@@ -240,6 +238,7 @@ export class FailoverRunner {
     const clusterState = control.latest()
     const nowMs = this.#options.nowMs()
     const { members, addresses, own, links, stored, version, isStale, lastExchangeAgeMs } = clusterState
+    const { mayAnnounce = true, isUnjoined = false } = clusterState
     this.#links = links.claimLinks
     const input = {
       ...this.#options.ability,
@@ -251,6 +250,8 @@ export class FailoverRunner {
       serving: own.serves,
       drained: own.isHeldBack,
       isStale,
+      mayAnnounce,
+      isUnjoined,
       lastExchangeAgeMs,
       isHooked: this.#hooks.movesAddresses,
       hasMasterHook: this.#hasMasterHook,

@@ -79,9 +79,7 @@ class Driver {
         isHostSilent: () => false,
       },
       silentMs: 1_000,
-      expectsPeers: false,
       fastFailover: undefined,
-      nowMs: 0,
     })
     for (const { record } of members)
       for (const { address } of record.announces) this.arp.set(address, macOf(record.name))
