@@ -1,9 +1,12 @@
 /** Conditions of whole daemons, in the status, the cluster status, the events and the log. */
 import { expect, test } from 'vitest'
+import { isIpv4, SOURCE_AT } from '../../lab/world/network/frames.ts'
 import { addressesOf } from '../../lab/world/spec.ts'
 import { logLineOf } from '../../lab/world/timeline.ts'
 import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
+import { u32 } from '../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
 
 test('a condition is raised without a status request, reaches the peers, and is cleared', () =>
@@ -96,6 +99,19 @@ test.for<[string, Setup, (cluster: Cluster) => () => void, string[]]>([
     expect(logOf(cluster, 'h1').filter((line) => ends.includes(line))).toEqual([])
     repair()
     await cluster.within(30_000, () => ends.every((line) => logOf(cluster, 'h1').includes(line)))
+  }),
+)
+
+test('a VIP that stays with an unreachable owner is said to answer', { tags: 'long' }, () =>
+  inCluster({ nodes: 2 }, async (cluster) => {
+    await cluster.pass(STARTUP_MS)
+    const vip = parseIpv4(addressesOf(cluster.site.world.spec)[0]!)
+    const hasVip = (frame: Uint8Array) => isIpv4(frame) && [SOURCE_AT, SOURCE_AT + 4].some((at) => u32(frame, at) === vip)
+    cluster.partition(['h2'], (frame) => !hasVip(frame))
+    await cluster.pass(20_000)
+    const { addresses, conditions } = await cluster.get<ClusterJson>('h2', 'cluster/status')
+    expect(addresses).toMatchObject([{ announcer: null, unknown: true, answers: true }])
+    expect(conditions!.find(({ about }) => about === 'address')!.text).toMatch(/answers .* unknown from here/u)
   }),
 )
 

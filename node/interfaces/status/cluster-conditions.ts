@@ -72,9 +72,13 @@ function derived(
   const hosts = all.filter(({ status }) => status !== 'left')
   const by = hosts.find(({ self }) => self)?.name ?? 'the queried node'
   const remedies = services.some(({ kubernetes }) => kubernetes) ? KUBERNETES_REMEDIES : {}
+  // The time before a peer's return does not count toward an outage, because that peer may have served.
+  const returnsMs = hosts.flatMap(({ self, status, statusForMs }) => (self || status !== 'alive' ? [] : statusForMs))
+  const knownForMs = hosts.some(isUnreachable) ? Infinity : Math.min(...returnsMs)
   return [
     ...services.filter(hasOutage).map((one, at) => outage(one, all, at < DETAILED_MAX)),
     ...cluster.addresses
+      .map((one) => ({ ...one, forMs: Math.min(one.forMs, knownForMs) }))
       .filter((one) => isUnannounced(one) && !isAwaited(one, hosts))
       .map((one) => unannounced(one, hosts)),
     ...all.flatMap(stoppedNodeIps),
