@@ -106,7 +106,8 @@ test('a VIP that stays with an unreachable owner is said to answer', { tags: 'lo
   inCluster({ nodes: 2 }, async (cluster) => {
     await cluster.pass(STARTUP_MS)
     const vip = parseIpv4(addressesOf(cluster.site.world.spec)[0]!)
-    const hasVip = (frame: Uint8Array) => isIpv4(frame) && [SOURCE_AT, SOURCE_AT + 4].some((at) => u32(frame, at) === vip)
+    const hasVip = (frame: Uint8Array) =>
+      isIpv4(frame) && [SOURCE_AT, SOURCE_AT + 4].some((at) => u32(frame, at) === vip)
     cluster.partition(['h2'], (frame) => !hasVip(frame))
     await cluster.pass(20_000)
     const { addresses, conditions } = await cluster.get<ClusterJson>('h2', 'cluster/status')

@@ -24,15 +24,19 @@ const rows: [title: string, Setup, (c: Cluster) => unknown, fromS: number, toS: 
   ['it has no seed', { mode: 'anycast', config: { gossip: { mdns: false } } }, () => undefined, 0, 1],
 ]
 rows.forEach(([title, setup, fault, fromS, toS], row) =>
-  it(`a new node waits ${fromS} to ${toS} s if ${title} (${setup.mode ?? 'floating-vip'})`, row === 3 ? {} : { tags: 'long' }, () => {
-    let start: () => void
-    const prepare = (c: Cluster) => ((start = c.node('h1').hold('daemon')), fault(c))
-    return inCluster({ ...setup, nodes: 2, prepare }, async (c) => {
-      const seconds = (await silenceMs(c, start)) / 1_000
-      expect(seconds).toBeGreaterThanOrEqual(fromS)
-      expect(seconds).toBeLessThanOrEqual(toS)
-    })
-  }),
+  it(
+    `a new node waits ${fromS} to ${toS} s if ${title} (${setup.mode ?? 'floating-vip'})`,
+    row === 3 ? {} : { tags: 'long' },
+    () => {
+      let start: () => void
+      const prepare = (c: Cluster) => ((start = c.node('h1').hold('daemon')), fault(c))
+      return inCluster({ ...setup, nodes: 2, prepare }, async (c) => {
+        const seconds = (await silenceMs(c, start)) / 1_000
+        expect(seconds).toBeGreaterThanOrEqual(fromS)
+        expect(seconds).toBeLessThanOrEqual(toS)
+      })
+    },
+  ),
 )
 
 it('the last survivor of a power failure waits briefly, even behind a firewall', { tags: 'long' }, () =>

@@ -68,11 +68,12 @@ const RECORDED_AS: Record<FailoverEvent['type'], EventType> = {
 export type ClaimClusterState = Pick<
   ClusterState,
   'version' | 'members' | 'addresses' | 'isStale' | 'lastExchangeAgeMs'
-> & Partial<Pick<ClusterState, 'mayAnnounce' | 'isUnjoined'>> & {
-  links: { claimLinks: readonly ClaimLink[] }
-  own: Pick<ClusterState['own'], 'serves' | 'isHeldBack' | 'withheld'>
-  stored: { table: Pick<ServiceTable, 'all'> }
-}
+> &
+  Partial<Pick<ClusterState, 'mayAnnounce' | 'isUnjoined'>> & {
+    links: { claimLinks: readonly ClaimLink[] }
+    own: Pick<ClusterState['own'], 'serves' | 'isHeldBack' | 'withheld'>
+    stored: { table: Pick<ServiceTable, 'all'> }
+  }
 
 /** The part of the control plane that VIP failover needs. */
 export interface ClaimControl {
