@@ -2,7 +2,6 @@
  * Acts on this node's own health verdicts for the services that have a gate (docs/design/primary.md): it lets the kernel
  * accept or refuse their connections, resets their sessions after a failure, and advertises this node's terms.
  */
-import type { Gate } from '../../../../datapath/delivery/gates.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import {
   failsClosed,
@@ -105,11 +104,10 @@ export class ServiceGates {
       service.mode === 'single-primary'
         ? !this.#contact.isCatchingUp
         : service.mode === undefined || (mayAnnounce && (!own.announces || this.#contact.isCurrent(cluster)))
-    const mayOpen = (gate: Gate, isIpv6: boolean): boolean => isInformed || gate.isOpen(isIpv6, nowMs)
     if (needsDaemon(service)) {
       const endMs = mayGetSuccessor(service, members) ? untilMs : Infinity
       for (const gate of this.#parts.gates.gatesOf(service))
-        for (const isIpv6 of FAMILIES) if (mayOpen(gate, isIpv6)) gate.open(isIpv6, endMs)
+        for (const isIpv6 of FAMILIES) if (isInformed || gate.isOpen(isIpv6, nowMs)) gate.open(isIpv6, endMs)
       return
     }
     // The gate of a service that is about to fail closed must be open by then.
@@ -120,7 +118,7 @@ export class ServiceGates {
       for (const gate of this.#parts.gates.gatesOf(service)) {
         if (health !== 'healthy' || isOutranked) gate.shut(isIpv6)
         // A verdict of the previous daemon is not renewed, so that a crash loop cannot keep it alive.
-        else if (isTested && mayOpen(gate, isIpv6)) gate.open(isIpv6, untilMs)
+        else if (isTested && (isInformed || gate.isOpen(isIpv6, nowMs))) gate.open(isIpv6, untilMs)
       }
     }
   }
