@@ -9,6 +9,8 @@ import { NO_DATA, type Segment, segmentOf, tcpFrame, type Tuple, tupleOf } from 
 const MSS = 1_360
 const WINDOW = 65_535
 const SYN_RTO_MS = 1_000
+/** `TCP_TIMEOUT_MIN`: Linux repeats its first SYN this soon if the socket of an earlier connection answers it. */
+const STALE_SOCKET_MS = 8
 const RTO_MS = 204
 const RTO_MS_MAX = 120_000
 const SYN_RETRIES = 5
@@ -154,7 +156,10 @@ export class TcpSocket {
 
   #receiveSynAck(segment: Segment): boolean {
     if (!(segment.flags & TCP_ACK)) return true
-    if (segment.ack !== this.#sendNext) return false
+    if (segment.ack !== this.#sendNext) {
+      if (this.#retries === 0) this.#arm(STALE_SOCKET_MS)
+      return false
+    }
     if (segment.flags & TCP_RST) this.#end('refused')
     else if (segment.flags & TCP_SYN) {
       this.#receiveNext = endOf(segment)
@@ -220,10 +225,9 @@ export class TcpSocket {
     if (this.#retries === 0) this.#transmit(segment)
   }
 
-  #arm(): void {
+  #arm(timeoutMs = doubledMs([this.#isOpening ? SYN_RTO_MS : RTO_MS, RTO_MS_MAX], this.#retries)): void {
     this.#cancelTimer?.()
     if (this.#unacknowledged.length === 0) return
-    const timeoutMs = doubledMs([this.#isOpening ? SYN_RTO_MS : RTO_MS, RTO_MS_MAX], this.#retries)
     this.#cancelTimer = this.#host.after(timeoutMs, () => {
       if (this.#retries++ === (this.#isOpening ? SYN_RETRIES : RETRIES)) this.#end('timeout')
       else this.#retransmit()

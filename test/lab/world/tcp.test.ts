@@ -56,6 +56,13 @@ it.each([
   expect([sent, ends]).toMatchObject([replies, expectedEnds])
 })
 
+it('repeats its SYN at once if an old socket answers, but only the first time', () => {
+  const { clock, receive, sent } = socketIn('syn-sent')
+  for (const atMs of [10, 30]) clock.at(atMs, () => receive(TCP_ACK, 0, 9))
+  clock.run(3_000)
+  expect(sent.filter(({ flags }) => flags === TCP_SYN).map(({ atMs }) => atMs)).toEqual([18, 2_018])
+})
+
 it('sends at most two challenge ACKs a second', () => {
   const { clock, receive, sent } = socketIn('established')
   for (let atMs = 0; atMs < 1_000; atMs += 100) clock.at(atMs, () => receive(TCP_RST, 1))
