@@ -35,7 +35,7 @@ export function ableNodes(
   const needsPrimary = service === 'db' && spec.database === 'single-primary'
   const hasServer = (node: SimulatedNode): boolean =>
     node.server?.state === 'running' && (node.isPrimary || !needsPrimary)
-  const backends = working.filter(hasServer)
+  const backends = working.filter((node) => hasServer(node) && node.stopsMs > site.world.scheduler.now())
   const isAble = (entry: SimulatedNode): boolean =>
     canReceive(site, entry, target, working, unjoined) &&
     backends.some((backend) => backend === entry || topology.cooperate(entry.name, backend.name))

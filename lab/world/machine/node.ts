@@ -41,6 +41,8 @@ export class SimulatedNode {
   response: WebResponse = { status: 200 }
   /** Whether an operator has taken the node out of service. */
   isDrained = false
+  /** When the drain of the operator's stop times out. The node then ends its connections, and takes no new ones. */
+  stopsMs = Infinity
   /** How long the kernel takes to verify the eBPF programs, which blocks the daemon. */
   verifyMs = 0
   /** Whether writes outside /run fail. */

@@ -137,8 +137,11 @@ async function stop(context: StepContext): Promise<void> {
   const { site, node, durationMs } = context
   const daemon = node.daemon!
   const undos = [outage(context, 'stop'), node.hold('daemon')]
-  if (await attempt(context, daemon.post('/v1/stop', { drainMs: Math.round(durationMs / 4) }))) {
+  const drainMs = Math.round(durationMs / 4)
+  if (await attempt(context, daemon.post('/v1/stop', { drainMs }))) {
+    node.stopsMs = site.world.scheduler.now() + drainMs
     await site.until(`${node.name} has stopped`, () => daemon.process.state === 'exited')
+    node.stopsMs = Infinity
     const started = site.world.history.begin(`${node.name} has stopped`, {
       moves: { address: 0, role: 0 },
       mayStall: true,

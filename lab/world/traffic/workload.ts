@@ -3,6 +3,7 @@ import { CONNECTS_PER_S, RESUMED_MS, SERVED_WITHIN_MS } from '../../invariants/g
 import type { Attempt } from '../../invariants/history.ts'
 import { isExcused } from '../../invariants/outages.ts'
 import type { SimulatedNode } from '../machine/node.ts'
+import type { Tuple } from '../network/frames.ts'
 import { watchNetwork } from '../network-watch.ts'
 import { ableNodes, canMeetPeer } from '../servable.ts'
 import type { Site } from '../site.ts'
@@ -91,8 +92,7 @@ export class Workload {
   #transfer(to: Destination, session: Session): void {
     this.#after(ATTEMPT_EVERY_MS * (1 + this.#machine.random()), () => {
       if (!this.#sessions.has(session) || !this.#isOffered(to.service)) return
-      const facts = this.#premise(to.service, to.address)
-      if (session.connection !== undefined) this.#machine.attempt(to, { ...facts, session: session.connection })
+      if (session.connection !== undefined) this.#attempt(to, { target: to.address, session: session.connection })
       this.#transfer(to, session)
     })
   }
@@ -115,7 +115,7 @@ export class Workload {
       const address = target === DNS_NAME ? api.record[Math.floor(random() * api.record.length)]! : target
       const client = Math.floor(random() ** 2 * 8)
       const done = (attempt: Attempt): void => note(attempt, entry, this.#machine.entryOf(tuple))
-      const tuple = this.#machine.attempt({ service, address, client }, this.#premise(service, target), done)
+      const tuple = this.#attempt({ service, address, client }, { target }, done)
       const entry = this.#machine.entryOf(tuple)
       const isAfterChange = world.scheduler.now() < (world.history.changes.at(-1)?.atMs ?? 0) + SERVED_WITHIN_MS
       const rate = isAfterChange ? Math.max(1, CONNECTS_PER_S / addressesOf(world.spec).length) : 1
@@ -130,12 +130,20 @@ export class Workload {
     )
   }
 
-  #premise(service: ServiceName, target: string): Pick<Attempt, 'target' | 'isServable' | 'able'> {
+  /** An attempt that fails is not servable if the last node that could serve it has gone meanwhile. */
+  #attempt(to: Destination, facts: Pick<Attempt, 'target' | 'session'>, done?: (attempt: Attempt) => void): Tuple {
+    return this.#machine.attempt(to, { ...facts, ...this.#premise(to.service, facts.target) }, (attempt) => {
+      if (attempt.backend === undefined) attempt.isServable &&= this.#premise(to.service, facts.target).isServable
+      done?.(attempt)
+    })
+  }
+
+  #premise(service: ServiceName, target: string): Pick<Attempt, 'isServable' | 'able'> {
     this.#unjoined = this.#unjoined.filter((node) => !canMeetPeer(this.#site, node))
     const able = ableNodes(this.#site, service, target, this.#unjoined)
     const [key, nowMs] = [`${service} ${target}`, this.#site.world.scheduler.now()]
     if (able.length === 0) this.#unservableMs.set(key, nowMs)
-    return { target, isServable: nowMs - (this.#unservableMs.get(key) ?? -Infinity) > RESUMED_MS, able }
+    return { isServable: nowMs - (this.#unservableMs.get(key) ?? -Infinity) > RESUMED_MS, able }
   }
 
   #after(ms: number, task: () => void): void {
