@@ -756,6 +756,7 @@ export const DERIVED_CONDITIONS = {
     'address',
     'No reachable node announces an address, and whether another node does is unknown from here',
     'test the address from outside; `dpr events --cluster` shows why no node takes it over',
+    { delayMs: 1_000 },
   ),
   'service-unknown': warning(
     'service',

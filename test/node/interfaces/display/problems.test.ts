@@ -192,6 +192,11 @@ test('a VIP is not called down while an unreachable node may announce it', () =>
   expect(found.map(({ code, tone }) => `${tone} ${code}`)).toEqual(['bad node-dead', 'warning address-owner-unknown'])
 })
 
+test('a VIP that has only just lost its owner is no problem yet, even if a peer reports no status', () => {
+  const found = problems(clusterOf([{}, { own: null, silent: 'no response' }], [{ ...NOBODY, forMs: 100 }]))
+  expect(found.filter(({ about }) => about === 'address')).toEqual([])
+})
+
 test.each([
   ['alive', 'no response within 2000 ms', 'address-owner-unknown'],
   ['suspect', 'no response within 2000 ms', 'address-owner-unknown'],
