@@ -92,7 +92,7 @@ export class PinnedTable {
     this.#isChanging = isAwaiting
     if (!isAwaiting || this.#inForce === undefined) this.#inForce = table
     const { hashTable } = this.#inForce
-    const pinned = this.#pins.get([this.#version], () => pinsOf(holders))
+    const pinned = this.#pins.get([this.#version, table.hashTable], () => pinsOf(holders, table.hashTable))
     return this.#result.get([table, hashTable, pinned], () =>
       pinned === undefined && hashTable === table.hashTable
         ? table
@@ -220,11 +220,17 @@ function slotsByMember(table: Uint16Array): (index: number) => Buffer {
   return of
 }
 
-/** Returns `SnapshotTable.pinned`. If two nodes hold a client, all entry nodes choose the one with the lower id. */
-function pinsOf(holders: readonly Holder[]): Uint32Array | undefined {
+/**
+ * Returns `SnapshotTable.pinned`. If two nodes hold a client, all entry nodes choose the one with the lower id. The node
+ * with the client's slot comes last: it answered before it got the slot, and may have just returned with dead sockets.
+ */
+function pinsOf(holders: readonly Holder[], slots: Uint16Array): Uint32Array | undefined {
   const nodes = new Map<number, number>()
   for (const { index, clients } of holders.toSorted((a, b) => (a.id < b.id ? -1 : 1))) {
-    for (const hash of clients) if (nodes.size < PINNED_MAX && !nodes.has(hash)) nodes.set(hash, index)
+    for (const hash of clients) {
+      const other = nodes.get(hash)
+      if (other === undefined ? nodes.size < PINNED_MAX : other === slots[hash % slots.length]) nodes.set(hash, index)
+    }
   }
   if (nodes.size === 0) return undefined
   const hashes = Uint32Array.from(nodes.keys()).toSorted()

@@ -62,6 +62,17 @@ test('the new table applies only together with the pins, and only the node that 
   expect([published.at(-1)!.hashTable, asked]).toEqual([WITHOUT_B, ['b']])
 })
 
+test('a node that returns with dead sockets does not get back the clients that have connected elsewhere', async () => {
+  const { b, c, change, pinnedAfter } = await entryNode()
+  change(WITHOUT_B, new Map([...NODES].filter(([id]) => id !== 'b')))
+  b.clients = [4, 7]
+  c.clients = [4]
+  change(WITHOUT_B)
+  await pinnedAfter(RTT_MS)
+  change(WHOLE)
+  expect(await pinnedAfter(RTT_MS)).toEqual([4, 2, 7, 1])
+})
+
 test('a restarting node that refuses all requests delays the new table by at most 5 s', async () => {
   const { b, restarting, published, change, pinnedAfter } = await entryNode()
   b.isUp = false
