@@ -119,7 +119,7 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const table: SnapshotTable = {
     ...options,
     ...(view.isRemote && { isRemote: true }),
-    ...(!view.members.some(isServing) && { isDown: true }),
+    ...(!inputs.view.members.some((member) => canServe(group, member)) && { isDown: true }),
     ...(group.selection?.failsClosed === true && { failsClosed: true }),
     ...(hasLastResort && { hasLastResort }),
     ...(sendsLocalClients(view, settings, refusing, hashTable) && {
@@ -141,8 +141,17 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   }
 }
 
-function isServing({ health, status, reachable }: PolicyMember): boolean {
-  return health === 'healthy' && reachable && status !== 'dead' && status !== 'left'
+/** A suspect does not count, because a node that is cut off needs 6 s for a verdict. A healthy standby does. */
+function canServe({ backends, selection }: ServiceGroup, member: PolicyMember): boolean {
+  const { health, lacksVip } = backends.get(member.index) ?? {}
+  if (health !== 'healthy' || lacksVip) return false
+  if (member.status === 'alive') return member.reachable
+  const { forwarding, isLeased, lacksOnlyGossip } = member
+  // Only a selection keeps using a dead node.
+  return (
+    selection !== undefined &&
+    ((forwarding !== undefined && isLeased === true) || (selection.failsClosed && lacksOnlyGossip === true))
+  )
 }
 
 const nodesOfSlots = new WeakMap<readonly number[], readonly number[]>()

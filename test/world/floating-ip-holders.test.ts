@@ -202,12 +202,12 @@ describe('a node that has lost contact', () => {
     }),
   )
 
-  it('calls the API within 15 s as the last of four nodes', LONG, () =>
+  it('calls the API within 10 s as the last of four nodes', LONG, () =>
     inCloud({ ...FAST, nodes: 4 }, async (c) => {
       for (const name of ['h2', 'h4']) c.powerOff(name)
       await c.pass(500)
       c.powerOff('h1')
-      await c.within(15_000, () => movers(c).includes('h3'))
+      await c.within(10_000, () => movers(c).includes('h3'))
     }),
   )
 

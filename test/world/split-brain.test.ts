@@ -79,6 +79,19 @@ describe('with a view through the gateway', () => {
       expect(holders(c)).toBe('h1 h2 h1')
     }))
 
+  it.each([
+    ['takes the VIP within 3 s in a majority', 'h1', 3_000, /^h1 h[23]$/u],
+    ['leaves the VIP alone in a minority', 'h2', 20_000, /^h1$/u],
+  ])("the primary's side %s", (_, node, ms, moves) =>
+    inCluster({ services: ['web', 'db'] }, async (c) => {
+      for (const name of c.names) c.node(name).isPrimary = name === 'h2'
+      await c.pass(5_000)
+      cut(c, node)
+      await c.pass(ms)
+      expect(holders(c)).toMatch(moves)
+    }),
+  )
+
   const absences: [string, (c: Cluster) => (() => void) | Promise<() => void>][] = [
     ['a stall', (c) => c.stall('h1')],
     ['an isolation', (c) => c.isolate('h1')],

@@ -8,8 +8,8 @@ import { shareOf, votersOf } from '../../state/quorum.ts'
 import type { AddressView } from '../reachability/address-watch.ts'
 
 /**
- * Lets a majority move first, and gossip reconnect after an outage. A last survivor needs about 6 s to declare its peers
- * dead, and must still take the address within 15 s.
+ * Lets a majority move first, and gossip reconnect after an outage. A last survivor spends about 6 s of it on declaring
+ * its peers dead.
  */
 export const BRIEF_WAIT_MS = 8_000
 /** Long enough for a short partition to end. */
@@ -19,7 +19,7 @@ const JUST_LOST_MS = 30_000
 
 /** What has happened since this node last had contact with the holder. */
 export interface LossOfContact {
-  /** When this node found the address at the unreachable holder. */
+  /** When this node began to suspect the holder, or found the address there afterwards. */
   sinceMs: number
   /** Whether this side has taken the address. */
   hasWritten: boolean
@@ -72,6 +72,8 @@ function waitMs(view: AddressView['is'], situation: Situation): number {
   if (view === 'serves-less' && !hasWritten) return share === 'majority' ? 0 : BRIEF_WAIT_MS
   if (wasAway) return BRIEF_WAIT_MS
   if (!hasWritten && !isOverwritten) return minorityWaitMs(members, nowMs)
+  // The holder had no view either, and took the address as a last survivor would, although it lacks a service.
+  if (servesMore && !hasWritten) return 0
   // There is only one majority, so its repeated writes cannot alternate with another side's.
   return share === 'majority' || (share === 'half' && !hasWritten) ? HOLD_DOWN_MS : Infinity
 }

@@ -81,10 +81,10 @@ export class HolderProbe {
     // The gateway has just forwarded, so an ARP rate limit need not end the view.
     this.#gateways.set(gatewayKey(route), { mac, atMs: cluster.nowMs })
     const { services, tables, members, self } = snapshot
-    const answer = compareAnswers(reply, ownerAnswer(services, tables, members[self]!.address, ipNumber(address)))
-    // A suspect's servers still count here, although they may be on the owner's side.
-    const isSettled = this.#clusterState().members.every(({ status }) => status !== 'suspect')
-    return answer === 'serves-less' && !isSettled ? 'serves' : answer
+    const counted = countsPrimaries(this.#clusterState())
+      ? tables
+      : tables.map((table) => (table.failsClosed ? { ...table, isDown: true as const } : table))
+    return compareAnswers(reply, ownerAnswer(services, counted, members[self]!.address, ipNumber(address)))
   }
 
   async #gatewayOf(route: ClientRoute, nowMs: number): Promise<string | undefined> {
@@ -104,11 +104,14 @@ function gatewayKey({ link, router }: ClientRoute): string {
   return `${link.ifindex} ${router}`
 }
 
+/** A primary in a minority attracts no address, because the majority may replace it and discard its writes. */
+function countsPrimaries({ members }: ClusterState): boolean {
+  return shareOf(votersOf(members)) !== 'minority'
+}
+
 /** A probe tests only the holder's own server. Returns whether another node on its side may serve its clients. */
 function mayRedirect(cluster: ClusterState, state: ServiceState, address: string): boolean {
-  const voters = votersOf(cluster.members)
-  // The primary is on this side, unless a majority on the other side has replaced it.
-  if (state.group.selection !== undefined) return shareOf(voters) === 'minority'
-  const lost = voters.filter(({ status }) => status !== 'alive')
+  if (state.group.selection !== undefined) return !countsPrimaries(cluster)
+  const lost = votersOf(cluster.members).filter(({ status }) => status !== 'alive')
   return lost.length > 1 && healthyNodesOf(cluster, groupAt(state, address)).some(({ status }) => status !== 'alive')
 }

@@ -144,7 +144,9 @@ export class Takeovers {
     // A host that has just booted cannot tell when the holder got the address.
     const isOverwritten = hasWritten || (epoch === 0 && !isLastReceiver && this.saved.hasSeenOwner)
     if (isOverwritten && this.#overwriter?.id !== record.id) this.#overwriter = { id: record.id, sinceMs: nowMs }
-    const sinceMs = isOverwritten ? this.#overwriter!.sinceMs : holder.statusSinceMs
+    // The watch starts when the holder becomes suspect.
+    const lostMs = Math.min(holder.statusSinceMs, addressView.sinceMs > -Infinity ? addressView.sinceMs : Infinity)
+    const sinceMs = isOverwritten ? this.#overwriter!.sinceMs : lostMs
     const loss = { sinceMs, hasWritten, isOverwritten, wasAway: this.#wasAway && isOverwritten }
     const isExpired = hasExpired(holder, view.lacksOnlyGossip(holder))
     const coverage = view.coverage(this.#address)

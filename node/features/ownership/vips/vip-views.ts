@@ -89,8 +89,11 @@ export class VipViews {
   takeoverAtMs(address: string, isRoutine: boolean, nowMs: number, vacantMs = nowMs): number | undefined {
     const { members, watch, coverageOf, hasMasterHook } = this.#input
     const answer = this.answerOf(address, isRoutine, nowMs)
-    const view = watch.viewOf(address)
-    if (view.is === 'pending') return undefined
+    const seen = watch.viewOf(address)
+    if (seen.is === 'pending') return undefined
+    // While peers are suspect, this node does not know what its own side serves, or how large that side is.
+    const isUnsettled = answer === 'serves-less' && members.some(({ status }) => status === 'suspect')
+    const view = isUnsettled ? ({ ...seen, is: 'serves' } as const) : seen
     const atMs = takeoverAtMs({
       members,
       view,
@@ -98,7 +101,7 @@ export class VipViews {
       nowMs,
       sinceMs: Math.min(vacantMs, this.#watched.get(address)!.sinceMs),
       // An owner's answer says what it serves now, and ends with its lease.
-      coverage: view.is !== 'serves' && coverageOf(address) === 'none' ? 'none' : 'comparable',
+      coverage: view.is === 'serves' ? 'comparable' : coverageOf(address),
       isExpired: false,
       // An owner that does not know this node repeats its announcements, and would take the VIP back each time.
       hasWritten: answer === 'serves-less' && (this.#overwrites.get(address) ?? 0) > 1,

@@ -29,6 +29,8 @@ it.each<[string, AddressView['is'], Partial<Situation>, [majority: number, half:
   ['no view and no service', 'silent', { coverage: 'none' }, [0, NEVER, NEVER]],
   ['no view and no service, but a hook', 'silent', { coverage: 'none', hasMasterHook: true }, [0, 0, 8]],
   ['no view, overwritten', 'silent', { isOverwritten: true }, [60, 60, NEVER]],
+  ['no view, overwritten by a side with less', 'silent', { isOverwritten: true, coverage: 'more' }, [0, 0, NEVER]],
+  ['the same, after a write', 'silent', { ...WRITTEN, coverage: 'more' }, [60, NEVER, NEVER]],
   ['no view, overwritten after a write', 'silent', WRITTEN, [60, NEVER, NEVER]],
   ['no view, overwritten while away', 'silent', { ...WRITTEN, wasAway: true }, [8, 8, 8]],
 ])('seconds until a takeover: %s', (_, is, fields, seconds) => {
