@@ -17,7 +17,7 @@ export interface Guarantee {
   servedWithinMs: number | undefined
   /** How many new connections to a service may fail. */
   failedConnects: number
-  /** How often a VIP may move, including its failback. A floating IP does not fail back. */
+  /** How often a VIP may move, including its failback. A floating IP fails back only in a blind partition. */
   moves: number
 }
 
@@ -38,6 +38,20 @@ export const GUARANTEES = {
   router: row('The router fails', 'none', 1, 0, 0),
   loss: row('The network loses or delays some packets', 'none', undefined, 2, 0),
   gossip: row('Only gossip is blocked', 'none', 3, 4, 0),
-  partition: row('Nodes cannot reach each other', 'those that are redirected across the partition', 5, 8, 2),
-  blindPartition: row('The same, and probes through the gateway fail too', "those, and the old owner's", 8, 16, 2),
+  partition: row('Nodes cannot reach each other', 'those that are redirected across the partition', 7, 8, 2),
+  lostPrimary: row(
+    'The same, and the entry node loses the active node or primary, [with exceptions](#a-partition-and-a-primary)',
+    'the same',
+    7,
+    28,
+    2,
+  ),
+  lostPathToPrimary: row('The same, but a third node reaches both', 'the same', 11, 36, 2),
+  blindPartition: row(
+    'Nodes cannot reach each other, even through the gateway',
+    "those, and the old owner's",
+    10,
+    16,
+    2,
+  ),
 } satisfies Record<string, Guarantee>

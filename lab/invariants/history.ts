@@ -125,7 +125,7 @@ export class History {
   /** The ARP requests for a VIP that two nodes answered. */
   readonly doubleOwners: { atMs: number; address: string; nodes: readonly [string, string] }[] = []
   /** What DPR guarantees for the first step, which holds until a second one begins. */
-  single: { guarantee: Guarantee; untilMs: number } | undefined
+  single: { guaranteeOf: (service: string) => Guarantee; untilMs: number } | undefined
   readonly moves: Move[] = []
   readonly statuses: StatusReading[] = []
   readonly alarms: Alarm[] = []

@@ -29,10 +29,11 @@ export function* unservedTargets(history: History): Generator<Violation> {
 
 /** After a single fault has begun or ended, they succeed at the first try within the guaranteed time. */
 export function* lateRecoveries(history: History): Generator<Violation> {
-  const { guarantee, untilMs } = history.single ?? {}
-  if (guarantee?.servedWithinMs === undefined) return
+  const { guaranteeOf, untilMs } = history.single ?? {}
   for (const attempts of byTarget(history.attempts)) {
     const { service, target } = attempts[0]!
+    const guarantee = guaranteeOf?.(service)
+    if (guarantee?.servedWithinMs === undefined) continue
     const providerMs = history.extraMs.has(target) ? history.extraMs.get(target)! + API_CALLS_MS : 0
     const limitMs = guarantee.servedWithinMs + providerMs
     for (const { atMs: fromMs, toMs } of history.periods().filter(({ atMs }) => atMs < untilMs!)) {
@@ -52,7 +53,7 @@ export function* excessFailures({ single, attempts, extraMs }: History): Generat
   if (single === undefined) return
   const failed = attempts.filter((one) => !one.backend && one.isServable && one.endedMs < single.untilMs)
   for (const [service, some] of Map.groupBy(failed, (one) => one.service)) {
-    const { failedConnects } = single.guarantee
+    const { failedConnects } = single.guaranteeOf(service)
     // Planned work must hide the provider's delay.
     const providerMs = failedConnects === 0 ? 0 : Math.max(...some.map(({ target }) => extraMs.get(target) ?? 0))
     const budget = failedConnects + Math.ceil((CONNECTS_PER_S * providerMs) / 1_000)

@@ -1,10 +1,10 @@
 /** Records which nodes answer ARP for each VIP, and which moves took an address from a node that still served. */
 import { parseArp, whoHas } from '../../datapath/packet/arp.ts'
 import { formatIpv4, parseIpv4 } from '../../system/ip/ip-text.ts'
-import type { SimulatedNode } from './machine/node.ts'
 import { ROUTER } from './network/router.ts'
 import type { Port } from './network/switch.ts'
 import { ableNodes } from './servable.ts'
+import { canAsk } from './sides.ts'
 import type { Site } from './site.ts'
 import { addressesOf } from './spec.ts'
 
@@ -58,10 +58,6 @@ async function watchMoves(site: Site, address: string): Promise<never> {
   const moveMs = history.extraMs.get(address) ?? 0
   /** When each node last had a reason to doubt the holder, and when it could last have asked it. */
   const [doubtedMs, askedMs] = [new Map<string, number>(), new Map<string, number>()]
-  const canAsk = (node: SimulatedNode, holder: SimulatedNode): boolean =>
-    site.nodes.some(
-      (via) => via.hasDaemon && topology.cooperate(node.name, via.name) && topology.cooperate(via.name, holder.name),
-    )
   for (let seen = history.moves.length; ; seen = history.moves.length) {
     const holder = site.nodes.find(({ name }) => name === history.holderOf(address))
     const able = spec.services.map((service) => ableNodes(site, service, address, []))
@@ -73,7 +69,7 @@ async function watchMoves(site: Site, address: string): Promise<never> {
         able.some((names) => names.includes(holder.name)) &&
         able.every((names) => names.includes(holder.name) || !names.includes(node.name))
       if (!serves || node === holder) doubtedMs.set(node.name, scheduler.now())
-      if (holder === undefined || canAsk(node, holder)) askedMs.set(node.name, scheduler.now())
+      if (holder === undefined || canAsk(site, node.name, holder.name)) askedMs.set(node.name, scheduler.now())
     }
     await site.pass(POLL_MS)
     const move = history.moves.slice(seen).find(({ subject }) => subject === address)

@@ -7,7 +7,7 @@ import { describeFrame } from './network/frames.ts'
 import { watchOwners } from './owner-watch.ts'
 import { describeStep, type Plan, type Step, STEP_TYPES } from './plan.ts'
 import { simulate, type Site } from './site.ts'
-import { allowanceOf, guaranteeOf } from './steps/allowances.ts'
+import { allowanceOf, guaranteesOf } from './steps/allowances.ts'
 import { logLineOf } from './timeline.ts'
 import { ATTEMPT_MS } from './traffic/client-machine.ts'
 import { Workload } from './traffic/workload.ts'
@@ -61,13 +61,14 @@ async function take(site: Site, step: Step): Promise<TakenStep> {
   await site.pass(FORM_MS + OPEN_MS + step.atMs)
   const [text, fromMs] = [describeStep(step), scheduler.now()]
   timeline.add('step', `BEGIN ${text}`)
-  if (history.single === undefined) history.single = { guarantee: guaranteeOf(step), untilMs: Infinity }
-  else history.single.untilMs = Math.min(history.single.untilMs, fromMs)
   const end = history.begin(text, allowanceOf(step, site.world.spec))
   install?.()
-  await STEP_TYPES[step.kind]
+  const running = STEP_TYPES[step.kind]
     .run({ site, node, peer, durationMs: step.durationMs })
     .catch((error: unknown) => site.world.fail('step', error))
+  if (history.single === undefined) history.single = { guaranteeOf: guaranteesOf(step, site), untilMs: Infinity }
+  else history.single.untilMs = Math.min(history.single.untilMs, fromMs)
+  await running
   joined?.()
   end()
   timeline.add('step', `END ${text}`)

@@ -15,7 +15,7 @@ function historyOf(answer: (atMs: number) => { backend?: string; tookMs?: number
   nowMs = FAULT.toMs
   end()
   nowMs = END_MS
-  history.single = { guarantee: GUARANTEES.host, untilMs: Infinity }
+  history.single = { guaranteeOf: () => GUARANTEES.host, untilMs: Infinity }
   for (let startedMs = 0; startedMs < END_MS; startedMs += 250) {
     const { backend, tookMs = 10, isServable = true } = answer(startedMs)
     history.attempts.push({ service: 'db', target: VIP, startedMs, endedMs: startedMs + tookMs, backend, isServable })

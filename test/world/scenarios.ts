@@ -190,5 +190,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['dead-port', 'h3', 0.7, 3.1],
     ['isolation', 'h2', 3.9, 2.8],
   ]),
+  'anycast-node-without-primary': plan({ mode: 'anycast', services: ['web', 'db'] }, [['partition', 'h3', 0, 20]]),
   ...RECORDED,
 }

@@ -2,7 +2,9 @@
 import { type Guarantee, GUARANTEES } from '../../invariants/guarantees.ts'
 import { type Allowance, FAULT_ALLOWANCE } from '../../invariants/history.ts'
 import type { Step, StepKind } from '../plan.ts'
-import type { SiteSpec } from '../spec.ts'
+import { canAsk } from '../sides.ts'
+import type { Site } from '../site.ts'
+import { addressesOf, nodesOf, type SiteSpec } from '../spec.ts'
 
 const ROWS: Readonly<Record<StepKind, keyof typeof GUARANTEES>> = {
   restart: 'unnoticed',
@@ -57,19 +59,39 @@ const PLANNED: readonly StepKind[] = [
   'switchover',
 ]
 
-export function guaranteeOf({ kind }: Step): Guarantee {
-  return GUARANTEES[ROWS[kind]]
+/** Returns the guarantee for each service. Call it when the step has just taken effect. */
+export function guaranteesOf({ kind }: Step, site: Site): (service: string) => Guarantee {
+  const row = ROWS[kind]
+  const databaseRow = (row === 'partition' ? separationOf(site) : undefined) ?? row
+  return (service) => GUARANTEES[service === 'db' ? databaseRow : row]
+}
+
+/** Returns the row for a network that separates an entry node from the database's primary or active node. */
+function separationOf(site: Site): keyof typeof GUARANTEES | undefined {
+  const { spec, history, topology } = site.world
+  const cuts = addressesOf(spec).flatMap((address) => {
+    const primary = history.holderOf(`db at ${address}`)
+    const entries = nodesOf(spec).filter(
+      ({ name, publicAddress }) =>
+        spec.mode === 'anycast' || publicAddress === address || name === history.holderOf(address),
+    )
+    return entries.flatMap(({ name }) =>
+      primary === undefined || name === primary || topology.cooperate(name, primary) ? [] : canAsk(site, name, primary),
+    )
+  })
+  if (cuts.length === 0) return undefined
+  return cuts.includes(true) ? 'lostPathToPrimary' : 'lostPrimary'
 }
 
 export function allowanceOf(step: Step, { mode, datapath }: SiteSpec): Allowance {
   const { kind, node } = step
   const row = ROWS[kind]
-  const { moves } = guaranteeOf(step)
+  const { moves } = GUARANTEES[row]
   // A VIP's new owner forwards unknown packets to the kernel of the previous one.
   const keepsForwarding = row === 'daemon' && mode === 'floating-vip' && datapath === 'bpf'
   return {
     moves: {
-      address: mode === 'floating-ip' ? Math.min(moves, 1) : moves,
+      address: mode === 'floating-ip' && row !== 'blindPartition' ? Math.min(moves, 1) : moves,
       role: row === 'unnoticed' ? 0 : FAULT_ALLOWANCE.moves.role,
     },
     mayStall: !keepsForwarding && !['unnoticed', 'maintenance', 'gossip', 'partition'].includes(row),

@@ -6,6 +6,7 @@ import type { SimulatedNode } from '../machine/node.ts'
 import type { Tuple } from '../network/frames.ts'
 import { watchNetwork } from '../network-watch.ts'
 import { ableNodes, canMeetPeer } from '../servable.ts'
+import { isStranded } from '../sides.ts'
 import type { Site } from '../site.ts'
 import { addressesOf, DNS_NAME, type ServiceName } from '../spec.ts'
 import { ClientMachine, type Destination } from './client-machine.ts'
@@ -132,10 +133,13 @@ export class Workload {
 
   /** An attempt that fails is not servable if the last node that could serve it has gone meanwhile. */
   #attempt(to: Destination, facts: Pick<Attempt, 'target' | 'session'>, done?: (attempt: Attempt) => void): Tuple {
-    return this.#machine.attempt(to, { ...facts, ...this.#premise(to.service, facts.target) }, (attempt) => {
+    const tuple = this.#machine.attempt(to, { ...facts, ...this.#premise(to.service, facts.target) }, (attempt) => {
+      if (wasStranded) attempt.isServable = false
       if (attempt.backend === undefined) attempt.isServable &&= this.#premise(to.service, facts.target).isServable
       done?.(attempt)
     })
+    const wasStranded = isStranded(this.#site, to.service, to.address, this.#machine.entryOf(tuple))
+    return tuple
   }
 
   #premise(service: ServiceName, target: string): Pick<Attempt, 'isServable' | 'able'> {
