@@ -132,10 +132,8 @@ export class DnsUpdates {
     if (clusterState !== this.#seen) this.#see(clusterState)
     if (!this.#isUsed) return
     if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#verify(clusterState)
-    const { mayAnnounce, isAwaiting, members } = clusterState
-    // Known peers that are not back yet would lose their records.
-    const isComplete = !isAwaiting || members.every(({ status }) => status !== 'dead')
-    const isReady = nowMs - this.#firstMs >= LEARNT_MS && mayAnnounce && isComplete
+    // Peers that are still starting would lose their records, and could not verify this node's address.
+    const isReady = nowMs - this.#firstMs >= LEARNT_MS && clusterState.mayAnnounce && !clusterState.isAwaiting
     for (const task of isReady ? this.#tasks : []) {
       task.isUpdater = dnsUpdaterOf(task.advertised.task, clusterState)?.self === true
       task.running?.reconciler.tick(task.isUpdater)
