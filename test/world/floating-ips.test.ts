@@ -75,12 +75,14 @@ describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $co
   )
 })
 
-it('a node that reboots alone and still has the address claims it without the delay of a minority', () =>
+it('a node that reboots alone and still has the address waits for a peer, but not as a minority', () =>
   inCloud({ nodes: 3, delivery: 'node-ip' }, async (c) => {
     const [boot] = c.names.map((name) => c.powerOff(name))
     boot!()
-    await c.within(6_000, () => c.running.includes('h1'))
-    await c.pass(7_000)
+    await c.within(12_000, () => c.running.includes('h1') && c.node('h1').daemon!.isReady)
+    await c.pass(2_000)
+    expect((await c.status('h1')).announces).toEqual([])
+    await c.pass(1_500)
     await expectAgreement(c, 'h1')
     expect(moves(c)).toEqual([])
   }))

@@ -1,6 +1,7 @@
 /** How `nopreempt`, enforced services and hooks affect the VIP owner, with whole daemons. */
 import { describe, expect, it } from 'vitest'
 import { ANNOUNCE_HOOK, PORTS, PRIMARY_PATH } from '../../lab/world/spec.ts'
+import { BRIEF_WAIT_MS } from '../../node/features/ownership/takeover-rule.ts'
 import { firstInCi, longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 import { failover, owners, routes, succession, vipOf } from './vip-observer.ts'
@@ -94,7 +95,9 @@ describe('a VIP with an enforced service', () => {
     inCluster(enforcedOn(['h1', 'h2']), async (c) => {
       const resume = c.stall('h2')
       c.powerOff('h1')
-      expect(await succession(c, 8_000)).toEqual(['h3'])
+      // h3 is a minority.
+      expect(await succession(c, BRIEF_WAIT_MS)).toEqual([])
+      expect(await succession(c, 3_000)).toEqual(['h3'])
       resume()
       expect(await succession(c, 8_000)).toEqual(['h3', 'h2'])
       expect(await c.events('claimed', ['h2'])).toEqual([expect.stringContaining('does not enforce')])
