@@ -160,6 +160,8 @@ export class Links {
     const last = all.find(({ address }) => seen.unanswered === 0 && address === seen.witness?.address)
     const from = (typeof witnesses === 'string' ? undefined : witnesses.from) ?? link
     seen.asked(sentMs)
+    // The caller's own probe goes first. An ARP rate limit would otherwise drop it, and pass the witness that vouches for it.
+    await new Promise(setImmediate)
     const ask = async ({ address, kind }: Witness): Promise<NeighbourEvidence['is']> => {
       const reply = await prober.neighbour('witness', from, address, REPLY_MS)
       if (reply.is !== 'answers') return reply.is

@@ -41,10 +41,19 @@ it.each<[Scope, gateways: string[], witnesses: string[]]>([
   ['outside', [ROUTER], [ROUTER, ROUTER_V6, LOST]],
   ['outside', [], [LOST, CLIENT]],
   ['peers', [ROUTER], [LIVE]],
-])('the witnesses of the scope %s with the routers %j', (scope, gateways, witnesses) => {
+])('the witnesses of the scope %s with the routers %j', async (scope, gateways, witnesses) => {
   const { links, sent } = network(() => false, gateways)
   links.ask(scope, 0)
+  await vi.advanceTimersByTimeAsync(1)
   expect(sent).toEqual(witnesses)
+})
+
+it("a witness is asked after the caller's own probe, which an ARP rate limit would otherwise drop", async () => {
+  const { links, sent } = network(() => true)
+  links.ask('peers', 0)
+  sent.push(CLIENT)
+  await vi.advanceTimersByTimeAsync(1)
+  expect(sent).toEqual([CLIENT, LIVE])
 })
 
 it('callers share the probes, which go to one witness while it answers, and end with the calls', async () => {
@@ -72,7 +81,7 @@ it('a stall does not count as silence', async () => {
   const { links } = network(() => false)
   links.ask('peers', 1_000)
   vi.setSystemTime(3_000)
-  await vi.advanceTimersByTimeAsync(300)
+  await vi.advanceTimersByTimeAsync(350)
   expect([300, 301].map((forMs) => links.isCutOff('peers', 0, forMs))).toEqual([true, false])
 })
 

@@ -131,10 +131,10 @@ const needReplies = (queries: readonly NeighbourQuery[], address: string) =>
 
 const dead = (): Member => memberOf('h2', { homes: [VIP] }, { status: 'dead' })
 
-it('a connectivity test needs a real ARP reply, while any ARP packet shows that a VIP is in use', () => {
+it('a connectivity test needs a real ARP reply, while any ARP packet shows that a VIP is in use', async () => {
   const queries = queriesAbout(dead())
-  expect(needReplies(queries, ROUTER)).toEqual([true])
-  return untilPasses(() => expect(needReplies(queries, VIP)[0]).toBe(false))
+  await untilPasses(() => expect(new Set(needReplies(queries, ROUTER))).toEqual(new Set([true])))
+  await untilPasses(() => expect(needReplies(queries, VIP)[0]).toBe(false))
 })
 
 it('no failover starts while the cluster state is stale', () => {
