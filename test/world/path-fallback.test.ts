@@ -7,13 +7,13 @@ import { inCluster } from './cluster.ts'
 const isToVip = (frame: Uint8Array): boolean => isIpv4(frame) && frame[DESTINATION_AT + 3]! > 100
 const isTunneled = (frame: Uint8Array): boolean => isIpv4(frame) && frame[PROTOCOL_AT] === PROTOCOL_IPIP
 
-it.for([800, 1_400])('the datapath and the log follow a tunnel that has also failed for %i ms', (lossMs) =>
+it.for([1, 2])('the datapath and the log follow a tunnel that has also lost %i probes', (probes) =>
   inCluster({ nodes: 2, config: { policy: { name: 'router' } } }, async (cluster) => {
     expect(await cluster.request()).toBe('h2')
     cluster.drop(({ from, to }, frame) => from === 'h1' && to === 'h2' && isToVip(frame))
-    const repair = cluster.drop(({ from }, frame) => from === 'h1' && isTunneled(frame))
-    await cluster.pass(lossMs)
-    repair()
+    let lost = 0
+    cluster.drop(({ from }, frame) => from === 'h1' && isTunneled(frame) && lost++ < probes)
+    await cluster.within(3_000, () => lost >= probes)
     await cluster.pass(6_000)
     expect(await cluster.request()).toBe('h2')
     const changes = (await cluster.events('path', ['h1'])).map((text) => text.split(':')[0])
