@@ -20,7 +20,7 @@ firstInCi(2).each<[string, (c: Cluster) => unknown, state: string, condition: Re
     'a blocked gossip port',
     (c) => c.partition(['h3'], (frame) => hasPort(frame, GOSSIP_PORT)),
     'no gossip (host answers)',
-    /get no answer, but its daemon answers path probes; check whether a firewall/u,
+    /get no answer, but its daemon answers path probes; whether it serves is unknown from here; check whether a firewall/u,
   ],
   ['another key', replaceKey, 'no gossip (handshake failed)', /handshake at its gossip port fails.*key fingerprints/u],
   ['a crash', (c) => c.crash('h3'), 'no gossip (connection refused)', /refuses connections.*systemctl.*firewall/u],

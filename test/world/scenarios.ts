@@ -13,22 +13,9 @@ const ACTIVE_PASSIVE = { services: ['db'], database: 'active-passive' } as const
 
 export const SCENARIOS: Readonly<Record<string, Plan>> = {
   // Known problems
-  'stopped-host-not-monitored': plan(
-    { mode: 'node-ip', nodes: 4, services: ['web', 'voice'], dns: true },
-    [
-      ['stop', 'h3', 0, 12.532],
-      ['power-loss', 'h3', 13.521, 30.525],
-    ],
-    1_453,
-  ),
   'idle-clients-not-listed': plan({ nodes: 2 }, [
     ['power-loss', 'h1', 0, 3],
     ['power-loss', 'h2', 0.5, 3],
-  ]),
-  'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 75]]),
-  'partitioned-vip-owner-dies': plan({ nodes: 2 }, [
-    ['partition', 'h1', 0, 10],
-    ['power-loss', 'h2', 9, 30],
   ]),
   'receiver-without-dpr-resets': plan(AWS, [['power-loss', 'h1', 0, 1]]),
   'udp-session-not-reported': plan({ ...CLOUD, nodes: 2, moves: { moveMs: 6_000 }, services: ['voice'] }, [
@@ -53,6 +40,19 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'stopped-host-not-monitored': plan(
+    { mode: 'node-ip', nodes: 4, services: ['web', 'voice'], dns: true },
+    [
+      ['stop', 'h3', 0, 12.532],
+      ['power-loss', 'h3', 13.521, 30.525],
+    ],
+    1_453,
+  ),
+  'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 75]]),
+  'partitioned-vip-owner-dies': plan({ nodes: 2 }, [
+    ['partition', 'h1', 0, 10],
+    ['power-loss', 'h2', 9, 30],
+  ]),
   'address-partitioned-from-primary': plan({ ...CLOUD, nodes: 2, services: ['web', 'db'] }, [
     ['partition', 'h2', 0, 25],
   ]),
