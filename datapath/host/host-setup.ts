@@ -472,7 +472,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   async function announceRoutes(): Promise<void> {
     if (!steering || routes === undefined) return watchdog.disarm()
     const { entries } = await context.journal()
-    await watchdog.arm(withdrawalLines(entries, routes.replaceable ?? []), routes.leaseSeconds)
+    await watchdog.arm(withdrawalLines(entries, routes.replaceable ?? []), routes.stallSeconds ?? routes.leaseSeconds)
     await addRoutes(context, routes, routes.device)
   }
 

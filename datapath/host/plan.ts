@@ -32,8 +32,10 @@ export interface RoutePlan {
   addresses: readonly string[]
   /** Those of `addresses` that a peer can serve. They are withdrawn if the daemon stalls. */
   replaceable?: readonly string[]
-  /** How long the routes stay after the daemon exits or stalls. */
+  /** How long the routes stay after the daemon exits. */
   leaseSeconds: number
+  /** The same for a stall; `leaseSeconds` if absent. The route watchdog has a minimum. */
+  stallSeconds?: number
 }
 
 /** A port that accepts new connections at a VIP. */

@@ -234,6 +234,7 @@ export class ControlPlane {
       leases,
       indexFile: options.indexFile,
       left: options.left ?? { served: [], anycast: [] },
+      isTun: options.programs === undefined,
       onOwnerChange: (change) => emit({ type: 'announcer', ...change }, 'info'),
     })
     const listSockets = async () => {

@@ -38,6 +38,8 @@ export interface ClusterStateBuilderOptions {
   indexFile?: MemberIndexFile | undefined
   /** Service addresses that the previous daemon left configured on this host. */
   left: Pick<LeftoverAddresses, 'served' | 'anycast'>
+  /** Whether the datapath forwards nothing while the daemon is suspended. */
+  isTun?: boolean
   /** Called when the owner of a service address changes. */
   onOwnerChange: (change: VipOwnerChange) => void
 }
@@ -159,7 +161,8 @@ export class ClusterStateBuilder {
     this.#hasReachedPeers ||=
       !known.some(({ status, path }) => isUnmet(status, path)) || nowMs - this.#readySinceMs >= FIRST_CONTACT_MS
     if (!this.#hasReachedPeers) return undefined
-    return this.#anycast.update({ addresses, config, known, nowMs, own, self, services, stored })
+    const routes = this.#anycast.update({ addresses, config, known, nowMs, own, self, services, stored })
+    return this.#options.isTun === true ? { ...routes, stallSeconds: 0 } : routes
   }
 }
 

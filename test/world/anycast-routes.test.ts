@@ -10,14 +10,18 @@ function routes(cluster: Cluster, ms: number): Promise<string[]> {
   )
 }
 
-it('a stalled node loses its route within the restart lease, until it runs again', () =>
-  inCluster(ANYCAST, async (cluster) => {
+it.each([
+  ['bpf', 10_000],
+  ['tun', 3_000],
+] as const)('a stalled %s node loses its route within %i ms, until it runs again', (datapath, withinMs) =>
+  inCluster({ ...ANYCAST, datapath }, async (cluster) => {
     const resume = cluster.stall('h1')
-    expect(await routes(cluster, 8_900)).toEqual(['h1 h2 h3'])
+    expect(await routes(cluster, withinMs - 1_100)).toEqual(['h1 h2 h3'])
     expect(await routes(cluster, 1_100)).toEqual(['h1 h2 h3', 'h2 h3'])
     resume()
     expect(await routes(cluster, 15_000)).toEqual(['h2 h3', 'h1 h2 h3'])
-  }))
+  }),
+)
 
 it('the last survivor keeps its route during a stall', () =>
   inCluster({ ...ANYCAST, nodes: 2 }, async (cluster) => {

@@ -165,9 +165,9 @@ export class SimulatedSetup implements HostSetup {
     this.#disarmWatchdog?.()
     this.#withdrawn = []
     if (!this.#isSteering || this.#routes === undefined) return
-    const { addresses, replaceable = [], leaseSeconds } = this.#routes
+    const { addresses, replaceable = [], leaseSeconds, stallSeconds = leaseSeconds } = this.#routes
     this.#filters.anycastRoutes = { addresses: addresses.map(parseIpv4), untilMs: Infinity }
-    if (replaceable.length > 0) this.#armWatchdog(replaceable.map(parseIpv4), Math.max(STALL_SECONDS_MIN, leaseSeconds))
+    if (replaceable.length > 0) this.#armWatchdog(replaceable.map(parseIpv4), Math.max(STALL_SECONDS_MIN, stallSeconds))
   }
 
   #armWatchdog(addresses: readonly number[], seconds: number): void {

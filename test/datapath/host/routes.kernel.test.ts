@@ -139,6 +139,14 @@ describe('anycast routes', () => {
       (left) => left === 0,
     )
 
+  it('are withdrawn before their lease ends if a stall stops the datapath', { tags: 'long' }, async () => {
+    const announced = { addresses: [A], replaceable: [A], leaseSeconds: 600, stallSeconds: 0 }
+    program = await steer({ ...plan(), routes: announced })
+    expect(routes()).toEqual([A])
+    program.child.kill('SIGSTOP')
+    await areGone().finally(() => program.child.kill('SIGCONT'))
+  })
+
   it('are withdrawn during a stall if a peer can serve them, and only a running daemon restores them', async () => {
     const replaceable = ANYCAST.filter((address) => address !== B)
     const become = (wanted: readonly string[]) => untilPasses(() => expect(routes()).toEqual(wanted))
