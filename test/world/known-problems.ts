@@ -88,8 +88,8 @@ function arrivesWithoutDpr(run: Run, address: string, atMs: number): boolean {
   return (
     run.world.spec.mode === 'floating-ip' &&
     run.world.spec.delivery !== 'routed' &&
-    stepsIn(run, ['power-loss', 'stop'], atMs - STARTUP_MS, atMs).some(
-      ({ node }) => node === holderOf(run, address, atMs - 10),
+    stepsIn(run, ['power-loss', 'stop', 'stop-all'], atMs - STARTUP_MS, atMs).some(
+      ({ kind, node }) => kind === 'stop-all' || node === holderOf(run, address, atMs - 10),
     )
   )
 }
@@ -186,7 +186,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     'receiver-without-dpr-resets',
     {
       invariants: ['connections survive', 'dead connections are reset'],
-      causes: ['power-loss', 'stop'],
+      causes: ['power-loss', 'stop', 'stop-all'],
       withinS: 30,
       isSingle: true,
     },
