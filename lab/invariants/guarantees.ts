@@ -33,6 +33,14 @@ export const GUARANTEES = {
   host: row('A host loses power or its link', "the host's own", 3, 4, 2),
   port: row('A host can only send or only receive, or loses the router', "the host's own", 5, 8, 2),
   daemon: row('A daemon crashes or hangs', 'none', 5, 8, 2),
+  // Its host serves meanwhile. The gap comes with the move.
+  leasedDaemon: row(
+    "The same at a floating IP's owner or an active node, which peers replace after the restart lease",
+    "none, or an active node's",
+    13,
+    8,
+    2,
+  ),
   server: row('A server dies', "the server's own", 3, 12, 0),
   hungServer: row('A server hangs', "none, or a primary's", 10, 24, 0),
   router: row('The router fails', 'none', 1, 0, 0),

@@ -60,9 +60,13 @@ const PLANNED: readonly StepKind[] = [
 ]
 
 /** Returns the guarantee for each service. Call it when the step has just taken effect. */
-export function guaranteesOf({ kind }: Step, site: Site): (service: string) => Guarantee {
-  const row = ROWS[kind]
-  const databaseRow = (row === 'partition' ? separationOf(site) : undefined) ?? row
+export function guaranteesOf({ kind, node }: Step, site: Site): (service: string) => Guarantee {
+  const { spec, history } = site.world
+  const holds = (prefix: string): boolean => addressesOf(spec).some((one) => history.holderOf(prefix + one) === node)
+  const isDaemon = ROWS[kind] === 'daemon'
+  const row = isDaemon && spec.mode === 'floating-ip' && holds('') ? 'leasedDaemon' : ROWS[kind]
+  const isActive = isDaemon && spec.database === 'active-passive' && holds('db at ')
+  const databaseRow = isActive ? 'leasedDaemon' : ((row === 'partition' ? separationOf(site) : undefined) ?? row)
   return (service) => GUARANTEES[service === 'db' ? databaseRow : row]
 }
 
