@@ -21,6 +21,8 @@ export interface Plan {
   seed: number
   site: SiteSpec
   steps: readonly Step[]
+  /** The node whose server starts before the others, and so becomes the active node. Default: the seed decides. */
+  firstServer?: string
 }
 
 /** Durations below the failure detector's limit, around the limits for resets and restarts, and beyond them. */

@@ -16,6 +16,8 @@ import type { World } from './world.ts'
 /** Time for the cluster to form, and then for the sessions to open. */
 const FORM_MS = 6_000
 const OPEN_MS = 7_000
+/** Longer than a daemon's start. */
+const HEAD_START_MS = 2_500
 const STATUS_EVERY_MS = 4_000
 
 /** A step with the times at which it really began and ended. */
@@ -35,6 +37,8 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
   return simulate(plan.site, plan.seed, async (site) => {
     const { world } = site
     if (packets !== undefined) tracePackets(world, packets)
+    const later = site.nodes.filter(({ name }) => name !== (plan.firstServer ?? name))
+    for (const node of later) void site.pass(HEAD_START_MS).then(node.hold('server'))
     const taking = plan.steps.map((step) => take(site, step))
     await site.pass(FORM_MS)
     world.history.changes.push({ atMs: FORM_MS, active: [] })

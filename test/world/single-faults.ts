@@ -134,7 +134,9 @@ export const SINGLE_FAULTS: readonly SingleFault[] = SITES.flatMap((site) =>
     targetsOf(kind, site).flatMap(([target, node]) =>
       durationsOf(kind, site, target).map((durationS) => {
         const step = stepOf(kind, site, node, durationS)
-        return { ...namedPlan(site, [step]), site, target, step }
+        const { name, plan } = namedPlan(site, [step])
+        const first = site.spec.mode === 'anycast' && { firstServer: site.targets.owner }
+        return { name, plan: { ...plan, ...first }, site, target, step }
       }),
     ),
   ),
