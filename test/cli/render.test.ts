@@ -84,6 +84,7 @@ steering                   <good>on
 bypass                     on
 workers                    2
 membership                 3 alive, 1 dead; last response 120 ms ago
+unknown from here          <warning>what the dead nodes serve and announce; dpr status --cluster shows what this node observes
 cluster key                a1b2c3d4 (2 links)
 announces                  10.1.0.101
 preferred owner of         10.1.0.101
