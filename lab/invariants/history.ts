@@ -127,6 +127,10 @@ export class History {
   /** What DPR guarantees for the first step, which holds until a second one begins. */
   single: { guaranteeOf: (service: string) => Guarantee; untilMs: number } | undefined
   readonly moves: Move[] = []
+  /** The nodes with `hooks.failover: majority`. */
+  readonly voters: string[] = []
+  /** The capacities, by node, by which the connections of a service should be spread at a time. */
+  readonly spreads: { atMs: number; service: string; capacities: ReadonlyMap<string, number> }[] = []
   readonly statuses: StatusReading[] = []
   readonly alarms: Alarm[] = []
   readonly readings: ConditionReading[] = []

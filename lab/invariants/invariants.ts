@@ -7,7 +7,15 @@ import { type Alarm, type Attempt, byTarget, type Connection, type History } fro
 import { unloggedEnds, unloggedOutages } from './logged-outages.ts'
 import { excessFailures, isDisturbed, lateRecoveries, unservedTargets } from './new-connections.ts'
 import { isExcused, type Outage, outagesOf, type Span } from './outages.ts'
-import { excessMoves, needlessMoves, secondOwners, secondWriters, splitSessions } from './ownership.ts'
+import {
+  excessMoves,
+  minorityTakeovers,
+  needlessMoves,
+  secondOwners,
+  secondWriters,
+  splitSessions,
+} from './ownership.ts'
+import { unevenSpreads } from './spread.ts'
 
 /** Invariant 3: for how long connections may fail before the status must show a problem. */
 export const SHOWN_WITHIN_MS = 15_000
@@ -26,6 +34,8 @@ export type Violation = { fromMs: number; atMs: number; text: string } & (
   | { invariant: 'drained nodes are avoided' | 'one node is active' | 'few connects fail'; service: string }
   | { invariant: 'alarms are true' | 'alarms end'; alarm: Alarm }
   | { invariant: 'moves are bounded' | 'serving addresses stay' | 'one node is the owner'; subject: string }
+  | { invariant: 'takeovers have a majority'; subject: string }
+  | { invariant: 'connections are spread'; service: string }
   | { invariant: 'outages are logged' }
 )
 
@@ -46,9 +56,11 @@ export function violationsOf(history: History): Violation[] {
     secondWriters,
     secondOwners,
     needlessMoves,
+    minorityTakeovers,
     excessMoves,
     unloggedOutages,
     unloggedEnds,
+    unevenSpreads,
   ]
     .flatMap((invariant) => [...invariant(history)])
     .toSorted((a, b) => a.atMs - b.atMs)

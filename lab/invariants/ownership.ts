@@ -4,12 +4,14 @@ import { REUNITED_MS, SERVED_WITHIN_MS } from './guarantees.ts'
 import type { History, Move } from './history.ts'
 import type { Violation } from './invariants.ts'
 import { isDisturbed } from './new-connections.ts'
-import { overlaps } from './outages.ts'
+import { overlaps, type Span } from './outages.ts'
 
 /** An old owner that has not yet heard of the new claim may defend its VIP once (RFC 5227, 2.4). */
 const DEFENSE_MS = 50
 /** Three changes of the backend node within this time are no handover. */
 const TURNS_MS = 3_000
+/** The time in which a node notices that it has lost its peers, and a hook that it started before ends. */
+const LOSS_NOTICED_MS = 6_000
 
 /** 5. After a fault has ended, a service with one active node and `shutdown-sessions` has sessions on one node. */
 export function* splitSessions(history: History): Generator<Violation> {
@@ -80,6 +82,36 @@ export function* needlessMoves({ moves }: History): Generator<Violation> {
     const text = `${to} took ${subject} from ${takenFrom}, although a probe could have shown that it still served`
     yield { invariant: 'serving addresses stay', fromMs: atMs, atMs, text, subject }
   }
+}
+
+/** 6. With `hooks.failover: majority`, a node takes a VIP from a lost owner only if it reaches over half of the voters. */
+export function* minorityTakeovers(history: History): Generator<Violation> {
+  const { voters, moves, outages } = history
+  for (const [subject, all] of Map.groupBy(moves, (move) => move.subject)) {
+    if (voters.length === 0 || isIP(subject) === 0) continue
+    for (const [i, { atMs, to }] of all.entries()) {
+      // The VIP starts at its preferred owner, which needs no majority.
+      if (to === all[0]!.to || !isLost(history, to, all[i - 1]!.to, atMs, atMs)) continue
+      // A node that has stopped, or was not there from the start, may have no vote.
+      const hasVote = (node: string): boolean =>
+        !outages.some(({ host, what, fromMs }) => host === node && fromMs < atMs && (what === 'stop' || fromMs === 0))
+      const lost = voters.filter((node) => hasVote(node) && isLost(history, to, node, atMs - LOSS_NOTICED_MS, atMs))
+      if (2 * lost.length < voters.length) continue
+      const text = `${to} took ${subject} without a majority: it reached none of ${lost.join(', ')}`
+      yield { invariant: 'takeovers have a majority', fromMs: atMs, atMs, text, subject }
+    }
+  }
+}
+
+/** Whether a node could not exchange gossip with a peer throughout a time, even through other voters. */
+function isLost({ voters, absences, separations }: History, node: string, peer: string, fromMs: number, toMs: number) {
+  const covers = (span: Span): boolean => span.fromMs <= fromMs && (span.toMs ?? Infinity) >= toMs
+  const running = voters.filter((voter) => !absences.some((one) => one.node === voter && covers(one)))
+  const side = new Set([node])
+  for (const via of side)
+    for (const next of running)
+      if (!separations.some((one) => one.nodes.includes(via) && one.nodes.includes(next) && covers(one))) side.add(next)
+  return !side.has(peer)
 }
 
 /** 6. One fault moves an address or a role a bounded number of times. Faults in quick succession share their bounds. */

@@ -29,6 +29,7 @@ export class Site {
     this.api = new CloudApi(world, this.cloud)
     this.nodes = nodesOf(spec).map((node) => new SimulatedNode(world, node))
     history.extraMs.set(DNS_NAME, DNS_MINORITY_MS)
+    if (spec.hooks) history.voters.push(...this.nodes.map(({ name }) => name))
     if (spec.mode === 'anycast') routeAnycast(world, parseIpv4(addresses[0]!), this.nodes)
     if (spec.mode === 'floating-ip') for (const address of addresses) history.extraMs.set(address, spec.moves.moveMs)
     if (spec.mode !== 'floating-vip' || spec.hooks) return

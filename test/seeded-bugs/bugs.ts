@@ -28,6 +28,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: '!avoided.has(member.id)',
     harm: 'The ring keeps a node whose forwarding path is broken, so its share of new connections is misdirected.',
     caughtBy: 'test/policy/corner-cases.test.ts',
+    scenario: 'broken-path-without-slow-start',
   },
   {
     name: 'maglev-cache-ignores-capacity',
@@ -36,6 +37,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: ' }) => `${index} ',
     harm: 'After a capacity change, nodes keep outdated Maglev tables and disagree with restarted nodes about hashed flows.',
     caughtBy: 'test/policy/corner-cases.test.ts',
+    scenario: 'sticky-clients-follow-capacity',
   },
   {
     name: 'redirected-load-subtracted',
@@ -44,6 +46,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'average - estimate - KEPT * mine',
     harm: 'Peers stop getting flows well below the average load, so the entry node is overloaded and the load oscillates.',
     caughtBy: 'test/policy/corner-cases.test.ts',
+    scenario: 'busy-entry-node',
   },
   {
     name: 'draining-node-keeps-local-limit',
@@ -63,6 +66,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'Math.ceil(voters / 2)',
     harm: 'When a partition splits the voters evenly, both halves own the same VIP.',
     caughtBy: 'test/world/vip-settings.test.ts',
+    scenario: 'vip-owner-dies-in-even-split',
   },
   {
     name: 'failover-ignores-stall',
@@ -71,6 +75,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: '      isStale: false,\n',
     harm: 'A node that resumes after a stall acts on stale cluster state and announces a VIP that has a new owner.',
     caughtBy: 'test/node/features/ownership/vips/failover-runner.test.ts',
+    scenario: 'vip-owner-resumes-in-partition',
   },
   {
     name: 'candidates-skip-turns',
@@ -88,6 +93,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'version > heldVersion',
     harm: "A delayed record from before a restart replaces the node's current record and restores its old VIP claims.",
     caughtBy: 'test/gossip/members/member-records.test.ts',
+    scenario: 'record-from-before-restart',
   },
 
   // Flow handoff
@@ -98,6 +104,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'const stale = !isResumed ?',
     harm: 'After a failback, stale flow entries send connections on reused client ports to the wrong backend node.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
+    scenario: 'gossip-blocked-before-flow-sync',
   },
   {
     name: 'lookup-skips-suspect-peers',

@@ -517,4 +517,50 @@ export const RECORDED: Readonly<Record<string, Plan>> = {
     ['drain', 'h2', 0, 25],
     ['hung-server', 'h1', 1, 24],
   ]),
+  'vip-owner-dies-in-even-split': plan({ nodes: 4, hooks: true, moves: { moveMs: 300 } }, [
+    ['split', 'h1 h2', 0, 16],
+    ['power-loss', 'h1', 7, 9],
+  ]),
+  // With one preset, a stall that loses the VIP also counts as an isolation, which pauses the claim too.
+  'vip-owner-resumes-in-partition': plan(
+    {
+      datapath: 'tun',
+      overrides: { h1: { gossip: { preset: 'wan', mdns: false, seeds: ['10.1.0.2:7600', '10.1.0.3:7600'] } } },
+    },
+    [
+      ['partition', 'h1', 0, 20],
+      ['stall', 'h1', 0, 4.4],
+    ],
+  ),
+  // The new daemon has met h2, but cannot pull its flows.
+  'gossip-blocked-before-flow-sync': plan({}, [
+    ['restart', 'h1', 0, 0],
+    ['gossip', 'h2', 2.15, 45],
+  ]),
+  // Slow start also gives an unreachable node no share.
+  'broken-path-without-slow-start': plan({ overrides: { h1: { policy: { name: 'ring', slowStartMs: 0 } } } }, [
+    ['partial', 'h1 h2', 0, 15],
+  ]),
+  // h3 returns with the record in which h2 left, and can learn of h2's return only from h1.
+  'record-from-before-restart': plan({}, [
+    ['stop', 'h2', 0, 4],
+    ['partition', 'h3', 3, 20],
+    ['partial', 'h3 h2', 3, 26],
+  ]),
+  // In these two, the restart only prolongs the steady state before it.
+  'sticky-clients-follow-capacity': plan(
+    {
+      nodes: 2,
+      services: ['ftp'],
+      hasLongLivedClients: false,
+      overrides: { h1: { capacity: 30 }, h2: { capacity: 1_000 } },
+    },
+    [
+      ['reload', 'h2', 0, 0],
+      ['restart', 'h2', 45, 0],
+    ],
+  ),
+  'busy-entry-node': plan({ nodes: 5, policy: 'above-average', hasLongLivedClients: false, webFactor: 8 }, [
+    ['restart', 'h2', 30, 0],
+  ]),
 }

@@ -9,6 +9,7 @@ import { ableNodes, canMeetPeer } from '../servable.ts'
 import { isStranded } from '../sides.ts'
 import type { Site } from '../site.ts'
 import { addressesOf, DNS_NAME, type ServiceName } from '../spec.ts'
+import { watchSpread } from '../spread-watch.ts'
 import { ClientMachine, type Destination } from './client-machine.ts'
 import { RoleObserver } from './role-observer.ts'
 import { type Session, type TcpKind, TcpSession, UDP_MOVED_MS, UdpSession } from './sessions.ts'
@@ -44,9 +45,11 @@ export class Workload {
     this.#unjoined = site.nodes.filter(({ daemon }) => daemon === undefined)
     this.#machine = new ClientMachine(site.world)
     watchNetwork(site, this.#machine)
+    void watchSpread(site)
     const addresses = addressesOf(spec)
     for (const service of spec.services) {
-      for (const [kind, count] of SESSIONS[service]) {
+      for (const [kind, base] of SESSIONS[service]) {
+        const count = service === 'web' ? base * (spec.webFactor ?? 1) : base
         for (let i = 0; i < count; i++) {
           const to = { service, address: addresses[i % addresses.length]!, client: service === 'ftp' ? i : 0 }
           this.#hold(to, kind, spec.hasLongLivedClients && i < (2 * count) / 3)
