@@ -65,6 +65,7 @@ async function watchMoves(site: Site, address: string): Promise<never> {
       const serves =
         holder?.hasDaemon === true &&
         !holder.isDrained &&
+        site.cloud.hasHairpin &&
         topology.hasView(node.name, holder.name) &&
         able.some((names) => names.includes(holder.name)) &&
         able.every((names) => names.includes(holder.name) || !names.includes(node.name))

@@ -34,6 +34,8 @@ export interface SiteSpec {
   confirmsEarly: boolean
   /** Whether some connections last for the whole run, so that no drain completes. */
   hasLongLivedClients: boolean
+  /** Whether servers can reach a floating IP. Default: true. */
+  hasHairpin?: boolean
   /** Multiplies the number of web sessions. Default: 1. */
   webFactor?: number
   /** One-way delay of a LAN. Default: 0.1 ms. */

@@ -212,6 +212,7 @@ const REVERTS: readonly SeededBug[] = [
     faulty: 'this.#blockedMs)',
     harm: 'A floating IP moves again when a partition heals.',
     caughtBy: 'test/world/floating-ips.test.ts',
+    scenario: 'claim-arrives-before-refutation',
   },
   {
     name: 'revert-65f46cb5',

@@ -547,6 +547,15 @@ export const RECORDED: Readonly<Record<string, Plan>> = {
     ['partition', 'h3', 3, 20],
     ['partial', 'h3 h2', 3, 26],
   ]),
+  // h1 hears of h2's claim through h3 while it considers h2 dead. No probe can show that h2 serves.
+  'claim-arrives-before-refutation': plan(
+    { mode: 'floating-ip', hasHairpin: false },
+    [
+      ['partition', 'h1', 0, 12],
+      ['gossip', 'h2', 11.9, 1.1],
+    ],
+    2,
+  ),
   // In these two, the restart only prolongs the steady state before it.
   'sticky-clients-follow-capacity': plan(
     {

@@ -22,7 +22,7 @@ export class Cloud {
   /** The server of each address, according to the API. */
   readonly assignments = new Map<string, string | undefined>()
   /** Whether servers can reach a floating IP. */
-  hasHairpin = true
+  hasHairpin: boolean
   readonly #world: World
   readonly #bindings = new Map<number, Binding>()
   readonly #servers: ReadonlyMap<string, { address: number; anchor: number | undefined; nat: number }>
@@ -30,6 +30,7 @@ export class Cloud {
   constructor(world: World) {
     const { spec, topology } = world
     this.#world = world
+    this.hasHairpin = spec.hasHairpin ?? true
     this.#servers = new Map(
       nodesOf(spec).map(({ name, number, publicAddress, anchor }) => [
         name,
