@@ -27,13 +27,13 @@ export function backendsOf(view: View, group: ServiceGroup): KnownMember[] {
   return healthy.filter((one) => one.member.self || best.has(one))
 }
 
-/** Returns the services whose new connections this node gets although it is drained. */
+/** Returns the services whose new connections this node gets because it is healthy, although it is drained. */
 export function lastResortsOf(state: ClusterState): string[] {
   if (!state.own.drained) return []
   const view = { members: state.known.map(({ policy }) => policy) }
   return servicesWhere(state, (group) =>
     viewOf({ group, restrictions: undefined }, view, state.nowMs).members.some(
-      ({ self, draining, health }) => self && !draining && health !== 'refused',
+      ({ self, draining, health }) => self && !draining && health === 'healthy',
     ),
   )
 }

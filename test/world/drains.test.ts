@@ -137,6 +137,16 @@ describe('a drained node', () => {
       }),
   )
 
+  it('is no last resort while its own check fails', () =>
+    inCluster({ nodes: 2, config: web(CHECKED) }, async (c) => {
+      c.node('h1').kill('server')
+      hang(c, 'h2')
+      await c.pass(10_000)
+      expect(await drain(c, 'h2')).toBe('drained')
+      await c.pass(1_000)
+      expect(await lastResort(c, 'h2')).toBeUndefined()
+    }))
+
   it('that is the last resort refuses a deploy, and gets no more clients once it stops', LONG, () =>
     inCluster({ nodes: 2, config: web(CHECKED) }, async (c) => {
       await c.post('h2', 'drain')
