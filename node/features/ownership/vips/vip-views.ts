@@ -16,11 +16,13 @@ interface Watch {
   sinceMs: number
   /** Whether nothing waits for the next probe. */
   isRoutine: boolean
+  /** Whether a probe has returned to this node. */
+  hasReturned: boolean
 }
 
 export class VipViews {
   readonly #actions: FailoverActions
-  /** By id. An entry outlasts the member's expiry, because a partition can. */
+  /** By id. An entry outlasts the member's expiry only while the probes show that the partition does too. */
   readonly #lost = new Map<string, { attachments: Member['record']['attachments']; untilMs: number }>()
   /** How often a host that serves less has taken each VIP from this node. */
   readonly #overwrites = new Map<string, number>()
@@ -46,11 +48,21 @@ export class VipViews {
     if (this.#lost.size === 0) return this.#overwrites.clear()
     const alive = input.members.filter(({ status }) => status === 'alive')
     const macs = new Set(alive.flatMap(({ record }) => record.attachments.map(({ mac }) => mac)))
+    const ids = new Set(input.members.map(({ record }) => record.id))
     for (const [id, { attachments, untilMs }] of this.#lost) {
       const isReinstalled = untilMs === Infinity && attachments.some(({ mac }) => macs.has(mac))
-      if (isReinstalled || nowMs >= untilMs) this.#lost.delete(id)
+      const isGone = !ids.has(id) && !this.#seesOtherOwner
+      if (isReinstalled || isGone || nowMs >= untilMs) this.#lost.delete(id)
       else this.#actions.wake(untilMs)
     }
+  }
+
+  /** Whether another host answers a watched VIP's probes, or gets those that used to return to this node. */
+  get #seesOtherOwner(): boolean {
+    return this.#before.entries().some(([address, { hasReturned }]) => {
+      const answer = this.#input.watch.answerOf(address)
+      return answer === 'serves' || answer === 'serves-less' || (hasReturned && answer !== 'here')
+    })
   }
 
   forget(id: string): void {
@@ -77,8 +89,10 @@ export class VipViews {
 
   /** Watches a VIP. @returns the result of its latest probe */
   answerOf(address: string, isRoutine: boolean, nowMs: number): HolderAnswer {
-    this.#watched.set(address, { sinceMs: this.#before.get(address)?.sinceMs ?? nowMs, isRoutine })
-    return this.#input.watch.answerOf(address)
+    const { sinceMs = nowMs, hasReturned = false } = this.#before.get(address) ?? {}
+    const answer = this.#input.watch.answerOf(address)
+    this.#watched.set(address, { sinceMs, isRoutine, hasReturned: hasReturned || answer === 'here' })
+    return answer
   }
 
   /**

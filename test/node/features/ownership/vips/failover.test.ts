@@ -11,6 +11,7 @@ import {
 } from '../../../../../node/features/ownership/vips/failover-actions.ts'
 import { TURN_MS } from '../../../../../node/features/ownership/vips/claim-attempts.ts'
 import { BRIEF_WAIT_MS } from '../../../../../node/features/ownership/takeover-rule.ts'
+import type { HolderAnswer } from '../../../../../node/features/reachability/address-watch.ts'
 import { Failover } from '../../../../../node/features/ownership/vips/failover.ts'
 import { vipView } from '../../../../../node/state/claims.ts'
 import { advertise } from '../../../../../node/state/services/advertised.ts'
@@ -361,6 +362,44 @@ it('a VIP with an enforced service goes to a preferred owner without eBPF only i
   node.arp.delete(VIP)
   node.update(memberOf('h2', record))
   expect(node.untilOwner()).toSatisfy((ms: number) => ms > TURN_MS && ms < 2 * TURN_MS)
+})
+
+describe('periodic announcements while a peer is lost', () => {
+  /** @returns whether the node repeats its announcements while its probes have this result */
+  function repeats(node: Driver, answer: HolderAnswer): boolean {
+    node.input.watch = { ...node.input.watch, answerOf: () => answer }
+    node.failover.viewChanged()
+    node.run(5_000)
+    return node.failover.announced.has(VIP) && node.failover.quiet?.addresses.includes(VIP) !== true
+  }
+
+  function successor(): Driver {
+    const node = candidate('h2')
+    node.arp.delete(VIP)
+    node.update(owner('h1', [VIP], CRASHED))
+    node.untilOwner()
+    return node
+  }
+
+  function expire(node: Driver, name: string): void {
+    node.input.members = node.input.members.filter(({ record }) => record.name !== name)
+  }
+
+  it('resume without a view when the peer expires, and the probes end', () => {
+    const node = successor()
+    const watched = () => [true, false].flatMap((isRoutine) => node.failover.watched(isRoutine))
+    expect([repeats(node, 'silent'), watched()]).toEqual([false, [VIP]])
+    expire(node, 'h1')
+    expect([repeats(node, 'silent'), watched(), node.failover.quiet]).toEqual([true, [], undefined])
+  })
+
+  it('stay off after the expiry while the probes no longer return', () => {
+    const node = successor()
+    repeats(node, 'here')
+    repeats(node, 'silent')
+    expire(node, 'h1')
+    expect([repeats(node, 'silent'), repeats(node, 'here'), node.failover.quiet]).toEqual([false, true, undefined])
+  })
 })
 
 it('an idle node does not recompute failover candidates, but still verifies claims', () => {
