@@ -45,8 +45,11 @@ export function servableAt(view: View, address: string): ServiceState[] {
   )
 }
 
-/** The services that the reachable nodes can serve, compared with those that the unreachable ones last reported. */
-export type Coverage = 'none' | 'fewer' | 'comparable' | 'more' | 'only'
+/**
+ * The services that the reachable nodes can serve, compared with those that the unreachable ones last reported.
+ * `failing` is `none` with a server that gets clients as a last resort.
+ */
+export type Coverage = 'none' | 'failing' | 'fewer' | 'comparable' | 'more' | 'only'
 
 /** @param counts whether a healthy node on this side counts, given the service's healthy nodes on the other side */
 export function coverageOf(
@@ -63,5 +66,15 @@ export function coverageOf(
   const loses = sides.some(({ here, there }) => there && !here)
   if (gains === loses) return 'comparable'
   if (gains) return sides.some(({ there }) => there) ? 'more' : 'only'
-  return sides.some(({ here }) => here) ? 'fewer' : 'none'
+  if (sides.some(({ here }) => here)) return 'fewer'
+  return servicesAt(view, address).some((state) => hasFailingServer(view, groupAt(state, address))) ? 'failing' : 'none'
+}
+
+/** Whether a reachable node has a server that fails its check, but may still get clients. */
+function hasFailingServer({ known }: View, group: ServiceGroup): boolean {
+  if (group.selection?.failsClosed) return false
+  return known.some((one) => {
+    const tier = tierIn(group, one)
+    return present(one.member) && tier >= TIER.failing && tier < TIER.unlikely
+  })
 }

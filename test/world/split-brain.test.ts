@@ -4,6 +4,7 @@ import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { hasPort } from '../../lab/world/network/frames.ts'
 import { longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
+import { after } from './web-responses.ts'
 
 const holders = (c: Cluster) => c.site.world.history.moves.map(({ to }) => to).join(' ')
 
@@ -138,6 +139,40 @@ describe('without a view', () => {
       heal()
       await c.pass(10_000)
       expect([holders(c), await owners(c)]).toEqual(['h1 h2 h1', ['h1']])
+    }))
+})
+
+describe('the last survivor, whose check fails,', () => {
+  const site = (keys: object = {}): Setup => ({
+    nodes: 2,
+    config: { services: [{ name: 'web', protocol: 'tcp', port: 80, ...keys }] },
+  })
+
+  /** The partition lets h2 reach its verdict first. It would otherwise claim the VIP while h1 is only suspect. */
+  async function loseOwner(c: Cluster): Promise<void> {
+    expect(await after(c, 503, 'h2')).toBe('h2')
+    cut(c, 'h1')
+    await c.pass(12_000)
+    expect(holders(c)).toBe('h1')
+    c.powerOff('h1')
+    await c.pass(12_000)
+  }
+
+  it('takes the VIP, and resumes it after a stall', () =>
+    inCluster(site(), async (c) => {
+      await loseOwner(c)
+      expect([await owners(c), await c.request()]).toEqual([['h2'], 'h2'])
+      const resume = c.stall('h2')
+      await c.pass(5_000)
+      resume()
+      await c.pass(12_000)
+      expect(await owners(c)).toEqual(['h2'])
+    }))
+
+  it('takes nothing for a service that fails closed', () =>
+    inCluster(site({ failClosed: true, check: { type: 'http' } }), async (c) => {
+      await loseOwner(c)
+      expect(await owners(c)).toEqual([])
     }))
 })
 

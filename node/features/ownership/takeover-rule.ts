@@ -52,17 +52,25 @@ export function hasExpired({ deadReason, dial }: Member, lacksOnlyGossip: boolea
 /** Returns from when this node may take the address; Infinity if the address stays until the situation changes. */
 export function takeoverAtMs(situation: Situation): number {
   const { view, isExpired, sinceMs } = situation
-  if (isExpired && view.is !== 'stopped') return sinceMs + waitMs('silent', situation)
+  // A failing server is a last resort. It gets only an address that answers nothing, and lets a better side move first.
+  const isLastResort = situation.coverage === 'failing' && !willServe(situation)
+  if (isLastResort && view.is !== 'silent' && view.is !== 'stopped') return Infinity
+  const is = isExpired && view.is !== 'stopped' ? 'silent' : view.is
   // Silence is as old as the loss of contact, however late the watch has started.
-  return (view.is === 'silent' ? sinceMs : Math.max(sinceMs, view.sinceMs)) + waitMs(view.is, situation)
+  const fromMs = is === 'silent' ? sinceMs : Math.max(sinceMs, view.sinceMs)
+  return fromMs + Math.max(waitMs(is, situation), isLastResort ? BRIEF_WAIT_MS : 0)
+}
+
+/** A majority will promote a primary, and a hook may start a server. The move must not wait for either. */
+function willServe({ members, hasMasterHook }: Situation): boolean {
+  const isMajority = shareOf(votersOf(members)) === 'majority'
+  return (isMajority || hasMasterHook) && !members.find(({ self }) => self)!.record.draining
 }
 
 function waitMs(view: AddressView['is'], situation: Situation): number {
-  const { members, coverage, hasMasterHook, hasWritten, isOverwritten, wasAway, nowMs } = situation
+  const { members, coverage, hasWritten, isOverwritten, wasAway, nowMs } = situation
   const share = shareOf(votersOf(members))
-  // A majority will promote a primary, and a hook may start a server. The move must not wait for either.
-  const willServe = (share === 'majority' || hasMasterHook) && !members.find(({ self }) => self)!.record.draining
-  if (view === 'pending' || (coverage === 'none' && !willServe)) return Infinity
+  if (view === 'pending' || (coverage === 'none' && !willServe(situation))) return Infinity
   // A server that fails its health check may still accept a probe. A minority's primary may have been replaced.
   const servesMore = (coverage === 'more' || coverage === 'only') && share !== 'minority'
   if (servesMore && !hasWritten && !isOverwritten) return 0
