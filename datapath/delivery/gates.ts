@@ -8,8 +8,10 @@ const NEVER = 0xffff_ffff
 export interface GateSettings {
   /** Whether new flows need an open gate. */
   failsClosed: boolean
-  /** If set, the gate is open at first until this time (CLOCK_BOOTTIME). */
+  /** The end of the first lease (CLOCK_BOOTTIME), for a gate that needed none so far. A closed gate stays closed. */
   openUntilMs?: number | undefined
+  /** Whether a slot that had no gate gets that lease too. */
+  opensNewGate?: boolean
   /** The server's port at the node IP. */
   targetPort: number | undefined
 }
@@ -26,9 +28,10 @@ export class Gate {
   /** Applies a service's settings, or removes the gate. The verdict of a slot that stays fail-closed is kept. */
   configure(settings: GateSettings | undefined): void {
     const view = this.#view
-    const { failsClosed = false, openUntilMs, targetPort = 0 } = settings ?? {}
-    if (openUntilMs !== undefined) for (const isIpv6 of [false, true]) this.open(isIpv6, openUntilMs)
+    const { failsClosed = false, openUntilMs, opensNewGate = false, targetPort = 0 } = settings ?? {}
     const before = view.getUint16(this.#at + GATE.flags, true)
+    const wasOpen = before === 0 ? opensNewGate : (before & GATE_FAILS_CLOSED) === 0
+    if (wasOpen && openUntilMs !== undefined) for (const isIpv6 of [false, true]) this.open(isIpv6, openUntilMs)
     const isReduced =
       (before !== 0 && settings === undefined) || (view.getUint16(this.#at + GATE.target) !== 0 && targetPort === 0)
     const flags =

@@ -24,8 +24,9 @@ export class SlotAssigner {
   /** Returns the same object until the services change. */
   update({ table, backends }: StoredServices, self: Selectable & Pick<Config, 'exits'>, nowMs: number): Slots {
     if (table === this.#table || this.#slots === undefined) return this.#assigned
-    // A reload must not interrupt a service. At a start, a peer may be active (roles/service-gates.ts).
-    const reopenUntilMs = this.#table && nowMs + gateLeaseMs(self)
+    // A reload must not interrupt a service. At a start, a peer may be active (roles/service-gates.ts), so only a gate
+    // that the previous daemon left open gets a lease.
+    const opensNewGate = this.#table !== undefined
     this.#table = table
     // Services with a gate and then this node's own services come first, in case the slots run out.
     const own = table.all.filter((service, place) => runsOn(service, self, backends[place]))
@@ -36,9 +37,9 @@ export class SlotAssigner {
         const { targetPort } = service.transition ?? service
         const addresses = vips && { addresses: vips.map(ipNumber) }
         const isGated = hasGate(service) && !service.transition?.isLocal
-        const openUntilMs = needsDaemon(service) ? reopenUntilMs : undefined
+        const openUntilMs = needsDaemon(service) ? nowMs + gateLeaseMs(self) : undefined
         const needsOpenGate = failsClosed(service) || needsDaemon(service)
-        const gate = isGated && { gate: { failsClosed: needsOpenGate, openUntilMs, targetPort } }
+        const gate = isGated && { gate: { failsClosed: needsOpenGate, openUntilMs, opensNewGate, targetPort } }
         return ports.map((range) => ({ ...toNodePort(protocol, range), ...addresses, ...gate }))
       }),
     )
