@@ -29,6 +29,7 @@ import type { FlowPage, FlowQuery } from '../flows/pages.ts'
 import type { FlowTrace } from '../flows/trace.ts'
 import { ActiveFlows, type HostCounts, HostLoad, UnansweredSyns } from './active-flows.ts'
 import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
+import { isDenied } from './client-access.ts'
 import { DeadFlows } from './dead-flows.ts'
 import { Decapsulation } from './decapsulation.ts'
 import type { FlowNotificationQueue } from './ended-flows.ts'
@@ -472,7 +473,7 @@ export class ForwardingCore {
     }
     if (missPolicy === undefined) return packet.local(REASON['not-published'])
     if (packet.fragmentOffset > 0) return this.#fragments.later(sentByMember, nowMs)
-    if (isOwnerProbe(packet) && packet.stripped === 0) return this.#ownerProbe()
+    if (isOwnerProbe(packet) && packet.stripped === 0) return this.#ownerProbe(nowMs)
     const verdict = this.#transport(bytes, sentByMember, checksumKnown, missPolicy, nowMs)
     if (packet.moreFragments) {
       this.#fragments.first(verdict, nowMs)
@@ -498,11 +499,13 @@ export class ForwardingCore {
     return this.packet.local(REASON['no-flow'])
   }
 
-  /** An expired claim gets no answer, so that another node takes the VIP. */
-  #ownerProbe(): number {
-    const { packet } = this
+  /** The client filters apply as to any SYN. An expired claim gets no answer, so that another node takes the VIP. */
+  #ownerProbe(nowMs: number): number {
+    const { packet, routing } = this
     packet.isAddressProbe = true
-    const isOwner = this.leaseFresh && this.routing.announced.has(packet.destination)
+    const service = routing.services.find(PROTOCOL_TCP, packet.destinationPort, packet.destination)
+    if (service !== undefined && isDenied(routing, packet, service, packet.isAuthenticated, nowMs)) return VERDICT_DROP
+    const isOwner = this.leaseFresh && routing.announced.has(packet.destination)
     return isOwner ? this.#probe(true) : packet.drop(DROP['probe-stranger'])
   }
 

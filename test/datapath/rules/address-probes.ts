@@ -67,6 +67,16 @@ export function addressProbeRules(Kind: typeof Harness): void {
     expect(h.send(syn({ ttl: 254, ...fields }))).toMatch(verdict)
   })
 
+  it.each<[string, (blocks: string[]) => Harness]>([
+    ['denied', (deny) => restrict(new Kind(), { deny })],
+    ['banned', (bans) => restrict(new Kind(), {}, bans)],
+  ])('an owner probe of a %s host is answered only at a port without a service', (reason, make) => {
+    const h = make([block('10.9.0.0/24')])
+    h.core.leaseFresh = true
+    expect(h.send(syn({ ttl: 254 }))).toBe(`drop ${reason}`)
+    expect(h.send(syn({ ttl: 254, destinationPort: 9 }))).toBe('probe')
+  })
+
   it.each<[string, TcpFields]>([
     ['a lower port', { sourcePort: ARRIVAL_FIRST_PORT - 1 }],
     ['a higher port', { sourcePort: ARRIVAL_FIRST_PORT + ARRIVAL_PORTS }],
