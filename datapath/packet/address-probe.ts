@@ -38,10 +38,13 @@ export function ownerAnswerIn(packet: IpView): number | undefined {
   return isAnswer ? packet.sequence : undefined
 }
 
-/** Returns the state of the probed port, or undefined if the packet is no reply to a probe. */
-export function addressProbeReply(packet: IpView): 'open' | 'closed' | undefined {
+/**
+ * Returns the state of the probed port, or undefined if the packet is no reply to a probe.
+ * @param sequence the sequence number of the probe's SYN
+ */
+export function addressProbeReply(packet: IpView, sequence = ADDRESS_PROBE_SEQUENCE): 'open' | 'closed' | undefined {
   const { acknowledgement, protocol, destinationPort, flags } = packet
-  if (acknowledgement !== ADDRESS_PROBE_SEQUENCE + 1 || protocol !== PROTOCOL_TCP || !isProbePort(destinationPort))
+  if (acknowledgement !== sequence + 1 || protocol !== PROTOCOL_TCP || !isProbePort(destinationPort))
     return undefined
   if (flags === (TCP_SYN | TCP_ACK)) return 'open'
   return flags === (TCP_RST | TCP_ACK) ? 'closed' : undefined

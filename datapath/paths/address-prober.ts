@@ -2,7 +2,7 @@
  * Probes a service address on the path that clients take, although the address may be on `lo`.
  *
  *   arrival probe (`send`)  goes to a floating IP. The node at which it arrives notes and drops it (floating.bpf.c), so
- *                           a move is observed even without clients.
+ *                           a move is observed even without clients. With `ask`, a reply shows that a firewall answers.
  *   address probe (`ask`)   a SYN that the receiving node's stack answers. A RST then aborts the handshake, so the
  *                           server accepts and logs nothing.
  *   owner probe (`askOwner`)  an address probe with the highest TTL, for the gateway. The datapath of the VIP's owner
@@ -52,13 +52,14 @@ const CLOSED = -1
 /** Accepts IP packets with the acknowledgment number of a reply, except this host's own. Offsets start at the IP header. */
 const REPLY_FILTER: readonly Instruction[] = [
   [0x20, 0, 0, 0xffff_f008], // A = interface index
-  [0x15, 8, 0, LOOPBACK_IFINDEX],
+  [0x15, 9, 0, LOOPBACK_IFINDEX],
   [0x28, 0, 0, 0xffff_f000], // A = EtherType
   [0x01, 0, 0, IPV6_HEADER_BYTES], // X = IPv6 header length
   [0x15, 2, 0, ETH_P_IPV6],
-  [0x15, 0, 4, ETH_P_IP],
+  [0x15, 0, 5, ETH_P_IP],
   [0xb1, 0, 0, 0], // X = IPv4 header length
   [0x40, 0, 0, 8], // A = acknowledgment number
+  [0x15, 1, 0, ARRIVAL_SEQUENCE + 1],
   [0x15, 0, 1, ADDRESS_PROBE_SEQUENCE + 1],
   [0x06, 0, 0, REPLY_BYTES_MAX],
   [0x06, 0, 0, 0],
@@ -71,6 +72,8 @@ export interface AddressProbe {
   source: string
   address: string
   port: number
+  /** `ARRIVAL_SEQUENCE` for an arrival probe. The default is that of an address probe. */
+  sequence?: number | undefined
 }
 
 /** `failed`: this host could not send or receive, so the probe proves nothing. */
@@ -78,7 +81,7 @@ export type AddressReply = 'open' | 'closed' | 'silent' | 'failed'
 /** See ../rules/owner-answer.ts. A reply from anything but a VIP owner's datapath counts as `silent`. */
 export type OwnerReply = number | 'silent' | 'failed'
 
-interface PendingProbe extends Pick<AddressProbe, 'ifindex' | 'nextHop' | 'port'> {
+interface PendingProbe extends Pick<AddressProbe, 'ifindex' | 'nextHop' | 'port' | 'sequence'> {
   source: Uint8Array
   destination: Uint8Array
   sourcePort: number
@@ -194,7 +197,7 @@ export class AddressProber {
 
   #transmit(probe: PendingProbe, isReset: boolean): boolean {
     const { bytes, address } = this.#memory
-    const options = { sequence: ADDRESS_PROBE_SEQUENCE, tcpTtl: isReset ? TTL : probe.ttl }
+    const options = { sequence: probe.sequence ?? ADDRESS_PROBE_SEQUENCE, tcpTtl: isReset ? TTL : probe.ttl }
     const length = writeFirstPacket(bytes, { ...probe, protocol: 'tcp', isReset }, options)
     const to = this.#linkAddress(probe.source.length > 4 ? ETH_P_IPV6 : ETH_P_IP, probe.ifindex, probe.nextHop)
     return libc.sendto(this.#packetFd, address, length, libc.MSG_DONTWAIT, to, SOCKADDR_LL.bytes) === length
@@ -227,8 +230,9 @@ export class AddressProber {
     for (let i = 0; i < READS_MAX && this.#pending.size > 0; i++) {
       const length = libc.read(this.#packetFd, address, REPLY_BYTES_MAX)
       if (length < 0) return libc.errno() === libc.EAGAIN
-      const reply = headers.parse(bytes, 0, length) === 0 ? addressProbeReply(headers) : undefined
+      if (headers.parse(bytes, 0, length) !== 0) continue
       const probe = this.#pending.get(headers.destinationPort)
+      const reply = addressProbeReply(headers, probe?.sequence)
       if (reply === undefined || probe?.port !== headers.sourcePort) continue
       const at = headers.isIpv6 ? IPV6_SOURCE : IPV4_SOURCE
       if ([...probe.destination, ...probe.source].every((byte, k) => byte === bytes[at + k]))
@@ -238,8 +242,8 @@ export class AddressProber {
   }
 
   #finish(probe: PendingProbe, reply: AddressReply, answer?: number): void {
-    // The server also has a half-open connection if only its reply was lost.
-    if (reply !== 'closed') this.#transmit(probe, true)
+    // The server also has a half-open connection if only its reply was lost. An arrival probe reaches no server.
+    if (reply !== 'closed' && probe.sequence !== ARRIVAL_SEQUENCE) this.#transmit(probe, true)
     this.#pending.delete(probe.sourcePort)
     probe.resolve({ reply, answer })
   }

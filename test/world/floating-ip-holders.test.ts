@@ -1,6 +1,7 @@
 /** A floating IP stays on a node that serves it, and leaves a node that cannot. The address starts on h1. */
 import { describe, expect, it } from 'vitest'
-import { TCP_ACK } from '../../datapath/packet/ip-view.ts'
+import { TCP_ACK, TCP_RST, TCP_SYN } from '../../datapath/packet/ip-view.ts'
+import { Headers } from '../../lab/world/datapath/headers.ts'
 import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { hasPort, isIpv4, NO_DATA, tcpFrame } from '../../lab/world/network/frames.ts'
 import type { DropRule } from '../../lab/world/network/switch.ts'
@@ -153,6 +154,34 @@ describe('a holder that cannot be asked', () => {
     inCloud(FAST, async (c) => {
       c.stall('h1')
       await c.within(15_000, () => receiver(c) === 'h2')
+    }),
+  )
+})
+
+describe("behind a gateway that rejects the nodes' probes with a RST", () => {
+  function rejectProbes(c: Cluster): void {
+    const { topology, scheduler } = c.site.world
+    const { nextHop } = topology.router
+    topology.router.nextHop = (frame, from) => {
+      const { source, sourcePort, destination, destinationPort, flags, sequence } = new Headers(frame)
+      if (!c.names.includes(from) || destination !== parseIpv4(VIP) || flags !== TCP_SYN) return nextHop(frame, from)
+      const tuple = { local: destination, localPort: destinationPort, remote: source, remotePort: sourcePort }
+      const reset = tcpFrame(tuple, { flags: TCP_RST | TCP_ACK, sequence: 0, ack: sequence + 1, data: NO_DATA })
+      const nic = c.node(from).stack.nics[0]!
+      reset.set(nic.mac)
+      scheduler.after(1, () => nic.switch.portOf(nic.mac)!.receive(reset, 'router'))
+      return undefined
+    }
+  }
+
+  it.each([
+    ['the other of two nodes', 2, ['h1'], 4_000],
+    ['the last of three nodes', 3, ['h1', 'h3'], 13_000],
+  ])('a dead holder loses the address to %s', (_, nodes, dead, withinMs) =>
+    inCloud({ ...FAST, nodes }, async (c) => {
+      rejectProbes(c)
+      for (const name of dead) c.powerOff(name)
+      await c.within(withinMs, () => movers(c).includes('h2'))
     }),
   )
 })

@@ -133,7 +133,7 @@ function probeAddress(
   let answer: number | undefined
   const finish = (): void => {
     endCapture()
-    if (reply !== 'closed') transmit(TCP_RST, ADDRESS_PROBE_SEQUENCE + 1)
+    if (reply !== 'closed' && probe.sequence !== ARRIVAL_SEQUENCE) transmit(TCP_RST, ADDRESS_PROBE_SEQUENCE + 1)
     resolve({ reply: reply ?? 'silent', answer })
   }
   const cancel = process.post(finish, timeoutMs)
@@ -141,13 +141,13 @@ function probeAddress(
     if (reply !== undefined || !hasPort(frame, localPort)) return
     const packet = new Headers(frame)
     if (packet.source !== tuple.remote || packet.destination !== tuple.local || packet.sourcePort !== probe.port) return
-    reply = addressProbeReply(packet)
+    reply = addressProbeReply(packet, probe.sequence)
     if (reply === undefined) return
     answer = ownerAnswerIn(packet)
     cancel()
     process.post(finish, POLL_MS)
   })
-  transmit(TCP_SYN, ADDRESS_PROBE_SEQUENCE)
+  transmit(TCP_SYN, probe.sequence ?? ADDRESS_PROBE_SEQUENCE)
   return promise
 }
 
