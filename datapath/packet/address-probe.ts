@@ -44,8 +44,7 @@ export function ownerAnswerIn(packet: IpView): number | undefined {
  */
 export function addressProbeReply(packet: IpView, sequence = ADDRESS_PROBE_SEQUENCE): 'open' | 'closed' | undefined {
   const { acknowledgement, protocol, destinationPort, flags } = packet
-  if (acknowledgement !== sequence + 1 || protocol !== PROTOCOL_TCP || !isProbePort(destinationPort))
-    return undefined
+  if (acknowledgement !== sequence + 1 || protocol !== PROTOCOL_TCP || !isProbePort(destinationPort)) return undefined
   if (flags === (TCP_SYN | TCP_ACK)) return 'open'
   return flags === (TCP_RST | TCP_ACK) ? 'closed' : undefined
 }

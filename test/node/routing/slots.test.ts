@@ -35,5 +35,8 @@ it.each<[string, inherited: GateSettings | undefined, tables: Service[][], isOpe
   for (const services of tables) assigner.update({ table: new ServiceTable(services), backends: [] }, self, NOW_MS)
   const gate = slots.gateOf(slots.slotOf(PORT))
   for (const isIpv6 of [false, true])
-    expect([gate.isOpen(isIpv6, NOW_MS + LEASE_MS), gate.isOpen(isIpv6, NOW_MS + 2 * LEASE_MS)]).toEqual([isOpen, false])
+    expect([gate.isOpen(isIpv6, NOW_MS + LEASE_MS), gate.isOpen(isIpv6, NOW_MS + 2 * LEASE_MS)]).toEqual([
+      isOpen,
+      false,
+    ])
 })
