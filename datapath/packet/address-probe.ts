@@ -8,6 +8,7 @@ import {
   ADDRESS_PROBE_SEQUENCE,
   ARRIVAL_FIRST_PORT,
   ARRIVAL_PORTS,
+  ARRIVAL_SEQUENCE,
   OWNER_PROBE_TTL_MIN,
 } from './probes-layout.generated.ts'
 
@@ -20,6 +21,11 @@ export function isAddressProbe(packet: IpView): boolean {
   const step = packet.sequence - ADDRESS_PROBE_SEQUENCE
   if (step >>> 0 > 1 || packet.protocol !== PROTOCOL_TCP || !isProbePort(packet.sourcePort)) return false
   return packet.flags === (step === 0 ? TCP_SYN : TCP_RST) && packet.tcpPayloadBytes === 0 && !packet.moreFragments
+}
+
+/** Returns the sequence number of the SYN of an address probe or arrival probe. */
+export function probeSequence(isArrival = false): number {
+  return isArrival ? ARRIVAL_SEQUENCE : ADDRESS_PROBE_SEQUENCE
 }
 
 export const OWNER_PROBE_TTL = 255
@@ -40,11 +46,12 @@ export function ownerAnswerIn(packet: IpView): number | undefined {
 
 /**
  * Returns the state of the probed port, or undefined if the packet is no reply to a probe.
- * @param sequence the sequence number of the probe's SYN
+ * @param isArrival whether the probe was an arrival probe
  */
-export function addressProbeReply(packet: IpView, sequence = ADDRESS_PROBE_SEQUENCE): 'open' | 'closed' | undefined {
+export function addressProbeReply(packet: IpView, isArrival = false): 'open' | 'closed' | undefined {
   const { acknowledgement, protocol, destinationPort, flags } = packet
-  if (acknowledgement !== sequence + 1 || protocol !== PROTOCOL_TCP || !isProbePort(destinationPort)) return undefined
+  if (acknowledgement !== probeSequence(isArrival) + 1 || protocol !== PROTOCOL_TCP || !isProbePort(destinationPort))
+    return undefined
   if (flags === (TCP_SYN | TCP_ACK)) return 'open'
   return flags === (TCP_RST | TCP_ACK) ? 'closed' : undefined
 }

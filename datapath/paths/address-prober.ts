@@ -19,7 +19,7 @@ import { attachFilter, type Instruction } from '../../system/linux/socket-filter
 import { LOOPBACK_IFINDEX } from '../../system/ip/protocols.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 import { openRawSocket } from '../linux/raw-sockets.ts'
-import { addressProbeReply, OWNER_PROBE_TTL, ownerAnswerIn } from '../packet/address-probe.ts'
+import { addressProbeReply, OWNER_PROBE_TTL, ownerAnswerIn, probeSequence } from '../packet/address-probe.ts'
 import { FIRST_PACKET_BYTES_MAX, writeFirstPacket } from '../packet/first-packet.ts'
 import { IPV6_HEADER_BYTES, IPV6_SOURCE, IpView } from '../packet/ip-view.ts'
 import {
@@ -72,8 +72,8 @@ export interface AddressProbe {
   source: string
   address: string
   port: number
-  /** `ARRIVAL_SEQUENCE` for an arrival probe. The default is that of an address probe. */
-  sequence?: number | undefined
+  /** Whether to send an arrival probe instead of an address probe. */
+  isArrival?: boolean
 }
 
 /** `failed`: this host could not send or receive, so the probe proves nothing. */
@@ -81,7 +81,7 @@ export type AddressReply = 'open' | 'closed' | 'silent' | 'failed'
 /** See ../rules/owner-answer.ts. A reply from anything but a VIP owner's datapath counts as `silent`. */
 export type OwnerReply = number | 'silent' | 'failed'
 
-interface PendingProbe extends Pick<AddressProbe, 'ifindex' | 'nextHop' | 'port' | 'sequence'> {
+interface PendingProbe extends Pick<AddressProbe, 'ifindex' | 'nextHop' | 'port' | 'isArrival'> {
   source: Uint8Array
   destination: Uint8Array
   sourcePort: number
@@ -197,7 +197,7 @@ export class AddressProber {
 
   #transmit(probe: PendingProbe, isReset: boolean): boolean {
     const { bytes, address } = this.#memory
-    const options = { sequence: probe.sequence ?? ADDRESS_PROBE_SEQUENCE, tcpTtl: isReset ? TTL : probe.ttl }
+    const options = { sequence: probeSequence(probe.isArrival), tcpTtl: isReset ? TTL : probe.ttl }
     const length = writeFirstPacket(bytes, { ...probe, protocol: 'tcp', isReset }, options)
     const to = this.#linkAddress(probe.source.length > 4 ? ETH_P_IPV6 : ETH_P_IP, probe.ifindex, probe.nextHop)
     return libc.sendto(this.#packetFd, address, length, libc.MSG_DONTWAIT, to, SOCKADDR_LL.bytes) === length
@@ -232,7 +232,7 @@ export class AddressProber {
       if (length < 0) return libc.errno() === libc.EAGAIN
       if (headers.parse(bytes, 0, length) !== 0) continue
       const probe = this.#pending.get(headers.destinationPort)
-      const reply = addressProbeReply(headers, probe?.sequence)
+      const reply = addressProbeReply(headers, probe?.isArrival)
       if (reply === undefined || probe?.port !== headers.sourcePort) continue
       const at = headers.isIpv6 ? IPV6_SOURCE : IPV4_SOURCE
       if ([...probe.destination, ...probe.source].every((byte, k) => byte === bytes[at + k]))
@@ -243,7 +243,7 @@ export class AddressProber {
 
   #finish(probe: PendingProbe, reply: AddressReply, answer?: number): void {
     // The server also has a half-open connection if only its reply was lost. An arrival probe reaches no server.
-    if (reply !== 'closed' && probe.sequence !== ARRIVAL_SEQUENCE) this.#transmit(probe, true)
+    if (reply !== 'closed' && !probe.isArrival) this.#transmit(probe, true)
     this.#pending.delete(probe.sourcePort)
     probe.resolve({ reply, answer })
   }

@@ -5,7 +5,12 @@ import {
   ARRIVAL_PORTS,
   ARRIVAL_SEQUENCE,
 } from '../../../datapath/packet/probes-layout.generated.ts'
-import { addressProbeReply, OWNER_PROBE_TTL, ownerAnswerIn } from '../../../datapath/packet/address-probe.ts'
+import {
+  addressProbeReply,
+  OWNER_PROBE_TTL,
+  ownerAnswerIn,
+  probeSequence,
+} from '../../../datapath/packet/address-probe.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { whoHas } from '../../../datapath/packet/arp.ts'
 import { writeClientProbe } from '../../../datapath/packet/client-probe.ts'
@@ -133,7 +138,7 @@ function probeAddress(
   let answer: number | undefined
   const finish = (): void => {
     endCapture()
-    if (reply !== 'closed' && probe.sequence !== ARRIVAL_SEQUENCE) transmit(TCP_RST, ADDRESS_PROBE_SEQUENCE + 1)
+    if (reply !== 'closed' && !probe.isArrival) transmit(TCP_RST, ADDRESS_PROBE_SEQUENCE + 1)
     resolve({ reply: reply ?? 'silent', answer })
   }
   const cancel = process.post(finish, timeoutMs)
@@ -141,13 +146,13 @@ function probeAddress(
     if (reply !== undefined || !hasPort(frame, localPort)) return
     const packet = new Headers(frame)
     if (packet.source !== tuple.remote || packet.destination !== tuple.local || packet.sourcePort !== probe.port) return
-    reply = addressProbeReply(packet, probe.sequence)
+    reply = addressProbeReply(packet, probe.isArrival)
     if (reply === undefined) return
     answer = ownerAnswerIn(packet)
     cancel()
     process.post(finish, POLL_MS)
   })
-  transmit(TCP_SYN, probe.sequence ?? ADDRESS_PROBE_SEQUENCE)
+  transmit(TCP_SYN, probeSequence(probe.isArrival))
   return promise
 }
 

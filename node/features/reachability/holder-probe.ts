@@ -2,7 +2,6 @@
  * Probes an address as a client behind the gateway would, and compares its holder with what this side could serve. An
  * address without a gateway or without a TCP port cannot be probed.
  */
-import { ARRIVAL_SEQUENCE } from '../../../datapath/packet/probes-layout.generated.ts'
 import type { AddressReply } from '../../../datapath/paths/address-prober.ts'
 import { compareAnswers, ownerAnswer } from '../../../datapath/rules/owner-answer.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
@@ -53,14 +52,14 @@ export class HolderProbe {
     if (route === undefined || services.length === 0) return undefined
     const mac = await this.#gatewayOf(route, cluster.nowMs)
     if (mac === undefined) return undefined
-    const syn = ({ service }: ServiceState, sequence?: number): Promise<AddressReply> =>
-      this.#prober.syn(route, mac, address, singlePorts(service)[0]!, REPLY_MS, 'address-watch', sequence)
+    const syn = ({ service }: ServiceState, isArrival = false): Promise<AddressReply> =>
+      this.#prober.syn(route, mac, address, singlePorts(service)[0]!, REPLY_MS, 'address-watch', isArrival)
     const replies = await Promise.all(services.map((state) => syn(state)))
     const [open, closed] = ['open', 'closed'].map((reply) => services.filter((_, i) => replies[i] === reply))
     // One silent port proves nothing, because an access list or a firewall may drop only the probe.
     if (open!.length + closed!.length === 0) return replies.includes('failed') ? undefined : 'silent'
     if (open!.length === 0) {
-      const reply = await holderReply((sequence) => syn(closed![0]!, sequence))
+      const reply = await holderReply((isArrival) => syn(closed![0]!, isArrival))
       if (reply === 'silent' || reply === 'failed') return reply === 'silent' ? reply : undefined
     }
     const lacksOurs = closed!.some((state) => servable.has(state) && !mayRedirect(cluster, state, address))
@@ -108,9 +107,9 @@ export class HolderProbe {
  * Repeats a probe that got a RST, and returns `silent` if the RST is a firewall's. A firewall also rejects an arrival
  * probe, which a holder drops. That probe goes first on the same path, so nothing waits for its timeout.
  */
-async function holderReply(syn: (sequence?: number) => Promise<AddressReply>): Promise<AddressReply> {
-  const arrival = syn(ARRIVAL_SEQUENCE)
-  const reply = await syn()
+async function holderReply(syn: (isArrival: boolean) => Promise<AddressReply>): Promise<AddressReply> {
+  const arrival = syn(true)
+  const reply = await syn(false)
   // Of two settled promises, the first wins.
   const control = await Promise.race([arrival, Promise.resolve('silent' as const)])
   return control === 'closed' ? 'silent' : control === 'failed' ? control : reply

@@ -159,12 +159,12 @@ export class Prober {
     port: number,
     timeoutMs: number,
     purpose: Purpose = 'client-path',
-    sequence?: number,
+    isArrival = false,
   ): Promise<AddressReply> {
     if (!this.#admit(purpose)) return 'failed'
     this.#addresses ??= this.#probes.addresses()
     return this.#addresses.ask(
-      { ifindex: link.ifindex, nextHop: parseMac(nextHopMac), source, address, port, sequence },
+      { ifindex: link.ifindex, nextHop: parseMac(nextHopMac), source, address, port, isArrival },
       timeoutMs,
     )
   }
