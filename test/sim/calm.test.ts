@@ -40,18 +40,22 @@ describe('on a LAN with 2 % packet loss', () => {
     })
   }
 
-  test('members without common neighbors do not dial intermediaries for a single lost segment', async () => {
-    // The overlay is as among a thousand: one neighbour in common, more or less.
-    const config = { overlayRings: 4, meshMembersMax: 8 }
-    const cluster = await settled(60, { network: { loss: 0.02 }, config })
-    // After this, links that were needed to join are closed, and the first minute's dials are over.
-    cluster.run(20_000)
-    const [accusationsBefore, dialsBefore] = [accusations(cluster), dials(cluster)]
-    cluster.run(60_000)
-    expect(accusations(cluster)).toBe(accusationsBefore)
-    // There are 18,000 probes, 700 of them late.
-    expect(dials(cluster) - dialsBefore).toBeLessThan(100)
-  })
+  test(
+    'members without common neighbors do not dial intermediaries for a single lost segment',
+    { tags: 'long' },
+    async () => {
+      // The overlay is as among a thousand: one neighbour in common, more or less.
+      const config = { overlayRings: 4, meshMembersMax: 8 }
+      const cluster = await settled(60, { network: { loss: 0.02 }, config })
+      // After this, links that were needed to join are closed, and the first minute's dials are over.
+      cluster.run(20_000)
+      const [accusationsBefore, dialsBefore] = [accusations(cluster), dials(cluster)]
+      cluster.run(60_000)
+      expect(accusations(cluster)).toBe(accusationsBefore)
+      // There are 18,000 probes, 700 of them late.
+      expect(dials(cluster) - dialsBefore).toBeLessThan(100)
+    },
+  )
 })
 
 describe('three sites 80 ms apart with queueing delay, 1 % loss and the wan preset:', () => {

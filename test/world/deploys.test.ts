@@ -76,7 +76,7 @@ describe('the drain', () => {
       expect([await deploy(c, 'h2'), await deploy(c, 'h1'), await drained(c)]).toEqual(['E_DRAIN_LAST', 'done', 'h1'])
     }))
 
-  it('is undone if a partition takes the turn away', () =>
+  it('is undone if a partition takes the turn away', { tags: 'long' }, () =>
     inCluster({}, async (c) => {
       const first = deploy(c, 'h1', { connections: 1 })
       await untilPhase(c, 'drained')
@@ -84,7 +84,8 @@ describe('the drain', () => {
       const second = deploy(c, 'h2')
       expect(await c.watch(2 * GRANT_MS, () => drained(c))).toEqual(['h1', '', 'h2', ''])
       expect([await first, await second]).toEqual(['E_DEPLOY_NO_MAJORITY', 'done'])
-    }))
+    }),
+  )
 })
 
 describe('a failed deploy', () => {

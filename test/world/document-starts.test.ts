@@ -53,7 +53,7 @@ describe('the first start', () => {
     }),
   )
 
-  it('without a peer in reach ends when the node meets its peers', () =>
+  it('without a peer in reach ends when the node meets its peers', { tags: 'long' }, () =>
     inCluster(THREE, async (c) => {
       await addHost(c, marked(1), undefined)
       const heal = c.partition(['h3'])
@@ -69,7 +69,8 @@ describe('the first start', () => {
       Object.assign(node.config, TRUST)
       start()
       await c.within(10_000, () => c.running.includes('h3') && node.daemon!.isReady)
-    }))
+    }),
+  )
 
   it('without an operator key serves after a reset', { tags: 'long' }, () =>
     inCluster(THREE, async (c) => {

@@ -1,6 +1,7 @@
 /** What the enumerations and their samples cover. These tests run no simulation. */
 import { expect, it } from 'vitest'
 import { appliesTo, STEP_KINDS } from '../../lab/world/plan.ts'
+import { ROWS } from '../../lab/world/steps/allowances.ts'
 import { allOverlaps, chosenOverlaps, type Overlap } from './overlaps.ts'
 import { planOf } from './selection.ts'
 import { sampleOfSingleFaults, SINGLE_FAULTS, type SingleFault } from './single-faults.ts'
@@ -8,6 +9,7 @@ import { SITES } from './sites.ts'
 
 const DIMENSIONS = {
   kind: ({ step }) => step.kind,
+  guarantee: ({ step }) => ROWS[step.kind],
   mode: ({ site }) => site.spec.mode,
   site: ({ site }) => site.name,
   target: ({ target }) => target,
@@ -37,7 +39,8 @@ it('every name selects its own plan', () => {
 })
 
 it.each<[Dimension, Dimension]>([
-  ['kind', 'mode'],
+  ['kind', 'guarantee'],
+  ['guarantee', 'mode'],
   ['site', 'target'],
   ['site', 'duration'],
   ['target', 'duration'],

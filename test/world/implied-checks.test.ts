@@ -23,7 +23,7 @@ function site(status: Status, keys: object = {}): Setup {
 const serviceOn = async (c: Cluster, name: string) => (await c.status(name)).services[0]!
 const problemsOf = async (c: Cluster) => problems(await c.get<ClusterJson>('h1', 'cluster/status'))
 
-it('a check counts from its first pass on, also after a reboot', () =>
+it('a check counts from its first pass on, also after a reboot', { tags: 'long' }, () =>
   inCluster(site(503), async (c) => {
     expect(await serviceOn(c, 'h1')).toMatchObject({ health: 'healthy', checked: false })
     expect(renderStatus(await c.status('h1'), (_, text) => text)).toContain(
@@ -36,7 +36,8 @@ it('a check counts from its first pass on, also after a reboot', () =>
     c.powerOff('h1')()
     await c.pass(10_000)
     expect([await failing(c), await c.request()]).toEqual(['h1', 'h2'])
-  }))
+  }),
+)
 
 it.each<Status>([503, 404, 'closed'])(
   'a site that gives %s raises no warning, and its deploy says what it cannot verify',

@@ -12,17 +12,17 @@ const simulate = (...args: string[]) =>
 const traceOf = async (seed: number) => (await runPlan(randomPlan(seed))).world.timeline.digest()
 
 it('a seed gives the same trace after other runs, and in another process', async () => {
-  const [first, second] = [await traceOf(30), await traceOf(132)]
+  const [first, second] = [await traceOf(66), await traceOf(175)]
   expect(second).not.toBe(first)
-  expect(await traceOf(30)).toBe(first)
-  expect(simulate('--seed', '132').stdout).toContain(`; trace ${second}`)
+  expect(await traceOf(66)).toBe(first)
+  expect(simulate('--seed', '175').stdout).toContain(`; trace ${second}`)
 })
 
 it('a failure prints the command and the timeline', { tags: 'long' }, async () => {
-  const run = await runPlan(randomPlan(30))
+  const run = await runPlan(randomPlan(66))
   run.world.errors.push('h1 threw an error')
-  expect(reportOf(run, '--seed 30')).toMatch(
-    /^npm run simulate -- --seed 30 .*h1 threw an error\n\ntimeline:\n.* step /su,
+  expect(reportOf(run, '--seed 66')).toMatch(
+    /^npm run simulate -- --seed 66 .*h1 threw an error\n\ntimeline:\n.* step /su,
   )
 })
 

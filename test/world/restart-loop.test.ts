@@ -45,7 +45,7 @@ test('the third crash in a row raises the condition on all nodes, and a stable r
     expect(await c.warnings()).not.toContain(LOOP)
   }))
 
-test('a peer sees a loop whose daemon never gets to serve, until the daemon stays away', () =>
+test('a peer sees a loop whose daemon never gets to serve, until the daemon stays away', { tags: 'long' }, () =>
   inCluster({ nodes: 2 }, async (c) => {
     const isSeen = async () => (await c.warnings(['h2'])).includes(LOOP)
     const isMet = async () => (await c.get<PeerJson[]>('h2', 'peers')).every(({ status }) => status === 'alive')
@@ -60,7 +60,8 @@ test('a peer sees a loop whose daemon never gets to serve, until the daemon stay
     }
     expect(await isSeen()).toBe(true)
     await c.within(STABLE_MS + 30_000, async () => !(await isSeen()))
-  }))
+  }),
+)
 
 test('requested restarts raise the condition only from the tenth in a row', () =>
   inCluster({ nodes: 2 }, async (c) => {

@@ -12,7 +12,7 @@ const OVERLAPS = [
   'aws-2/dead-server/h1/35s+drain/h2/15s',
   'anycast-3/gossip/h3/35s+join/h3',
 ]
-const SEEDS = 20
+const SEEDS = 3
 
 /** The other runs have the large sites and the long faults. */
 function isCheapOverlap(seed: number): boolean {

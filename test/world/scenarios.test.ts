@@ -2,11 +2,18 @@ import { expect, it } from 'vitest'
 import { runPlan } from '../../lab/world/run.ts'
 import { longIf } from '../long.ts'
 import { KNOWN_PROBLEMS } from './known-problems.ts'
-import { RECORDED } from './recorded-scenarios.ts'
 import { causeOf, failuresOf, reportOf } from './report.ts'
 import { SCENARIOS } from './scenarios.ts'
 
 const KNOWN = KNOWN_PROBLEMS.map(({ name }) => name)
+/** CI has samples of the single faults and overlaps (sample.ts), so it runs only the subjects that those lack. */
+const IN_CI = new Set([
+  'reused-port-during-fault',
+  'reused-port-after-rehash',
+  'idle-clients-unknown-to-entry-node',
+  'udp-sessions-after-tun-crash',
+  'partitioned-holder-dies',
+])
 
 it.each(KNOWN)('%s still violates an invariant, for its known cause', { tags: 'long' }, async (name) => {
   const run = await runPlan(SCENARIOS[name]!)
@@ -20,8 +27,7 @@ it.each(KNOWN)('%s still violates an invariant, for its known cause', { tags: 'l
 
 for (const [name, plan] of Object.entries(SCENARIOS)) {
   if (KNOWN.includes(name)) continue
-  // CI has random plans of its own.
-  it(`${name} needs no exemption`, longIf(name in RECORDED), async () => {
+  it(`${name} needs no exemption`, longIf(!IN_CI.has(name)), async () => {
     const run = await runPlan(plan)
     const problems = [...run.world.errors, ...run.violations.map(({ text }) => text)]
     expect(problems, reportOf(run, `--scenario ${name}`)).toEqual([])

@@ -2,6 +2,7 @@
 import { crc32 } from 'node:zlib'
 import { appliesTo, type Plan, type Step, STEP_KINDS, STEP_TYPES, type StepKind } from '../../lab/world/plan.ts'
 import { nodesOf } from '../../lab/world/spec.ts'
+import { ROWS } from '../../lab/world/steps/allowances.ts'
 import { cover } from '../cover.ts'
 import { type NamedSite, SITES, type Target } from './sites.ts'
 
@@ -142,7 +143,7 @@ export const SINGLE_FAULTS: readonly SingleFault[] = SITES.flatMap((site) =>
   ),
 )
 
-/** Returns every kind in every address mode, and every pair of site, target and duration up to 35 s. */
+/** Returns every kind, every guarantee in every address mode, and every pair of site, target and duration up to 35 s. */
 export function sampleOfSingleFaults(): SingleFault[] {
   // Small sites and short faults cost least, and a fault of the owner that the nodes detect shows most.
   const rankOf = ({ site, target, step }: SingleFault): number =>
@@ -151,7 +152,8 @@ export function sampleOfSingleFaults(): SingleFault[] {
   return cover(
     candidates.toSorted((a, b) => rankOf(a) - rankOf(b)),
     ({ site, target, step: { kind, durationMs } }) => [
-      `${kind} ${site.spec.mode}`,
+      kind,
+      `${ROWS[kind]} in ${site.spec.mode}`,
       `${site.name} ${target}`,
       `${site.name} ${durationMs}`,
       `${target} ${durationMs}`,

@@ -6,7 +6,8 @@ import { canAsk } from '../sides.ts'
 import type { Site } from '../site.ts'
 import { addressesOf, nodesOf, type SiteSpec } from '../spec.ts'
 
-const ROWS: Readonly<Record<StepKind, keyof typeof GUARANTEES>> = {
+/** The row of the guarantees for each kind of step. */
+export const ROWS: Readonly<Record<StepKind, keyof typeof GUARANTEES>> = {
   restart: 'unnoticed',
   'restart-all': 'unnoticed',
   reload: 'unnoticed',
