@@ -8,7 +8,7 @@ import type { Wiring } from './wiring.ts'
 
 export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
   const { host, config, cluster, membership, undo, eventLog, log } = wiring
-  const { datapath, control, prober } = core
+  const { datapath, control, reachability } = core
   const { programs } = wiring.choice
   const isContinued = programs?.isContinued === true
   if (programs !== undefined) {
@@ -25,7 +25,7 @@ export function wireFlows(wiring: Wiring, core: Core): FlowHandoff {
     asking: membership,
     datapath,
     sockets,
-    prober,
+    reachability,
     known: cluster.knownBefore,
     isUnjoined: () => control.clusterState.isUnjoined,
     resumed: isContinued ? configuredVips(config) : [],

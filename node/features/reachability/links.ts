@@ -21,6 +21,8 @@ const SHARED_MS = 1_000
 const IPV6_ROUTERS_MS = 1_000
 /** Number of requests that a suspect's host must leave unanswered. */
 const HOST_ROUNDS_MIN = 4
+/** Interval between the requests of `hostState`, and the number of unanswered rounds that outweigh an earlier reply. */
+const HOST_STATE = { everyMs: 500, rounds: 6 }
 const FORGET_MS = 60_000
 /** Maximum number of live peers, and of lost peers, among the witnesses of a link. */
 const PEERS_MAX = 3
@@ -44,6 +46,7 @@ const SCOPES = {
 export type Scope = keyof typeof SCOPES
 /** A scope, or some given hosts and the source address of the requests to them. */
 export type Witnesses = Scope | { addresses: readonly string[]; kind: Kind; from?: ProbeLink }
+export type HostState = 'unknown' | 'answers' | 'silent'
 export type Link = ClusterState['links']['claimLinks'][number]
 
 /** The results of the probes of some witnesses on one link. All times are those at which a request was sent. */
@@ -139,6 +142,15 @@ export class Links {
     const seen = this.observe(link, host, everyMs)
     const isSilent = seen.unanswered > HOST_ROUNDS_MIN && seen.silentMs(statusSinceMs) > REPLY_MS && !seen.hasFailed
     return this.observe(link, 'any', everyMs).answeredMs >= seen.askedMs - 2 * everyMs && isSilent
+  }
+
+  /** Whether one host has answered since `sinceMs`, and still does. It needs no witness. Call it repeatedly. */
+  hostState(link: Link, { address, kind }: Witness, sinceMs: number, onAnswer: () => void): HostState {
+    const { everyMs, rounds } = HOST_STATE
+    const seen = this.observe(link, { addresses: [address], kind }, everyMs, onAnswer)
+    // The reply to another caller's request is recent enough for as long as no new request is due.
+    if (seen.answeredMs >= sinceMs - everyMs && seen.unanswered <= rounds) return 'answers'
+    return seen.silentMs(sinceMs) >= rounds * REPLY_MS ? 'silent' : 'unknown'
   }
 
   /** Like `ask`, for one link. */

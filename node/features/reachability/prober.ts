@@ -15,10 +15,8 @@ import { lacksEthernet } from '../../host/links/vpn.ts'
 export const PROBES_PER_SECOND = {
   /** Duplicate address detection: 1,024 VIPs every 200 ms. */
   'vip-in-use': 6_144,
-  /** 14 witnesses on each of 16 segments, and the hosts of 100 suspect VIP owners, every 50 ms. */
-  witness: 7_168,
-  /** The hosts of all peers every 500 ms. */
-  'previous-owner': 2_048,
+  /** 14 witnesses on each of 16 segments and the hosts of 100 suspect VIP owners every 50 ms, and all peers every 500 ms. */
+  witness: 9_216,
   /** One VIP and up to 17 addresses of its claimant every 75 ms. */
   'vip-claim': 256,
   /** The hosts of all peers at once. A host's ARP request and its ping count as one probe. */

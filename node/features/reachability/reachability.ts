@@ -10,6 +10,7 @@ import type { Snapshot } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
+import { neighbourAddress } from '../../host/links/pool-subnets.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import { lastPathReplyMs } from '../../state/path-choice.ts'
 import { AddressWatch } from './address-watch.ts'
@@ -17,7 +18,7 @@ import { PublicPeers } from './floating-uplink.ts'
 import { HolderProbe } from './holder-probe.ts'
 import { probeHost } from './host-probe.ts'
 import { Hosts, MASS_WINDOW_MS } from './hosts.ts'
-import { Links } from './links.ts'
+import { Links, type HostState } from './links.ts'
 import type { Prober } from './prober.ts'
 
 /** Number of a lost holder's addresses that are watched for a sign of its life. Some may have no TCP service. */
@@ -103,6 +104,18 @@ export class Reachability {
     last.wasRouted ||= reach === 'routed'
     if (reach !== undefined) last.isOffline = reach === 'missing' || (reach === 'unrouted' && last.wasRouted)
     return last.isOffline
+  }
+
+  /** See `Links.hostState`. Undefined if this node cannot forward packets to the peer by MAC address. */
+  hostOnLink(id: string, sinceMs: number, onAnswer: () => void): HostState | undefined {
+    const { known, links } = this.#options.clusterState()
+    const peer = known.find((one) => one.id === id)
+    const path = peer?.allowedPaths.link
+    const link = links.claimLinks.find(({ address }) => address === path?.ours.address)
+    const kind = peer?.status === 'alive' ? 'peer' : 'lost'
+    return (
+      path && link && this.links.hostState(link, { address: neighbourAddress(path.theirs), kind }, sinceMs, onAnswer)
+    )
   }
 
   /** Updates `hosts`, and probes those that are wanted. Call it in every control loop round. */

@@ -10,10 +10,10 @@
  */
 import type { SnapshotAddress } from '../../../../datapath/snapshot.ts'
 import { STARTUP_HOLD_MS } from '../../../base/constants.ts'
-import { HOST_ARP_TIMEOUT_MS, type Prober } from '../../reachability/prober.ts'
+import type { HostState } from '../../reachability/links.ts'
+import type { Reachability } from '../../reachability/reachability.ts'
 import { type EntryFlows, HOLD_MS } from './entry-flows.ts'
 import type { FlowLookup } from './flow-lookup.ts'
-import type { OnLinkHost } from './handoff-view.ts'
 import { memberOf, type SyncContext } from './sync-context.ts'
 
 /** After startup, a previously known peer that has not been seen counts as a dead peer with flows for this long. */
@@ -25,7 +25,7 @@ const UNSEEN_MS = 30_000
 const WAITING_MS = 10_000
 
 export interface FlowMissInputs {
-  prober: Pick<Prober, 'neighbour'>
+  reachability: Pick<Reachability, 'hostOnLink'>
   /** Ids of the peers known before this daemon started. */
   known: Iterable<string>
   isUnjoined?: () => boolean
@@ -37,10 +37,11 @@ export class FlowMissActions {
   readonly #context: SyncContext & FlowMissInputs
   readonly #entry: EntryFlows
   readonly #lookup: FlowLookup
-  readonly #previous: PreviousVipOwners
   readonly #startedMs: number
   /** Previously known peers that have not reported their flows since startup. */
   readonly #unseen: Set<string>
+  /** The hosts of dead previous VIP owners, by node id. If only the daemon has died, the kernel still serves its sockets. */
+  #previous = new Map<string, { sinceMs: number; state: HostState }>()
   #actions = ''
   #version = 0
   #isOutdated = false
@@ -49,7 +50,6 @@ export class FlowMissActions {
     this.#context = context
     this.#entry = entry
     this.#lookup = lookup
-    this.#previous = new PreviousVipOwners(context.prober)
     this.#startedMs = context.now()
     this.#unseen = new Set(context.known)
     this.#unseen.delete(context.membership.id)
@@ -98,7 +98,7 @@ export class FlowMissActions {
     const isAnyUnseen = this.#isAnyUnseen(UNSEEN_MS)
     if (sync.previous !== undefined) {
       const { id } = sync.previous
-      const state = this.#previous.stateOf(id)
+      const state = this.#previous.get(id)?.state
       // Hold the packets until the probe of the previous owner's host has a result, which takes a few milliseconds.
       if (state === 'unknown' && now() - sync.sinceMs < HOLD_MS) return { do: 'hold' }
       // A daemon that is back resets the connections that it does not know. If they may be another peer's, ask instead.
@@ -120,13 +120,13 @@ export class FlowMissActions {
 
   /** Call it every control loop round. */
   update(): void {
-    const { reconciler, now } = this.#context
+    const { reconciler } = this.#context
     this.#isOutdated = false
     if (this.#isAnyUnseen(UNSEEN_MS)) {
       const awaited = new Set(this.#entry.syncs.keys().flatMap((address) => this.#entry.awaited(address)))
       for (const { id } of reconciler.peers) if (!awaited.has(id)) this.#unseen.delete(id)
     }
-    this.#previous.watch(this.#hostsToProbe(), () => this.update(), now())
+    this.#followPrevious()
     // The addresses without a flow sync depend on these values.
     const conditions = [
       this.#isAnyUnseen(STARTUP_HOLD_MS),
@@ -141,18 +141,19 @@ export class FlowMissActions {
   }
 
   /** A dead previous owner is probed until its next daemon's flows are synced. Its kernel would reset any other flow. */
-  #hostsToProbe(): Map<string, OnLinkHost> {
-    const { reconciler, view } = this.#context
-    const hosts = new Map<string, OnLinkHost>()
+  #followPrevious(): void {
+    const { reconciler, reachability, now } = this.#context
+    const before = this.#previous
+    this.#previous = new Map()
     for (const [address, { previous }] of this.#entry.syncs) {
-      if (previous === undefined || hosts.has(previous.id)) continue
+      if (previous === undefined || this.#previous.has(previous.id)) continue
       const { id } = previous
-      if (this.#previous.stateOf(id) === undefined && memberOf(this.#context, id)?.status !== 'dead') continue
+      if (!before.has(id) && memberOf(this.#context, id)?.status !== 'dead') continue
       if (reconciler.peerOf(id) !== undefined && !this.#entry.awaited(address).includes(id)) continue
-      const host = view().arpQueryTo(id)
-      if (host !== undefined) hosts.set(id, host)
+      const sinceMs = before.get(id)?.sinceMs ?? now()
+      const state = reachability.hostOnLink(id, sinceMs, () => this.update())
+      if (state !== undefined) this.#previous.set(id, { sinceMs, state })
     }
-    return hosts
   }
 
   #isAnyUnseen(withinMs: number): boolean {
@@ -170,71 +171,5 @@ export class FlowMissActions {
 
   get #isAlone(): boolean {
     return this.#context.membership.members().every(({ self, status }) => self || status === 'left')
-  }
-}
-
-const EVERY_MS = 500
-/**
- * Number of consecutive probe timeouts after which a host is considered unresponsive. One timeout is not enough,
- * because a single reply may get lost.
- */
-const TIMEOUTS_MAX = 2
-
-type HostState = 'unknown' | 'answers' | 'silent'
-
-interface Watched {
-  state: HostState
-  silences: number
-  askedMs: number
-  isOpen: boolean
-}
-
-/**
- * Probes whether the hosts of previous VIP owners are up. If only the daemon has died, the kernel still serves its
- * sockets, and flow misses may belong to them. A host is probed by ARP every half second while its node is dead and
- * this node owns its VIP.
- */
-class PreviousVipOwners {
-  readonly #prober: Pick<Prober, 'neighbour'>
-  readonly #byMember = new Map<string, Watched>()
-
-  constructor(prober: Pick<Prober, 'neighbour'>) {
-    this.#prober = prober
-  }
-
-  /**
-   * Sends the probes that are due. Call it every control loop round.
-   * @param wanted the ARP request for each node to probe, by node id
-   * @param changed called when a host's state changes
-   */
-  watch(wanted: ReadonlyMap<string, OnLinkHost>, changed: () => void, nowMs: number): void {
-    for (const id of this.#byMember.keys()) if (!wanted.has(id)) this.#byMember.delete(id)
-    for (const [id, query] of wanted) {
-      const watched = this.#byMember.getOrInsert(id, {
-        state: 'unknown',
-        silences: 0,
-        askedMs: -Infinity,
-        isOpen: false,
-      })
-      if (watched.isOpen || nowMs - watched.askedMs < EVERY_MS) continue
-      watched.isOpen = true
-      watched.askedMs = nowMs
-      void this.#ask(watched, query, changed)
-    }
-  }
-
-  /** Returns the probe state of a peer's host; undefined if the host is not being probed. */
-  stateOf(id: string): HostState | undefined {
-    return this.#byMember.get(id)?.state
-  }
-
-  async #ask(watched: Watched, { link, target }: OnLinkHost, changed: () => void): Promise<void> {
-    const before = watched.state
-    const { is } = await this.#prober.neighbour('previous-owner', link, target, HOST_ARP_TIMEOUT_MS)
-    watched.isOpen = false
-    if (is === 'failed') return
-    watched.silences = is === 'answers' ? 0 : watched.silences + 1
-    if (is === 'answers' || watched.silences >= TIMEOUTS_MAX) watched.state = is
-    if (watched.state !== before) changed()
   }
 }

@@ -6,7 +6,6 @@ import type { PreviousVipOwner } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { rendezvous } from '../../../state/name-hashes.ts'
 import { lastPathReplyMs } from '../../../state/path-choice.ts'
-import type { ProbeLink } from '../../reachability/prober.ts'
 
 /** Number of peers that get copies of an address's UDP sessions. Routers may choose any node for an anycast VIP. */
 const STANDBYS_MAX = { floating: 4, anycast: 16 }
@@ -15,12 +14,6 @@ const STANDBYS_MAX = { floating: 4, anycast: 16 }
 interface Standbys {
   ids: readonly string[]
   daemons: string
-}
-
-/** A peer's address, and the local interface on the same L2 segment. */
-export interface OnLinkHost {
-  link: ProbeLink
-  target: string
 }
 
 export interface HandoffView {
@@ -58,8 +51,6 @@ export interface HandoffView {
   isOurs: (address: number) => boolean
   /** Returns the 16-byte IPv6 service address for an address number. */
   vipIpv6: (vip: number) => Uint8Array | undefined
-  /** Returns the ARP request that probes a peer's host; undefined without a shared L2 segment. */
-  arpQueryTo: (id: string) => OnLinkHost | undefined
 }
 
 /** Returns a getter for the current view. The view is cached until the membership or the links change. */
@@ -91,7 +82,7 @@ function standbysAmong({ members, addresses }: ClusterState, vip: number): Stand
 }
 
 function handoffView(latest: () => ClusterState): HandoffView {
-  const { known, addresses, self, links } = latest()
+  const { known, addresses, self } = latest()
   const standbys = new Map<number, Standbys>()
   const byId = new Map(known.map((one) => [one.id, one]))
   const byIndex = new Map(known.map((one) => [one.index, one]))
@@ -150,12 +141,6 @@ function handoffView(latest: () => ClusterState): HandoffView {
     vipIpv6(vip) {
       const row = addresses.find(({ address }) => ipNumber(address) === vip)
       return row && parseIpv6(row.address)
-    },
-    arpQueryTo(id) {
-      const link = byId.get(id)?.allowedPaths.link
-      const ifindex = link === undefined ? undefined : links.ifindexOf.get(link.ours.address)
-      if (link === undefined || ifindex === undefined) return undefined
-      return { link: { ...link.ours, ifindex }, target: link.theirs.address }
     },
   }
 }

@@ -106,3 +106,19 @@ it.each<[name: string, answers: (target: string) => boolean | 'failed', silentAf
   await repeat(20, 50, () => verdicts.push(links.isHostSilent(members[2]!, link.segment, 50)))
   expect(verdicts.indexOf(true)).toBe(silentAfter)
 })
+
+it.each<[name: string, answers: (nowMs: number) => boolean, changes: string[]]>([
+  ['answers', () => true, ['0 unknown', '100 answers']],
+  ['is down', () => false, ['0 unknown', '1000 silent']],
+  ['loses some requests', (nowMs) => nowMs < 500 || nowMs > 1_000, ['0 unknown', '100 answers']],
+  ['goes down', (nowMs) => nowMs < 500, ['0 unknown', '100 answers', '1500 silent']],
+  ['returns', (nowMs) => nowMs > 1_900, ['0 unknown', '1000 silent', '2500 answers']],
+])('the state of a host that %s', async (_, answers, changes) => {
+  const { links, link } = network(() => answers(Date.now()))
+  const seen: string[] = []
+  await repeat(30, 100, () => {
+    const state = links.hostState(link, { address: LOST, kind: 'lost' }, 0, () => undefined)
+    if (seen.at(-1)?.endsWith(state) !== true) seen.push(`${Date.now()} ${state}`)
+  })
+  expect(seen).toEqual(changes)
+})

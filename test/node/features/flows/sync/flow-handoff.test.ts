@@ -31,7 +31,6 @@ import {
   type PulledFlows,
   type PullRequest,
 } from '../../../../../node/features/flows/sync/flow-messages.ts'
-import { fakeProber } from '../../../fake-prober.ts'
 import { PLAIN_VIEW } from './sync-bench.ts'
 
 const P = '10.1.0.101'
@@ -78,7 +77,7 @@ class TestNode {
       },
       datapath: this.datapath,
       sockets: source,
-      prober: fakeProber(),
+      reachability: { hostOnLink: () => undefined },
       known: [],
       scope: () => new SocketScope([numberOf(P)], [80]),
       isService: (protocol, port) => port === (protocol === PROTOCOL_TCP ? 80 : 53),

@@ -14,9 +14,8 @@ it.each([
   const a = await SyncBench.start({
     known: ['id-c'],
     isAnyUndecided: () => status === 'dead' || other === 'dead',
-    prober: { neighbour: async () => ({ is: 'answers' }) as never },
+    reachability: { hostOnLink: () => 'answers' },
   })
-  a.view.arpQueryTo = () => ({}) as never
   a.set('b', 'dead')
   a.asks.prepare('id-b', 'pull', never)
   if (other === 'not synced') a.asks.prepare('id-c', 'pull', never)

@@ -21,7 +21,6 @@ import { FakeDatapath } from '../../../../compliance/fake-datapath.ts'
 import { socketsOn } from '../../../../system/sockets/socket-lists.ts'
 import { Cleanups } from '../../../../gossip/links/loopback-cluster.ts'
 import { untilPasses } from '../../../../patience.ts'
-import { fakeProber } from '../../../fake-prober.ts'
 import { PLAIN_VIEW } from './sync-bench.ts'
 
 const cleanups = new Cleanups()
@@ -52,7 +51,7 @@ class Host {
         counters: () => ({ lists: 0, fromText: 0, translated: 0, interrupted: 0, ignored: 0, incomplete: 0 }),
         close: () => undefined,
       },
-      prober: fakeProber(),
+      reachability: { hostOnLink: () => undefined },
       known: [],
       scope: () => new SocketScope([ipNumber(P)], [80]),
       isService: (_protocol, port) => port === 80,

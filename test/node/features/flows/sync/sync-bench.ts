@@ -20,7 +20,6 @@ import { SocketScope } from '../../../../../system/sockets/local-sockets.ts'
 import { FakeDatapath } from '../../../../compliance/fake-datapath.ts'
 import { socketsOn } from '../../../../system/sockets/socket-lists.ts'
 import { FakeAsks, reading } from '../../../fake-asks.ts'
-import { fakeProber } from '../../../fake-prober.ts'
 import { memberOf } from '../../../members.ts'
 
 export const VIP = '10.1.0.101'
@@ -43,7 +42,6 @@ export const PLAIN_VIEW: HandoffView = {
   isFloatingIp: () => false,
   isOwn: () => false,
   isOurs: () => false,
-  arpQueryTo: () => undefined,
   deadVipOwnerOf: () => undefined,
   vipIpv6: () => undefined,
 }
@@ -103,7 +101,7 @@ export class SyncBench {
         counters: () => ({ lists: 0, fromText: 0, translated: 0, interrupted: 0, ignored: 0, incomplete: 0 }),
         close: () => undefined,
       },
-      prober: fakeProber(),
+      reachability: { hostOnLink: () => undefined },
       known: [],
       scope: () => scope,
       isService: (_protocol, port) => port === 80,
