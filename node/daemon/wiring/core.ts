@@ -42,7 +42,6 @@ export function wireCore(wiring: Wiring) {
     nowMs: boottimeMs,
   })
   undo.add('reachability', () => reachability.close())
-  const watched = reachability.addresses(() => undefined)
   const openSocketReader = host.sockets.readers(choice.transparent?.table, (link, target, timeoutMs) =>
     prober.neighbour('dnat-server', link, target, timeoutMs, 'in-use'),
   )
@@ -89,7 +88,7 @@ export function wireCore(wiring: Wiring) {
     mesh,
     encryptionStage: wiring.encryption.stage,
     reachability,
-    addressAnswers: (address) => watched.viewOf(address).is.startsWith('serves'),
+    addressAnswers: (address) => reachability.isAnswering(address),
     firstContact: { seeds: () => seedsOf(wiring), hadPeers: membership.addresses().length > 0, prober },
     routes: host.interfaces.routes,
     nowMs: boottimeMs,

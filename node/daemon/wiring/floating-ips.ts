@@ -2,7 +2,6 @@
 import { hostOf } from '../../../gossip/endpoint.ts'
 import { Saver } from '../../host/files/saver.ts'
 import { coverageOf } from '../../routing/backends.ts'
-import { FloatingIpProbes } from '../../features/ownership/floating-ips/probes.ts'
 import { FloatingIps } from '../../features/ownership/floating-ips/floating-ips.ts'
 import type { HostIdentity } from '../../host/floating-ips/provider.ts'
 import { JoinedFile, removeState, saveState } from '../../features/ownership/floating-ips/saved-state.ts'
@@ -25,7 +24,7 @@ export interface FloatingIpParts {
 /** @returns undefined if the node has no floating IPs @throws HostError E_NO_BPF, E_NO_LIBBPF */
 export function wireFloatingIps(
   wiring: Wiring,
-  { control, leases, prober, reachability, saved }: Core,
+  { control, leases, reachability, saved }: Core,
   handoff: FlowHandoff,
 ): FloatingIpParts | undefined {
   const initial = saved.floatingIps
@@ -67,7 +66,6 @@ export function wireFloatingIps(
       return { ...viewOf(clusterState, leases, joined.see(clusterState.members.length > 1), boottimeMs()), probedPort }
     },
     filter,
-    probes: new FloatingIpProbes(host.interfaces, prober, () => control.clusterState),
     reachability,
     handoff,
     publish(state) {

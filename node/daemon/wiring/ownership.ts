@@ -62,8 +62,7 @@ export function wireOwnership(
   const network: DnsNetwork = {
     openProvider: host.providers.dns,
     hookProvider: (path, nodeName) => hookProvider(host.runProgram, path, nodeName),
-    prober,
-    isOffline: (address) => reachability.isOffline(address),
+    reachability,
   }
   const names = new DnsUpdates({ config, record, membership, warnings, eventLog, network, now: boottimeMs })
   undo.add('names', () => names.close())

@@ -3,22 +3,25 @@
  * and what to do then.
  *
  *   Is this node cut off?            links.ts; from its clients: uplink.ts, floating-uplink.ts
- *   Is a peer's host up?             hosts.ts, host-probe.ts
- *   Does an address answer clients?  address-watch.ts, holder-probe.ts
+ *   Is a peer's host up?             hosts.ts, host-probe.ts; quickly, on a link: links.ts
+ *   Does an address answer clients?  address-watch.ts, holder-probe.ts; a node IP: port-probes.ts
  */
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
-import { formatIpv6 } from '../../../system/ip/ip-text.ts'
+import { formatIpv6, isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
+import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
 import { neighbourAddress } from '../../host/links/pool-subnets.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import { lastPathReplyMs } from '../../state/path-choice.ts'
+import { nodePortsOf } from '../../state/services/node-ports.ts'
 import { AddressWatch } from './address-watch.ts'
 import { PublicPeers } from './floating-uplink.ts'
 import { HolderProbe } from './holder-probe.ts'
 import { probeHost } from './host-probe.ts'
 import { Hosts, MASS_WINDOW_MS } from './hosts.ts'
 import { Links, type HostState } from './links.ts'
+import { PortProbes } from './port-probes.ts'
 import type { Prober } from './prober.ts'
 
 /** Number of a lost holder's addresses that are watched for a sign of its life. Some may have no TCP service. */
@@ -41,6 +44,7 @@ export interface ReachabilityOptions {
 export class Reachability {
   readonly links: Links
   readonly publicPeers: PublicPeers
+  readonly ports: PortProbes
   readonly hosts = new Hosts()
   readonly #options: ReachabilityOptions
   readonly #watch: AddressWatch
@@ -57,6 +61,7 @@ export class Reachability {
     this.#options = options
     this.links = new Links({ prober, view: clusterState, ipv6GatewaysOf, nowMs })
     this.publicPeers = new PublicPeers(prober)
+    this.ports = new PortProbes(options)
     const probe = new HolderProbe(interfaces, prober, clusterState)
     const changed = (): void =>
       this.#watchers.forEach((one) => one.addresses.length + one.routine.length > 0 && one.changed())
@@ -84,6 +89,25 @@ export class Reachability {
       answerOf: (address) => this.#watch.answerOf(address),
       viewOf: (address) => this.#watch.viewOf(address),
     }
+  }
+
+  /** Whether an address that any caller watches answers its clients. */
+  isAnswering(address: string): boolean {
+    return this.#watch.viewOf(address).is.startsWith('serves')
+  }
+
+  /** Sends an arrival probe to a floating IP through the provider's network. */
+  probeArrival(address: string): void {
+    const { prober, interfaces, clusterState } = this.#options
+    const { services, wanted, plan } = clusterState()
+    const [port] = nodePortsOf(services.table)
+    const routed = interfaces.routes.defaultInterface()
+    const uplink = wanted.find(({ ifindex }) => ifindex === routed) ?? wanted[0]
+    if (port === undefined || uplink === undefined) return
+    const source = isIpv6Text(address)
+      ? stableIpv6Of(interfaces.ipv6Listing(), [uplink.interface], plan.vips)
+      : uplink.address
+    if (source !== undefined) prober.arrival(source, address, port)
   }
 
   close(): void {
@@ -144,7 +168,7 @@ export class Reachability {
       holder?.status === 'dead' ? rows.slice(0, HELD_MAX).map(({ address }) => ({ holder, address })) : [],
     )
     this.#held.follow(held.map(({ address }) => address))
-    return held.flatMap(({ holder, address }) => (this.#held.viewOf(address).is.startsWith('serves') ? holder : []))
+    return held.flatMap(({ holder, address }) => (this.isAnswering(address) ? holder : []))
   }
 
   async #probeHost(member: Member, { members, links, config, services, nowMs }: ClusterState): Promise<void> {

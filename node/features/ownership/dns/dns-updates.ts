@@ -7,7 +7,6 @@
  *          ╰── witness.ts
  */
 import { createHash } from 'node:crypto'
-import { isDialableHost } from '../../../../gossip/endpoint.ts'
 import { HELD_ADDRESSES_MAX, type DnsUpdateTask, type Membership } from '../../../../gossip/types.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
@@ -21,13 +20,12 @@ import { AddressStates } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
 import { addressConditions, heldAddresses } from './dns-status.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
-import { PortProbes } from './port-probes.ts'
 import type { DnsProvider, RecordChange } from '../../../host/dns/provider.ts'
 import type { NamesSettings } from '../../../host/dns/open.ts'
 import { Reconciler, type Outcome, type ReconcilerCounts } from './reconciler.ts'
 import { Witness } from './witness.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
-import type { Evidence, Prober } from '../../reachability/prober.ts'
+import type { Reachability } from '../../reachability/reachability.ts'
 
 /**
  * Delay after startup before the first update, so that this node has learned the cluster state and peers have learned
@@ -38,20 +36,16 @@ const LEARNT_MS = 3_000
 const ADVERTISE_MS = 250
 /** Duration of the warning about a manual change. */
 const EDIT_WARNING_MS = 600_000
-/** Number of TCP services that are probed on an unreachable node. */
-const PROBED_PORTS_MAX = 3
 const TASK_DIGITS = 16
 
 type Settings = Pick<Config, 'name' | 'nodeAddress' | 'names' | 'hooks'>
-export type DnsClusterState = DnsInput & Pick<ClusterState, 'isStale' | 'isAwaiting' | 'mayAnnounce' | 'stored'>
+export type DnsClusterState = DnsInput & Pick<ClusterState, 'isStale' | 'isAwaiting' | 'mayAnnounce'>
 
 /** The I/O of DNS failover. */
 export interface DnsNetwork {
   openProvider: (names: NamesSettings) => Promise<DnsProvider>
   hookProvider: (path: string, nodeName: () => string) => DnsProvider
-  prober: Pick<Prober, 'ports'>
-  /** Whether a local address is offline. Witnesses need up to a minute to notice that. */
-  isOffline: (address: string) => boolean
+  reachability: Pick<Reachability, 'isOffline' | 'ports'>
 }
 
 export interface DnsUpdatesOptions {
@@ -90,7 +84,6 @@ export class DnsUpdates {
   readonly #network: DnsNetwork
   readonly #states = new AddressStates()
   readonly #witness: Witness
-  readonly #ports: PortProbes
   #config: Settings
   #tasks: readonly Task[]
   #firstMs: number | undefined
@@ -104,11 +97,6 @@ export class DnsUpdates {
     this.#options = options
     this.#network = options.network
     this.#witness = new Witness((endpoint, timeoutMs) => membership.identify(endpoint, timeoutMs), now)
-    this.#ports = new PortProbes({
-      canReach: (host) => this.#canReach(host),
-      probe: (hosts, timeoutMs) => this.#probe(hosts, timeoutMs),
-      now,
-    })
     this.#config = options.config
     this.#tasks = this.#tasksOf(options.config)
   }
@@ -207,21 +195,11 @@ export class DnsUpdates {
   #verify({ members }: DnsClusterState): void {
     const { id, own = [] } = members.find(({ self }) => self)!.record
     const nodeIps = own.map(({ address }) => address)
-    // Behind 1:1 NAT, the host's own IPv4 address differs from the node IP.
+    // Witnesses need up to a minute to notice this. Behind 1:1 NAT, the host's own IPv4 address differs from the node IP.
     const isOffline = (address: string) =>
-      this.#network.isOffline(isIpv6Text(address) ? address : this.#config.nodeAddress)
+      this.#network.reachability.isOffline(isIpv6Text(address) ? address : this.#config.nodeAddress)
     this.#witness.setOffline(id, nodeIps.filter(isOffline))
     this.#witness.tick()
-  }
-
-  #canReach(host: string): boolean {
-    const own = this.#seen!.members.find(({ self }) => self)!.record
-    return isDialableHost(host, own)
-  }
-
-  #probe(hosts: readonly string[], timeoutMs: number): Promise<Evidence> {
-    const ports = this.#seen!.stored.table.listing('tcp').map(({ port }) => port)
-    return this.#network.prober.ports(hosts, ports.slice(0, PROBED_PORTS_MAX), timeoutMs)
   }
 
   #advertisementOf({ advertised, running }: Task): DnsUpdateTask | undefined {
@@ -262,7 +240,7 @@ export class DnsUpdates {
     const reconciler = new Reconciler({
       provider,
       states: this.#states,
-      silentMs: (hosts) => this.#ports.silentMs(hosts),
+      silentMs: (hosts) => this.#network.reachability.ports.silentMs(hosts),
       now: this.#options.now,
       succeeded: (outcome) => this.#reportSuccess(task, outcome),
       failed: (error, isFirst) => this.#reportFailure(task, error, isFirst),

@@ -22,7 +22,6 @@ import { FloatingIpClaim } from './claim.ts'
 import { FloatingUplink, type PathInput } from '../../reachability/floating-uplink.ts'
 import { MoveRetries, type RetryInput } from './move-retries.ts'
 import { MoveTimer } from './move-timer.ts'
-import type { FloatingIpProbes } from './probes.ts'
 import { ProviderCalls, type ProviderCallsOptions } from './provider-calls.ts'
 import { Receiver } from './receiver.ts'
 import type { SavedState } from './saved-state.ts'
@@ -51,8 +50,7 @@ export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 
   initial: SavedState
   view: () => ClusterView
   filter: Pick<FloatingFilter, 'set' | 'takeArrivals'>
-  probes: Pick<FloatingIpProbes, 'arrival'>
-  reachability: Pick<Reachability, 'addresses' | 'publicPeers'>
+  reachability: Pick<Reachability, 'addresses' | 'probeArrival' | 'publicPeers'>
   handoff: Pick<FlowSync, 'begin' | 'end' | 'isPulledFromAll'> & { repeat(address: string): void }
   /** Advertises and saves the state. */
   publish: (state: SavedState) => void
@@ -211,7 +209,7 @@ export class FloatingIps {
       const hasLiveHolder = view.members.some(({ status, record }) => status === 'alive' && ids.includes(record.id))
       if (view.isActive && !hasLiveHolder) watched.push(address)
       if (isEntry(one, claimants) && timer.takeProbe(receiver.isContested || path.isCutOff, nowMs))
-        this.#options.probes.arrival(address)
+        this.#options.reachability.probeArrival(address)
     }
     this.#watch.follow(watched)
     const paths = this.#tracked.flatMap(({ claim, path }) => (claim.held !== undefined || path.isCutOff ? path : []))

@@ -2,10 +2,11 @@
 import { expect, it } from 'vitest'
 import { QUERIES_MAX, type NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
 import { PROBES_PER_SECOND } from '../../../../node/features/reachability/prober.ts'
-import { PortProbes } from '../../../../node/features/ownership/dns/port-probes.ts'
+import { PortProbes } from '../../../../node/features/reachability/port-probes.ts'
 import { parseMac } from '../../../../system/ip/bytes.ts'
 import { formatIpv4, parseIpv4 } from '../../../../system/ip/ip-text.ts'
 import { fakeProber } from '../../fake-prober.ts'
+import { memberOf } from '../../members.ts'
 
 const LINK = { ifindex: 7, mac: '02:00:00:00:00:01', address: '10.1.0.1' }
 const PEER = '10.1.0.2'
@@ -77,7 +78,8 @@ it('a retransmission gets its own frame', () => {
 })
 
 it.each(['silent', 'failed'] as const)('only timeouts count against a node in DNS: %s', async (is) => {
-  const ports = new PortProbes({ canReach: () => true, probe: async () => ({ is }), now: () => 0 })
+  const state = { self: { member: memberOf('h1') }, stored: { table: { listing: () => [{ port: 80 }] } } } as never
+  const ports = new PortProbes({ prober: { ports: async () => ({ is }) }, clusterState: () => state, nowMs: () => 0 })
   ports.silentMs([PEER])
   await new Promise(setImmediate)
   expect(ports.silentMs([PEER])).toBe(is === 'silent' ? 0 : undefined)
