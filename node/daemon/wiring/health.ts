@@ -115,14 +115,14 @@ export function wireHealth(wiring: Wiring, core: Core) {
 
 function wireEvidence(
   { host, membership, undo }: Wiring,
-  { control, prober }: Core,
+  { control, prober, reachability }: Core,
   deliveryWatch: DeliveryWatch | undefined,
 ): ClientEvidence {
   const evidence = new ClientEvidence({
     clusterState: () => control.clusterState,
     membership,
     prober,
-    interfaces: host.interfaces,
+    routes: reachability.routes,
     diagnosis: control.diagnosis,
     inject: async (syn) => deliveryWatch?.inject(syn),
     nowMs: host.clock.boottimeMs,

@@ -27,8 +27,7 @@ export function wireOwnership(
   const fitness = new FitnessWatch({
     clusterState: () => control.clusterState,
     prober,
-    links: reachability.links,
-    routes: evidence.routes,
+    uplinks: reachability.uplinks,
     routeKind: host.interfaces.routes.routeKind,
     handshakeMs: (address) => evidence.handshakeMs(address),
     publish: (unfit, yielded) => record.setUnfit(unfit, yielded),

@@ -16,6 +16,7 @@ import type { ClusterState } from '../../state/cluster-state.ts'
 import { lastPathReplyMs } from '../../state/path-choice.ts'
 import { nodePortsOf } from '../../state/services/node-ports.ts'
 import { AddressWatch } from './address-watch.ts'
+import { ClientRoutes } from './client-routes.ts'
 import { PublicPeers } from './floating-uplink.ts'
 import { HolderProbe } from './holder-probe.ts'
 import { probeHost } from './host-probe.ts'
@@ -23,6 +24,7 @@ import { Hosts, MASS_WINDOW_MS } from './hosts.ts'
 import { Links, type HostState } from './links.ts'
 import { PortProbes } from './port-probes.ts'
 import type { Prober } from './prober.ts'
+import { Uplinks } from './uplink.ts'
 
 /** Number of a lost holder's addresses that are watched for a sign of its life. Some may have no TCP service. */
 const HELD_MAX = 4
@@ -43,6 +45,8 @@ export interface ReachabilityOptions {
 
 export class Reachability {
   readonly links: Links
+  readonly routes: ClientRoutes
+  readonly uplinks: Uplinks
   readonly publicPeers: PublicPeers
   readonly ports: PortProbes
   readonly hosts = new Hosts()
@@ -60,6 +64,8 @@ export class Reachability {
     const ipv6GatewaysOf = (name: string) => interfaces.routes.ipv6GatewaysOf(name).map((bytes) => formatIpv6(bytes))
     this.#options = options
     this.links = new Links({ prober, view: clusterState, ipv6GatewaysOf, nowMs })
+    this.routes = new ClientRoutes(interfaces)
+    this.uplinks = new Uplinks(this.links, this.routes)
     this.publicPeers = new PublicPeers(prober)
     this.ports = new PortProbes(options)
     const probe = new HolderProbe(interfaces, prober, clusterState)

@@ -10,7 +10,6 @@ import { ipNumber } from '../../../../system/ip/ip-text.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { EvidenceJson } from '../../../base/schema/evidence-api.ts'
-import type { HostInterfaces } from '../../../host/interfaces.ts'
 import { shownAddress } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { aliasNumbersByNodeIp } from '../../../state/own-record.ts'
@@ -21,7 +20,7 @@ import type { Diagnosis } from '../ejection/diagnosis.ts'
 import { serviceOfRow } from '../ejection/ejector.ts'
 import { AddressProbes } from './address-probes.ts'
 import { Arrivals } from './arrivals.ts'
-import { ClientRoutes } from '../../reachability/client-routes.ts'
+import type { ClientRoutes } from '../../reachability/client-routes.ts'
 import { EntryReports } from './entry-reports.ts'
 import {
   answerPeers,
@@ -61,7 +60,7 @@ export interface ClientEvidenceOptions {
   clusterState: () => ClusterState
   membership: Asking
   prober: Prober
-  interfaces: HostInterfaces
+  routes: ClientRoutes
   diagnosis: Pick<Diagnosis, 'stageOf' | 'listSockets'>
   /** Resolves with undefined if the outcome cannot be observed. */
   inject: (syn: InjectedSyn) => Promise<Outcome | undefined>
@@ -74,7 +73,6 @@ export class ClientEvidence {
   readonly #arrivals = new Arrivals(this.#traffic)
   readonly #udp = new UdpEvidence()
   readonly #tcp: TcpEvidence
-  readonly #routes: ClientRoutes
   readonly #reports: EntryReports
   readonly #probes: AddressProbes
   readonly #moved: MovedAddresses
@@ -87,10 +85,8 @@ export class ClientEvidence {
   constructor(options: ClientEvidenceOptions) {
     const { membership, nowMs } = options
     this.#options = options
-    this.#routes = new ClientRoutes(options.interfaces)
     const shared = {
       ...options,
-      routes: this.#routes,
       traffic: this.#traffic,
       inspect: (id: string, request: ServerRequest) => this.#inspectOn(id, request),
     }
@@ -147,10 +143,6 @@ export class ClientEvidence {
   /** See `StatusJson.clientsAt`. */
   get arriving(): string[] {
     return this.#arrivals.addresses(this.#options.clusterState())
-  }
-
-  get routes(): ClientRoutes {
-    return this.#routes
   }
 
   /** Returns when a client last completed a handshake at an address through this node. */
@@ -247,7 +239,7 @@ export class ClientEvidence {
     const vip = clusterState.addresses.find((one) => one.address === address)
     const service = vip && clusterState.services.table.find('tcp', port, address)
     if (vip === undefined || service === undefined) return 'unknown'
-    const ifindex = this.#routes.to(vip, clusterState)?.link.ifindex
+    const ifindex = this.#options.routes.to(vip, clusterState)?.link.ifindex
     const withControl = { ...request, served: request.served ?? this.#tcp.servedClientOf(service.name) }
     return inspectServer(withControl, {
       inject: (client) => inject({ service, port, address, client, ifindex }),

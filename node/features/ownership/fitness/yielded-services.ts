@@ -11,7 +11,6 @@ import { isConnected } from '../../../state/fitness.ts'
 import type { DrainedServices } from '../../../state/own-record.ts'
 import { groupAt } from '../../../state/service-state.ts'
 import { isGossiped } from '../../../state/services/service.ts'
-import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 
 /** Time for an entry node to advertise that it is cut off too, after its next test has begun. */
 const VERDICT_MS = 2_000
@@ -24,22 +23,22 @@ export class YieldedServices {
   }
 
   /**
-   * @param waiting the addresses whose failback is delayed. A role that was yielded does not return before them.
+   * @param isWaiting whether an address's failback is delayed. A role that was yielded does not return before it.
    * @param testMs the interval between an entry node's tests
    */
   update(
     clusterState: ClusterState,
-    cutOff: readonly AnnouncedAddress[],
-    waiting: readonly AnnouncedAddress[],
+    cut: ReadonlySet<string>,
+    isWaiting: (address: string) => boolean,
     testMs: number,
     nowMs: number,
   ): DrainedServices {
     const { addresses, services } = clusterState
     // Roles, sticky clients and UDP sessions do not move back for free, so they wait for that verdict.
     const isCertain = (name: string): boolean => nowMs - (this.#sinceMs.get(name) ?? nowMs) >= testMs + VERDICT_MS
-    const cut = new Set(cutOff.map(({ address }) => address))
-    const taken = [...cutOff, ...waiting].filter(({ address, vipOwners }) =>
-      vipOwners.some((owner) => isConnected(owner, address)),
+    const taken = addresses.filter(
+      ({ address, vipOwners }) =>
+        (cut.has(address) || isWaiting(address)) && vipOwners.some((owner) => isConnected(owner, address)),
     )
     const elsewhere = new Set(taken.map(({ address }) => address))
     const all = addresses.map(({ address }) => address)
