@@ -33,7 +33,7 @@ export interface FirstPacket {
 export function writeFirstPacket(
   bytes: Uint8Array,
   packet: FirstPacket,
-  { tcpTtl = 64, udpTtl = 1, sequence = SEQUENCE } = {},
+  { tcpTtl = 64, udpTtl = 1, sequence = SEQUENCE, acknowledgement = 0 } = {},
 ): number {
   const isTcp = packet.protocol === 'tcp'
   const protocol = isTcp ? PROTOCOL_TCP : PROTOCOL_UDP
@@ -44,6 +44,7 @@ export function writeFirstPacket(
   put16(bytes, at + 2, packet.port)
   if (isTcp) {
     put32(bytes, at + 4, sequence + Number(packet.isReset))
+    put32(bytes, at + 8, acknowledgement)
     bytes[at + 12] = (TCP_BYTES / 4) << 4
     bytes[at + 13] = packet.isReset ? TCP_RST : TCP_SYN
     put16(bytes, at + 14, 64_240)

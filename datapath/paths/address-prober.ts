@@ -74,6 +74,8 @@ export interface AddressProbe {
   port: number
   /** Whether to send an arrival probe instead of an address probe. */
   isArrival?: boolean
+  /** Names the sender of an owner probe (../rules/owner-answer.ts). */
+  token?: number
 }
 
 /** `failed`: this host could not send or receive, so the probe proves nothing. */
@@ -81,7 +83,7 @@ export type AddressReply = 'open' | 'closed' | 'silent' | 'failed'
 /** See ../rules/owner-answer.ts. A reply from anything but a VIP owner's datapath counts as `silent`. */
 export type OwnerReply = number | 'silent' | 'failed'
 
-interface PendingProbe extends Pick<AddressProbe, 'ifindex' | 'nextHop' | 'port' | 'isArrival'> {
+interface PendingProbe extends Pick<AddressProbe, 'ifindex' | 'nextHop' | 'port' | 'isArrival' | 'token'> {
   source: Uint8Array
   destination: Uint8Array
   sourcePort: number
@@ -197,7 +199,8 @@ export class AddressProber {
 
   #transmit(probe: PendingProbe, isReset: boolean): boolean {
     const { bytes, address } = this.#memory
-    const options = { sequence: probeSequence(probe.isArrival), tcpTtl: isReset ? TTL : probe.ttl }
+    const syn = { tcpTtl: probe.ttl, acknowledgement: probe.token ?? 0 }
+    const options = { sequence: probeSequence(probe.isArrival), ...(!isReset && syn) }
     const length = writeFirstPacket(bytes, { ...probe, protocol: 'tcp', isReset }, options)
     const to = this.#linkAddress(probe.source.length > 4 ? ETH_P_IPV6 : ETH_P_IP, probe.ifindex, probe.nextHop)
     return libc.sendto(this.#packetFd, address, length, libc.MSG_DONTWAIT, to, SOCKADDR_LL.bytes) === length

@@ -506,7 +506,8 @@ export class ForwardingCore {
     const service = routing.services.find(PROTOCOL_TCP, packet.destinationPort, packet.destination)
     if (service !== undefined && isDenied(routing, packet, service, packet.isAuthenticated, nowMs)) return VERDICT_DROP
     const isOwner = this.leaseFresh && routing.announced.has(packet.destination)
-    return isOwner ? this.#probe(true) : packet.drop(DROP['probe-stranger'])
+    // If a firewall has cleared the token, this node would take its own answer for another owner's.
+    return isOwner && packet.acknowledgement !== 0 ? this.#probe(true) : packet.drop(DROP['probe-stranger'])
   }
 
   #probe(isOfMember: boolean): number {

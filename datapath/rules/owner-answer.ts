@@ -1,35 +1,39 @@
 /**
  * A VIP owner's answer to an owner probe (../paths/address-prober.ts): the sequence number of a RST, which is 0 in a
- * kernel's RST. The prober computes its own answer in the same way, so any two nodes agree on which one serves more.
+ * kernel's RST. The probe names its sender by a token in the SYN's unused acknowledgment number. Unlike a source address,
+ * the token is the same on all interfaces, in both families and behind NAT, and hosts outside the cluster do not know it.
  *
- *   | 1 | frontends with a primary (5) | all frontends with a healthy backend (10) | end of the node IP (16) |
+ *   sender        answer
+ *   the owner     `ANSWER_HERE`
+ *   a peer        | 1 | frontends with a primary (15) | all frontends with a healthy backend (16) |
+ *   unknown       `ANSWER_UNKNOWN`
+ *
+ * The prober counts its own frontends in the same way, so any two nodes agree on which one serves more.
  */
+import { crc32 } from 'node:zlib'
 import type { Snapshot } from '../snapshot.ts'
 import { tableIndexOf } from './service-index.ts'
 
-const PRIMARIES_MAX = 31
-const FRONTENDS_MAX = 1_023
+export const ANSWER_HERE = 1
+/** Exceeds all counts, so that a node that the owner does not know leaves the VIP alone. */
+export const ANSWER_UNKNOWN = 0xffff_ffff
 
-export function ownerAnswer(
-  services: Readonly<Snapshot['services']>,
-  tables: Snapshot['tables'],
-  nodeIp: number,
-  vip: number,
-): number {
-  let primaries = 0
-  let frontends = 0
-  for (const service of services) {
-    const table = tables[tableIndexOf(service, vip)]!
-    if ((service.address ?? vip) !== vip || table.isDown) continue
-    frontends++
-    if (table.failsClosed) primaries++
-  }
-  const served = (Math.min(primaries, PRIMARIES_MAX) << 10) | Math.min(frontends, FRONTENDS_MAX)
-  return ((1 << 31) | (served << 16) | (nodeIp & 0xffff)) >>> 0
+export function probeToken(nodeId: string): number {
+  return crc32(nodeId)
 }
 
-/** Compares an answer with the one that this node would give. */
+/** Returns the answer for a peer. */
+export function ownerAnswer(services: Readonly<Snapshot['services']>, tables: Snapshot['tables'], vip: number): number {
+  let answer = 2 ** 31
+  for (const service of services) {
+    const table = tables[tableIndexOf(service, vip)]!
+    if ((service.address ?? vip) === vip && !table.isDown) answer += table.failsClosed ? 2 ** 16 + 1 : 1
+  }
+  return answer
+}
+
+/** Compares an answer with the one that this node would give to a peer. */
 export function compareAnswers(answer: number, own: number): 'here' | 'serves' | 'serves-less' {
-  if ((answer & 0xffff) === (own & 0xffff)) return 'here'
-  return answer >>> 16 < own >>> 16 ? 'serves-less' : 'serves'
+  if (answer === ANSWER_HERE) return 'here'
+  return answer < own ? 'serves-less' : 'serves'
 }

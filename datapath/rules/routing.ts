@@ -13,6 +13,7 @@ import {
   isSameCluster,
 } from '../snapshot.ts'
 import { ClientFilters } from './client-filters.ts'
+import { ANSWER_HERE, ANSWER_UNKNOWN, ownerAnswer, probeToken } from './owner-answer.ts'
 import { ServiceIndex, tableIndexOf } from './service-index.ts'
 
 export const MODE_SELF = 0
@@ -139,6 +140,8 @@ export class Routing {
   /** The `macKey` of `SnapshotAddress.clientsMac` by address; −1 if this node lacks the interface. */
   clientsMacs: ReadonlyMap<number, number> = new Map()
   #announced = new Set<number>()
+  /** Member indices by `probeToken`. */
+  readonly #tokens = new Map<number, number>()
   /** This node's IPs, keyed by alias address and by node IP. */
   #ownByAlias: ReadonlyMap<number, LocalAliasAddress> = new Map()
   #ownByOwn: ReadonlyMap<number, LocalAliasAddress> = new Map()
@@ -242,6 +245,7 @@ export class Routing {
     this.hasLoopbackHook.fill(0)
     this.mode.fill(MODE_NONE)
     this.hasRoutedMember = false
+    this.#tokens.clear()
     const addresses = former(this.#memberAddresses, nowMs)
     const proven = former(this.#provenAddresses, nowMs)
     const macs = former(this.#macs, nowMs)
@@ -249,6 +253,7 @@ export class Routing {
     for (const [index, member] of snapshot.members.entries()) {
       if (member === undefined || index >= MEMBERS_MAX) continue
       this.present[index] = 1
+      this.#tokens.set(probeToken(member.id), index)
       this.eligible[index] = member.eligible ? 1 : 0
       this.existing[index] = EXISTING[member.existing]
       this.mode[index] = MODES[member.mode]
@@ -460,6 +465,13 @@ export class Routing {
   /** True if the address is an additional source address of a node, such as a secondary or temporary address. */
   isSourceOfNode(address: number): boolean {
     return this.sourceAddresses.has(address)
+  }
+
+  /** Returns this node's answer to an owner probe with this token. */
+  answerTo(token: number, vip: number): number {
+    const sender = this.#tokens.get(token)
+    if (sender === undefined) return ANSWER_UNKNOWN
+    return sender === this.self ? ANSWER_HERE : ownerAnswer(this.services.source, this.tables, vip)
   }
 
   /** Returns the index of the peer that owns an alias address. Undefined for this node's own aliases. */

@@ -14,7 +14,6 @@ import { OWNER_PROBE_TTL } from '../packet/address-probe.ts'
 import { IPV6_DESTINATION, IPV6_SOURCE } from '../packet/ip-view.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from '../packet/reset.ts'
 import { isOneOf } from '../paths/arp-responder.ts'
-import { ownerAnswer } from '../rules/owner-answer.ts'
 import { cutToKeepalive } from '../packet/keepalive.ts'
 import {
   keepIdentification,
@@ -245,7 +244,7 @@ export class Transmitter {
   answerOwnerProbe(slot: Uint8Array, slotAddress: number): void {
     const { packet, routing, addresses } = this.#core
     const { source, destination: vip, ports, isIpv6 } = packet
-    const answer = ownerAnswer(routing.services.source, routing.tables, routing.ownAddress, vip)
+    const answer = routing.answerTo(packet.acknowledgement, vip)
     const ack = packet.sequence + 1
     if (isIpv6) {
       slot.copyWithin(IP_AT + IPV6_DESTINATION, IP_AT + IPV6_SOURCE, IP_AT + IPV6_DESTINATION)

@@ -126,7 +126,7 @@ function probeAddress(
   const { promise, resolve } = Promise.withResolvers<Outcome>()
   const tuple = { local: parseIpv4(probe.source), localPort, remote: parseIpv4(probe.address), remotePort: probe.port }
   const transmit = (flags: number, sequence: number): void => {
-    const frame = tcpFrame(tuple, { ...SYN, flags, sequence })
+    const frame = tcpFrame(tuple, { ...SYN, flags, sequence, ack: flags === TCP_SYN ? (probe.token ?? 0) : 0 })
     frame.set([...probe.nextHop, ...nic.mac])
     if (ttl !== undefined && flags === TCP_SYN) {
       frame[TTL_AT] = ttl

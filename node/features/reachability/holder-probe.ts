@@ -3,7 +3,7 @@
  * address without a gateway or without a TCP port cannot be probed.
  */
 import type { AddressReply } from '../../../datapath/paths/address-prober.ts'
-import { compareAnswers, ownerAnswer } from '../../../datapath/rules/owner-answer.ts'
+import { compareAnswers, ownerAnswer, probeToken } from '../../../datapath/rules/owner-answer.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
@@ -77,17 +77,18 @@ export class HolderProbe {
     const open = servicesAt(cluster, address).find(
       ({ service: { protocol, allow, deny } }) => protocol === 'tcp' && allow === undefined && deny === undefined,
     )
-    const reply = await this.#prober.owner(route, mac, address, open?.service.ports[0]?.first ?? DISCARD_PORT, REPLY_MS)
+    const port = open?.service.ports[0]?.first ?? DISCARD_PORT
+    const reply = await this.#prober.owner(route, mac, address, port, probeToken(cluster.self.id), REPLY_MS)
     const snapshot = snapshotOf()
     if (reply === 'silent') return reply
     if (reply === 'failed' || snapshot === undefined) return undefined
     // The gateway has just forwarded, so an ARP rate limit need not end the view.
     this.#gateways.set(gatewayKey(route), { mac, atMs: cluster.nowMs })
-    const { services, tables, members, self } = snapshot
+    const { services, tables } = snapshot
     const counted = countsPrimaries(this.#clusterState())
       ? tables
       : tables.map((table) => (table.failsClosed ? { ...table, isDown: true as const } : table))
-    return compareAnswers(reply, ownerAnswer(services, counted, members[self]!.address, ipNumber(address)))
+    return compareAnswers(reply, ownerAnswer(services, counted, ipNumber(address)))
   }
 
   async #gatewayOf(route: ClientRoute, nowMs: number): Promise<string | undefined> {

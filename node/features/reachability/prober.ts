@@ -173,12 +173,13 @@ export class Prober {
     gatewayMac: string,
     address: string,
     port: number,
+    token: number,
     timeoutMs: number,
   ): Promise<OwnerReply> {
     if (!this.#admit('address-watch')) return 'failed'
     this.#addresses ??= this.#probes.addresses()
     return this.#addresses.askOwner(
-      { ifindex: link.ifindex, nextHop: parseMac(gatewayMac), source, address, port },
+      { ifindex: link.ifindex, nextHop: parseMac(gatewayMac), source, address, port, token },
       timeoutMs,
     )
   }

@@ -6,14 +6,22 @@ import {
   ARRIVAL_FIRST_PORT,
   ARRIVAL_PORTS,
 } from '../../../datapath/packet/probes-layout.generated.ts'
+import { ANSWER_UNKNOWN, compareAnswers, ownerAnswer, probeToken } from '../../../datapath/rules/owner-answer.ts'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
-import { type Harness, P2 } from '../../../lab/harness/core-harness.ts'
+import { type Harness, P1, P2, tableOf, vip } from '../../../lab/harness/core-harness.ts'
 import { ipipPacket, type TcpFields, tcpPacket } from '../../../lab/harness/packets.ts'
 import { block, restrict } from './client-filters.ts'
 
 const syn = (fields: TcpFields = {}) =>
   tcpPacket({ source: '10.9.0.9', sourcePort: ARRIVAL_FIRST_PORT, sequence: ADDRESS_PROBE_SEQUENCE, ...fields })
+const ownerProbe = (fields: TcpFields = {}) => syn({ ttl: 254, acknowledgement: probeToken('b'), ...fields })
 const reset = () => syn({ flags: 'R', sequence: ADDRESS_PROBE_SEQUENCE + 1 })
+
+function answer(h: Harness, token: number, fields: TcpFields = {}): number {
+  expect(h.send(ownerProbe({ acknowledgement: token, ...fields }))).toBe('probe')
+  const { routing, packet } = h.core
+  return routing.answerTo(packet.acknowledgement, packet.destination)
+}
 
 function expectOnlyProbes(h: Harness, count: number): void {
   expect([h.count('probesReceived'), h.core.flows.entries]).toEqual([count, 0])
@@ -60,21 +68,35 @@ export function addressProbeRules(Kind: typeof Harness): void {
     ['is answered at a port without a service', { destinationPort: 9 }, true, /^probe$/u],
     ['is not answered by another node', { destination: P2 }, true, /^drop/u],
     ['is not answered after the lease', {}, false, /^drop/u],
+    ['whose token has been cleared is not answered', { acknowledgement: 0 }, true, /^drop/u],
     ['from beyond the next router is an address probe', { ttl: 253 }, true, /^local$/u],
   ])('an owner probe %s', (_name, fields, leaseFresh, verdict) => {
     const h = new Kind()
     h.core.leaseFresh = leaseFresh
-    expect(h.send(syn({ ttl: 254, ...fields }))).toMatch(verdict)
+    expect(h.send(ownerProbe(fields))).toMatch(verdict)
   })
 
   it.each<[string, (blocks: string[]) => Harness]>([
     ['denied', (deny) => restrict(new Kind(), { deny })],
     ['banned', (bans) => restrict(new Kind(), {}, bans)],
-  ])('an owner probe of a %s host is answered only at a port without a service', (_who, make) => {
+  ])('an owner probe of a %s host is answered only at a port without a service, and without counts', (_who, make) => {
     const h = make([block('10.9.0.0/24')])
     h.core.leaseFresh = true
-    expect(h.send(syn({ ttl: 254 }))).toMatch(/^drop/u)
-    expect(h.send(syn({ ttl: 254, destinationPort: 9 }))).toBe('probe')
+    expect(h.send(ownerProbe())).toMatch(/^drop/u)
+    expect(answer(h, probeToken('no member'), { destinationPort: 9 })).toBe(ANSWER_UNKNOWN)
+  })
+
+  it.each<[string, string, Partial<SnapshotTable>, string]>([
+    ['the owner', 'a', {}, 'here'],
+    ['a peer', 'b', {}, 'serves'],
+    ["a peer whose node IP ends like the owner's", 'c', {}, 'serves'],
+    ['a peer that serves more', 'c', { isDown: true }, 'serves-less'],
+    ['an unknown node that serves more', 'd', { isDown: true }, 'serves'],
+  ])('the answer to the owner probe of %s', (_who, id, table, result) => {
+    const h = new Kind(table)
+    h.core.leaseFresh = true
+    const own = ownerAnswer(h.snapshot.services, [tableOf()], vip(P1).address)
+    expect(compareAnswers(answer(h, probeToken(id)), own)).toBe(result)
   })
 
   it.each<[string, TcpFields]>([

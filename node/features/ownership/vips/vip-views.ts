@@ -117,7 +117,7 @@ export class VipViews {
       // An owner's answer says what it serves now, and ends with its lease.
       coverage: view.is === 'serves' ? 'comparable' : coverageOf(address),
       isExpired: false,
-      // An owner that does not know this node repeats its announcements, and would take the VIP back each time.
+      // An owner that has not lost this node repeats its announcements, and would take the VIP back each time.
       hasWritten: answer === 'serves-less' && (this.#overwrites.get(address) ?? 0) > 1,
       isOverwritten: false,
       wasAway: false,
