@@ -343,7 +343,7 @@ export interface Snapshot {
 
 /** Keeps this node from fighting over VIPs with lost peers, which may serve them beyond a partition. */
 export interface SnapshotQuiet {
-  /** The VIPs that get only their initial announcements. */
+  /** The VIPs whose periodic announcements wait until this node's owner probe returns. */
   addresses: readonly number[]
   /** The VIPs that another node has been seen to serve. */
   elsewhere: readonly number[]

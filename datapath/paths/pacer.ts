@@ -48,8 +48,8 @@ interface Announced {
   defendedMs: number
   /** Whether a host other than a lost peer has announced the VIP since the last scheduled announcement. */
   hasConflict: boolean
-  /** Whether the last periodic announcement was left out. */
-  isSkipped?: boolean
+  /** Set if the VIP was quiet at its last turn: the frames of that turn that are still unsent. */
+  withheld?: Uint8Array[] | undefined
 }
 
 export class Pacer {
@@ -92,8 +92,13 @@ export class Pacer {
   setQuiet(quiet: SnapshotQuiet | undefined, nowMs: number): void {
     this.#quiet = quiet
     for (const state of this.#addresses.values())
-      if (state.isSkipped === true && quiet?.addresses.includes(state.address) !== true)
+      if (state.withheld !== undefined && quiet?.addresses.includes(state.address) !== true)
         this.#nextMs = state.nextMs = nowMs
+  }
+
+  /** Returns a quiet VIP's withheld announcement, once. It has already been charged to the rate limit. */
+  release(address: number): Uint8Array[] {
+    return this.#addresses.get(address)?.withheld?.splice(0) ?? []
   }
 
   /** Restarts the announcement schedule of all VIPs after an interruption, such as a control plane stall. */
@@ -117,7 +122,9 @@ export class Pacer {
       }
       const own = this.#announcement(state, nowMs)
       this.#bucket.charge(nowMs, own.length)
-      frames.push(...own)
+      const isPeriodic = state.round >= this.#scheduleMs.length && !state.hasConflict
+      state.withheld = isPeriodic && this.#quiet?.addresses.includes(state.address) === true ? own : undefined
+      if (state.withheld === undefined) frames.push(...own)
       this.#advance(state, nowMs)
     }
   }
@@ -138,13 +145,9 @@ export class Pacer {
   }
 
   /** While frames are scarce, a repeat has only one. From the last initial round on, the kinds of frames take turns. */
-  #announcement(state: Announced, nowMs: number): Uint8Array[] {
-    const { address, round, hasConflict } = state
+  #announcement({ address, round }: Announced, nowMs: number): Uint8Array[] {
     const rounds = this.#scheduleMs.length
-    const isEarly = round < rounds
-    state.isSkipped = !isEarly && !hasConflict && this.#quiet?.addresses.includes(address) === true
-    if (state.isSkipped) return []
-    const whole = this.#framesOf(address, isEarly, nowMs)
+    const whole = this.#framesOf(address, round < rounds, nowMs)
     if (round === 0 || this.#bucket.has(nowMs, Math.min(whole.length, ANNOUNCE_BURST))) return whole
     const kinds = round < 2 * rounds ? this.#framesOf(address, true, nowMs) : whole
     return [kinds[Math.max(0, round - rounds + 1) % kinds.length]!]

@@ -161,11 +161,14 @@ export class Lead {
     }
   }
 
-  /** Handles the current packet, which the core has classified as a path probe or probe reply. */
+  /** Handles the current packet, which the core has classified as a path probe, its reply, or this node's owner probe. */
   probed(bytes: Uint8Array, nowMs: number): void {
-    const bare = this.#ownAddresses.has(this.#core.packet.destination) ? BY_NAT : BY_MAC
-    const came = this.#core.packet.stripped > 0 ? BY_IPIP : bare
-    for (const answer of this.#prober.receive(bytes, this.#core.packet, came, nowMs)) this.#probes.send(answer)
+    const { packet } = this.#core
+    // The gateway points here right now, so an announcement undoes no takeover.
+    if (packet.isAddressProbe) return this.#links.release(packet.destination)
+    const bare = this.#ownAddresses.has(packet.destination) ? BY_NAT : BY_MAC
+    const came = packet.stripped > 0 ? BY_IPIP : bare
+    for (const answer of this.#prober.receive(bytes, packet, came, nowMs)) this.#probes.send(answer)
   }
 
   /** Sends a peer's test probes. @returns their number */

@@ -22,6 +22,7 @@ import {
   VERDICT_RESET,
   VERDICT_WAIT,
 } from '../rules/core.ts'
+import { ANSWER_HERE } from '../rules/owner-answer.ts'
 import { macKey } from '../rules/routing.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import * as libc from '../../system/linux/libc.ts'
@@ -49,7 +50,7 @@ const KEPT_MS = 15_000
 export interface PacketLoopOptions extends Omit<TransmitterOptions, 'framesMax'> {
   /** Channel to the eBPF programs, which handle packets first and punt some of them to this loop. */
   kernel?: Pick<KernelChannel, 'drain'> | undefined
-  /** Called for each path probe. The parsed headers are in the core's `packet`. */
+  /** Called for each path probe, and for this node's own owner probes. The parsed headers are in the core's `packet`. */
   probed: (bytes: Uint8Array, nowMs: number) => void
 }
 
@@ -138,7 +139,7 @@ export class PacketLoop {
     else if (verdict === VERDICT_REPLY) this.#transmit.reply(slot, slotAddress, nowMs)
     else if (verdict !== VERDICT_HOLD || !this.#keep(slot, frameBytes, nowMs)) {
       core.count(verdict)
-      if (verdict === VERDICT_PROBE && packet.isAddressProbe) this.#transmit.answerOwnerProbe(slot, slotAddress)
+      if (verdict === VERDICT_PROBE && packet.isAddressProbe) this.#answerOwnerProbe(slot, slotAddress, nowMs)
       else if (verdict === VERDICT_PROBE) this.#probed(slot, nowMs)
       else if (verdict === VERDICT_RESET) this.#transmit.answerReset(slot)
     }
@@ -146,6 +147,13 @@ export class PacketLoop {
       this.#early.keep(packet, slot, VNET_AT, vnet.VNET_HEADER_BYTES + frameBytes, nowMs)
     }
     if (packet.isFirstFragment && this.#early.waiting > 0) this.#release(nowMs)
+  }
+
+  #answerOwnerProbe(slot: Uint8Array, slotAddress: number, nowMs: number): void {
+    const { routing, packet } = this.#core
+    const answer = routing.answerTo(packet.acknowledgement, packet.destination)
+    if (answer === ANSWER_HERE) this.#probed(slot, nowMs)
+    this.#transmit.answerOwnerProbe(slot, slotAddress, answer)
   }
 
   /**

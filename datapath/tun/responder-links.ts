@@ -177,18 +177,27 @@ export class ResponderLinks {
     if (!restart && nowMs < this.#idleUntilMs) return false
     const isChanged = this.#followIpv6(nowMs)
     for (const open of this.#open) {
-      const { pacer, arp, nd } = open
+      const { pacer } = open
       // Update the socket filters and groups before announcing, so that no request for a new VIP is missed.
       this.#listen(open, nowMs)
       if (restart) pacer.restart(nowMs)
-      for (const frame of pacer.due(nowMs)) {
-        const { socket } = u16(frame, 12) === ETH_P_ARP ? arp : nd!
-        if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
-      }
+      this.#send(open, pacer.due(nowMs))
     }
     const isNdMissing = this.#ipv6.size > 0 && this.#open.some(({ nd }) => nd === undefined)
     this.#idleUntilMs = Math.min(this.nextMs(), isNdMissing ? this.#ndRetryMs : Infinity)
     return isChanged
+  }
+
+  /** Sends a quiet VIP's withheld announcement. Call it only at a moment when the gateway points to this node. */
+  release(address: number): void {
+    if (!this.isPassive) for (const open of this.#open) this.#send(open, open.pacer.release(address))
+  }
+
+  #send({ arp, nd }: OpenLink, frames: readonly Uint8Array[]): void {
+    for (const frame of frames) {
+      const { socket } = u16(frame, 12) === ETH_P_ARP ? arp : nd!
+      if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
+    }
   }
 
   /** Time of the next announcement or retry; Infinity if there is none. */

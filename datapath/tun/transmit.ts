@@ -241,10 +241,9 @@ export class Transmitter {
   }
 
   /** Answers an owner probe to the MAC that delivered it. The routing table would bypass the gateway. */
-  answerOwnerProbe(slot: Uint8Array, slotAddress: number): void {
-    const { packet, routing, addresses } = this.#core
+  answerOwnerProbe(slot: Uint8Array, slotAddress: number, answer: number): void {
+    const { packet, addresses } = this.#core
     const { source, destination: vip, ports, isIpv6 } = packet
-    const answer = routing.answerTo(packet.acknowledgement, vip)
     const ack = packet.sequence + 1
     if (isIpv6) {
       slot.copyWithin(IP_AT + IPV6_DESTINATION, IP_AT + IPV6_SOURCE, IP_AT + IPV6_DESTINATION)

@@ -7,12 +7,13 @@ import { eventually } from '../patience.ts'
 import { answerFrom, dprJson, sh, untilConverged, untilStatus } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2']
+const DEAD_MAC = '02:00:00:00:00:99'
 const RESTRICTED = { services: [{ protocol: 'tcp', port: 80, allow: ['10.9.0.0/24', '2001:db8:0:9::/64'] }] }
 
 for (const [index, [title, datapath, config]] of (
   [
     ['the eBPF datapath', 'bpf', {}],
-    ['the TUN datapath', 'tun', {}],
+    ['the TUN datapath', 'tun', { datapath: { engine: 'tun', workers: 4 } }],
     ['an access list that excludes the nodes', 'bpf', RESTRICTED],
   ] as const
 ).entries()) {
@@ -51,5 +52,15 @@ for (const [index, [title, datapath, config]] of (
     await lab.killHost('h1')
     await untilStatus(lab, 'h2', ({ announces }) => announces.length === 4)
     expect(await servers()).toEqual(['h2', 'h2', 'h2', 'h2'])
+    if (index === 0) return
+
+    // The bridge plays a neighbor that misses more announcements than the four initial ones.
+    await sh(lab, 'switch', 'sysctl -w net.ipv6.conf.br-a.disable_ipv6=0; ip address add 10.1.0.77/24 dev br-a')
+    for (let i = 0; i < 6; i++) {
+      for (const vip of vipsOf('h1'))
+        await sh(lab, 'switch', `ip neighbour replace ${vip} lladdr ${DEAD_MAC} dev br-a nud stale`)
+      const entries = () => sh(lab, 'switch', 'ip neighbour show dev br-a')
+      await eventually('the neighbor follows', entries, (text) => !text.includes(DEAD_MAC))
+    }
   })
 }

@@ -1,9 +1,12 @@
 /** A floating VIP in a partition whose sides both reach the router. The VIP starts on h1. */
 import { describe, expect, it } from 'vitest'
+import { parseArp } from '../../datapath/packet/arp.ts'
 import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
 import { hasPort } from '../../lab/world/network/frames.ts'
+import { parseIpv4 } from '../../system/ip/ip-text.ts'
 import { longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
+import { VIP } from './vip-observer.ts'
 import { after } from './web-responses.ts'
 
 const holders = (c: Cluster) => c.site.world.history.moves.map(({ to }) => to).join(' ')
@@ -19,6 +22,18 @@ function cut(c: Cluster, node: string): () => void {
   return c.drop(
     ({ from, to, isClientPath }) => isNode(from) && isNode(to) && (from === node) !== (to === node) && !isClientPath,
   )
+}
+
+/** Returns the nodes that announce the VIP to a neighbor on the link within a time, once per frame. */
+async function announcers(c: Cluster, ms: number): Promise<string[]> {
+  const senders: string[] = []
+  c.site.world.topology.nics.get('h1')![0]!.switch.plug({
+    owner: 'neighbor',
+    mac: Uint8Array.of(2, 0, 0, 0, 1, 0),
+    receive: (frame, from) => void (parseArp(frame)?.sender === parseIpv4(VIP) && senders.push(from)),
+  })
+  await c.pass(ms)
+  return senders
 }
 
 /** Stops h1 as `dpr node stop` does. @returns a function that starts it again */
@@ -56,6 +71,14 @@ describe('with a view through the gateway', () => {
       await c.pass(8_000)
       c[fault]('h1')
       await c.within(4_000, () => holders(c) === 'h1 h2')
+    }),
+  )
+
+  it.each(['bpf', 'tun'] as const)('the new owner keeps announcing after a power loss (%s)', { tags: 'long' }, (datapath) =>
+    inCluster({ nodes: 2, datapath }, async (c) => {
+      c.powerOff('h1')
+      await c.pass(15_000)
+      for (let i = 0; i < 3; i++) expect(await announcers(c, 6_000)).toContain('h2')
     }),
   )
 

@@ -6,6 +6,7 @@
  *   IPIP                         use the inner header (one level only)
  *   IPIP from an alias address   a reply (docs/design/node-ip.md): client = inner destination
  *   path probe (protocol 253)    queue 0, whose worker runs the prober
+ *   owner probe                  queue 0, whose worker sends the announcements
  *   unfragmented ICMP error      client = destination of the quoted packet
  *   other IPv4                   client = source
  *   IPv6 and 6in4                the same rules, with `ipv6_number`, RFC 4443 errors and aliases in a000::/3
@@ -18,6 +19,7 @@
  * Headers are read with `bpf_skb_load_bytes`, because they may not be in the linear area.
  */
 #include "include/frame.h"
+#include "include/probes-layout.h"
 
 #define IPPROTO_PROBE 253
 /* ICMP error types (RFC 792): unreachable, source quench, time exceeded and parameter problem. */
@@ -45,6 +47,15 @@ inline_always __u32 worker_of(__be32 client)
 	return (h ^ h >> 16) % choice.workers;
 }
 
+/* Takes the offset of a TCP header. */
+inline_always int is_owner_probe(const struct __sk_buff *skb, __u32 at, __u8 ttl)
+{
+	__be32 sequence;
+
+	return ttl >= OWNER_PROBE_TTL_MIN && bpf_skb_load_bytes(skb, at + offsetof(struct tcphdr, seq), &sequence, 4) == 0 &&
+	       sequence == bpf_htonl(ADDRESS_PROBE_SEQUENCE);
+}
+
 /* Hashes the source address or, for an ICMPv6 error (types 1 to 4), the quoted packet's destination. */
 inline_always __u32 worker_of_ipv6(const struct __sk_buff *skb, __u32 at)
 {
@@ -57,6 +68,8 @@ inline_always __u32 worker_of_ipv6(const struct __sk_buff *skb, __u32 at)
 	if (is_reserved_ipv6(&ip.saddr))
 		return worker_of(ipv6_number(&ip.daddr));
 	at += sizeof(ip);
+	if (ip.nexthdr == IPPROTO_TCP && is_owner_probe(skb, at, ip.hop_limit))
+		return 0;
 	if (ip.nexthdr == IPPROTO_ICMPV6 && bpf_skb_load_bytes(skb, at, &type, 1) == 0 && type >= 1 && type <= 4 &&
 	    bpf_skb_load_bytes(skb, at + QUOTED_DESTINATION_IPV6, &quoted, sizeof(quoted)) == 0)
 		return worker_of(ipv6_number(&quoted));
@@ -87,6 +100,8 @@ int dpr_queue(struct __sk_buff *skb)
 	if (ip.protocol == IPPROTO_PROBE)
 		return 0;
 	at += ip.ihl * 4;
+	if (ip.protocol == IPPROTO_TCP && !is_fragment(&ip) && is_owner_probe(skb, at, ip.ttl))
+		return 0;
 	if (ip.protocol == IPPROTO_ICMP && !is_fragment(&ip) && bpf_skb_load_bytes(skb, at, &type, 1) == 0 &&
 	    type < 32 && (QUOTING >> type & 1) && bpf_skb_load_bytes(skb, at + QUOTED_DESTINATION, &quoted, 4) == 0)
 		return worker_of(quoted);

@@ -6,6 +6,7 @@ import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
+import { ADDRESS_PROBE_SEQUENCE } from '../../../datapath/packet/probes-layout.generated.ts'
 import { parseMac } from '../../../system/ip/bytes.ts'
 import { openTap, type Tap } from '../../../datapath/tun/tap.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
@@ -45,10 +46,13 @@ const errorFrom = (type: number, fields = {}) => icmpError({ source: ROUTER, ...
 const tunnelled = (inner: Uint8Array, fields = {}) => ipipPacket({ source: MEMBER, ...fields }, inner)
 const later = { source: CLIENT, protocol: 17, moreFragments: false, fragmentOffset: 1_480, dontFragment: false }
 const reply = { source: '251.0.113.7', destination: CLIENT }
+const ownerProbe = (ttl = 254) => tcpPacket({ source: CLIENT, sequence: ADDRESS_PROBE_SEQUENCE, ttl })
 const echo = (fields = {}) => icmpError({ source: CLIENT, ...fields }, 8, 0, pattern(56))
 
 const OF_THE_CLIENT: [string, Uint8Array][] = [
   ['a SYN', request({ flags: 'S', payload: new Uint8Array(0) })],
+  ['a SYN with the highest TTL', tcpPacket({ source: CLIENT, ttl: 255 })],
+  ['an address probe', ownerProbe(253)],
   ['data from another port', request({ sourcePort: 1 })],
   ['IP options', request({ options: OPTIONS })],
   ['UDP', udpPacket({ source: CLIENT })],
@@ -89,6 +93,8 @@ const OF_THE_LEAD: [string, Uint8Array, number[]?][] = [
     'a tunnel packet with half an IPv6 header',
     ipPacket({ source: MEMBER, protocol: 41 }, new Uint8Array(30).fill(0x60)),
   ],
+  ['an owner probe', ownerProbe()],
+  ['an IPv6 owner probe', ofIpv6(ownerProbe), IPV6],
   ['a truncated header', request().slice(0, 19)],
   ['another version', request().fill(0x65, 0, 1)],
   ['ARP', new Uint8Array(28), [0x08, 0x06]],
@@ -141,6 +147,8 @@ function plainly(packet: Uint8Array): number {
   if (packet[at + 9] === 253) return 0
   let client = number32(at + 12)
   const icmp = at + lengthOf(at)
+  const mayBeProbe = packet[at + 9] === 6 && packet[at + 8]! >= 254 && !inPieces(at) && icmp + 8 <= packet.length
+  if (mayBeProbe && number32(icmp + 4) === ADDRESS_PROBE_SEQUENCE) return 0
   if (packet[at + 9] === 1 && !inPieces(at) && [3, 4, 11, 12].includes(packet[icmp] ?? -1)) {
     if (icmp + 28 <= packet.length) client = number32(icmp + 24)
   }

@@ -61,6 +61,31 @@ describe('a quiet VIP', () => {
     expect(announcements(responder, 210)).toEqual([200, 205])
   })
 
+  it('gets one withheld announcement when the gateway is confirmed to point here', () => {
+    const responder = quietSpeaker()
+    const released = [5, 10, 11, 60, 61].map((untilS) => {
+      announcements(responder, untilS)
+      return responder.release(P).length
+    })
+    expect(released).toEqual([0, 2, 0, 2, 0])
+  })
+
+  it('is announced at the paced rate among 256, and none is left out', () => {
+    const vips = Array.from({ length: 256 }, (_, i) => P + i)
+    const responder = speaker()
+    responder.update(new Set(vips), 0)
+    responder.setQuiet({ addresses: vips, elsewhere: [], macs: [LOST] }, 0)
+    const announced: number[] = []
+    // The probes take turns, 20 a second.
+    for (let turn = 0; turn < 3_000; turn++) {
+      responder.due(50 * turn)
+      const frames = responder.release(vips[turn % vips.length]!)
+      if (turn >= 1_800) announced.push(...frames.map((frame) => parseArp(frame)!.sender))
+    }
+    expect(new Set(announced)).toEqual(new Set(vips))
+    expect(announced.length / 60).toBeLessThan(9)
+  })
+
   it.each([
     ['is not defended against a lost peer', parseMac(LOST), false, []],
     ['is defended against another host, and announced again', CLIENT, true, [13]],

@@ -148,7 +148,7 @@ export class OwnClaims {
     return this.#formers
   }
 
-  /** The VIPs that get no periodic announcements. */
+  /** See `SnapshotQuiet.addresses`. */
   get quiet(): string[] {
     return [...this.#held].flatMap(([address, { isQuiet }]) => (isQuiet ? address : []))
   }
@@ -329,8 +329,8 @@ export class OwnClaims {
   }
 
   /**
-   * Observes a VIP while a lost peer may own it too. Its announcements repeat only if the gateway has never been seen to
-   * follow them. They would otherwise alternate with that peer's.
+   * Observes a VIP while a lost peer may own it too. The VIP is quiet unless the gateway has never been seen to follow
+   * its announcements. They would otherwise alternate with that peer's.
    * @returns the result of the VIP's latest probe
    */
   #observe(address: string, mine: Claimed, input: FailoverInput, nowMs: number): HolderAnswer {
