@@ -38,12 +38,17 @@ for (const [index, [title, datapath, config]] of (
     const servers = () =>
       Promise.all(HOSTS.flatMap(vipsOf).map((vip) => answerFrom(lab, vip.includes(':') ? `[${vip}]` : vip, 60)))
 
+    const verdictsOf = async (host: string) =>
+      (await dprJson<EventJson[]>(lab, host, 'events')).filter(
+        ({ type }) => type === 'claim-refused' || type === 'claimed',
+      )
+    // A node that starts late takes its VIPs back from the other.
+    const earlier = await Promise.all(HOSTS.map(verdictsOf))
     for (const host of HOSTS) await sh(lab, 'switch', `ip link set ${host} type bridge_slave isolated on`)
-    for (const [host, peer] of [HOSTS, HOSTS.toReversed()] as [string, string][]) {
+    for (const [at, host] of HOSTS.entries()) {
+      const peer = HOSTS[1 - at]!
       const verdicts = async () =>
-        (await dprJson<EventJson[]>(lab, host, 'events')).filter(
-          ({ type, member }) => member === peer && (type === 'claim-refused' || type === 'claimed'),
-        )
+        (await verdictsOf(host)).slice(earlier[at]!.length).filter(({ member }) => member === peer)
       const events = await eventually(`${host} decides`, verdicts, ({ length }) => length >= 2)
       expect(events.map(({ why }) => why)).toEqual(vipsOf(peer).map(() => 'another node answers its clients'))
     }
