@@ -74,12 +74,15 @@ describe('with a view through the gateway', () => {
     }),
   )
 
-  it.each(['bpf', 'tun'] as const)('the new owner keeps announcing after a power loss (%s)', { tags: 'long' }, (datapath) =>
-    inCluster({ nodes: 2, datapath }, async (c) => {
-      c.powerOff('h1')
-      await c.pass(15_000)
-      for (let i = 0; i < 3; i++) expect(await announcers(c, 6_000)).toContain('h2')
-    }),
+  it.each(['bpf', 'tun'] as const)(
+    'the new owner keeps announcing after a power loss (%s)',
+    { tags: 'long' },
+    (datapath) =>
+      inCluster({ nodes: 2, datapath }, async (c) => {
+        c.powerOff('h1')
+        await c.pass(15_000)
+        for (let i = 0; i < 3; i++) expect(await announcers(c, 6_000)).toContain('h2')
+      }),
   )
 
   it('an owner whose own server is down keeps the VIP while it redirects', () =>
