@@ -6,13 +6,12 @@ import type { AddressReply } from '../../../datapath/paths/address-prober.ts'
 import { compareAnswers, ownerAnswer, probeToken } from '../../../datapath/rules/owner-answer.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
-import type { HostInterfaces } from '../../host/interfaces.ts'
 import { healthyNodesOf, servableAt, servicesAt } from '../../routing/backends.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import { shareOf, votersOf } from '../../state/quorum.ts'
 import { groupAt, type ServiceState } from '../../state/service-state.ts'
 import { singlePorts } from '../../state/services/service.ts'
-import { ClientRoutes } from './client-routes.ts'
+import type { ClientRoutes } from './client-routes.ts'
 import type { HolderAnswer } from './address-watch.ts'
 import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
 
@@ -31,10 +30,10 @@ export class HolderProbe {
   readonly #routes: ClientRoutes
   readonly #gateways = new Map<string, { mac: string; atMs: number }>()
 
-  constructor(interfaces: HostInterfaces, prober: Prober, clusterState: () => ClusterState) {
+  constructor(routes: ClientRoutes, prober: Prober, clusterState: () => ClusterState) {
     this.#prober = prober
     this.#clusterState = clusterState
-    this.#routes = new ClientRoutes(interfaces)
+    this.#routes = routes
   }
 
   /** Never rejects. */

@@ -68,7 +68,7 @@ export class Reachability {
     this.uplinks = new Uplinks(this.links, this.routes)
     this.publicPeers = new PublicPeers(prober)
     this.ports = new PortProbes(options)
-    const probe = new HolderProbe(interfaces, prober, clusterState)
+    const probe = new HolderProbe(this.routes, prober, clusterState)
     const changed = (): void =>
       this.#watchers.forEach((one) => one.addresses.length + one.routine.length > 0 && one.changed())
     const ask = (address: string) =>
