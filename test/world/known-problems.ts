@@ -108,13 +108,25 @@ function startsCutOff(run: Run, backend: string, lostMs: number, movedMs: number
 }
 
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
-  // No running node knows the connection: its host died before it could list it, or together with the list's keeper.
+  // No running node knows the connection: its host died or lost the address before it could list it, or died together
+  // with the list's keeper.
   problem(
     'idle-clients-not-listed',
-    { invariants: ['dead connections are reset'], causes: ['power-loss', 'stop'], withinS: 45, isSingle: true },
+    {
+      invariants: ['dead connections are reset'],
+      causes: ['power-loss', 'stop', 'blind-partition'],
+      withinS: 45,
+      isSingle: true,
+    },
     ({ connection, atMs }, run) => {
       const { address, backend, startedMs } = connection
       if (arrivesWithoutDpr(run, address, startedMs)) return false
+      const partitions = stepsIn(run, ['blind-partition'], startedMs)
+      if (
+        partitions.some(({ toMs }) => toMs >= atMs) &&
+        holderOf(run, address, startedMs) !== holderOf(run, address, atMs)
+      )
+        return true
       const ends = stepsIn(run, ['power-loss', 'stop'], startedMs - STARTUP_MS, atMs)
       return ends.some(
         ({ node, fromMs }) =>
