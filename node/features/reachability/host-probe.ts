@@ -8,8 +8,7 @@
  *                       is alone on its segments, any live peer is a witness.
  *   node-IP mode ─────▶ ICMP and TCP. Any live peer is a witness, since equal segment names may be different networks.
  *
- * Two nodes without a common segment have only a local router as witness. In a larger cluster in which no peer responds,
- * this host's uplink has more likely failed.
+ * A node that has lost all its peers has only a local router as witness.
  */
 import type { Attachment, Member } from '../../../gossip/types.ts'
 import { NO_MAC } from '../../../system/ip/bytes.ts'
@@ -51,7 +50,7 @@ export async function probeHost(
     return link.up && link.mac !== NO_MAC && there && there.mac !== NO_MAC ? { link, target: there.address } : []
   })
   const others = members.filter(({ self, status, record: { id } }) => !self && status !== 'left' && id !== record.id)
-  const scope = arp !== undefined ? 'any' : others.length === 0 ? 'routers' : undefined
+  const scope = arp !== undefined ? 'any' : others.every(({ status }) => status === 'dead') ? 'routers' : undefined
   if (scope !== undefined) links.ask(scope, SAME_ROUND_MS, arp?.link.segment)
   const port = (arp === undefined ? servicePort : undefined) ?? record.gossipPort
   const pinged = arp === undefined || attachments.length > 1 ? { address: memberAddress(record), port } : undefined

@@ -29,7 +29,7 @@ it.each<[name: string, target: Member, others: Member[], Replies, HostFinding]>(
   ['ping not sent', FAR, [LIVE], { routed: 'failed' }, 'unknown'],
   ['two nodes and a router', FAR, [memberOf('h3', {}, { status: 'left' })], {}, 'unvouched'],
   ['two nodes without a router', FAR, [], { hasWitness: false }, 'unknown'],
-  ['all peers are lost, so the uplink may be down', FAR, [memberOf('h3', {}, { status: 'dead' })], {}, 'unknown'],
+  ['all peers are lost, and the router answers', FAR, [memberOf('h3', {}, { status: 'dead' })], {}, 'unvouched'],
   ['alone on its segment, and any peer reports', FAR, [LIVE], {}, 'silent'],
   ['the only report is old', FAR, [memberOf('h3', {}, { report: { ageMs: 3_000 } })], {}, 'unknown'],
   ['a peer on its segment reports', FAR, [LIVE, beside('alive')], {}, 'silent'],
