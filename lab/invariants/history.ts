@@ -145,6 +145,11 @@ export class History {
     this.#now = now
   }
 
+  /** Records that an operation has waited, and takes effect only now. */
+  proceed(): void {
+    this.changes.push({ atMs: this.#now(), active: this.changes.at(-1)!.active })
+  }
+
   /** Records the start of a fault or an operation. @returns a function that records its end */
   begin(name: string, allowance = FAULT_ALLOWANCE): () => void {
     this.allowances.set(name, allowance)

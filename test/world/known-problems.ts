@@ -94,6 +94,16 @@ function arrivesWithoutDpr(run: Run, address: string, atMs: number): boolean {
   )
 }
 
+/** The longest time in which the nodes read an assignment, and the clients send their next packet. */
+const ASSIGNMENT_READ_MS = 5_000
+
+/** Whether an operator has just moved a floating IP to a node IP, where its packets look like those of direct clients. */
+function isAssignedUnnoticed(run: Run, atMs: number): boolean {
+  const { spec } = run.world
+  if (spec.mode !== 'floating-ip' || spec.delivery !== 'node-ip') return false
+  return stepsIn(run, ['reassign'], atMs - spec.moves.moveMs - ASSIGNMENT_READ_MS, atMs).length > 0
+}
+
 /** Whether a node was starting at `lostMs`, and had no contact with a backend node from its start until `movedMs`. */
 function startsCutOff(run: Run, backend: string, lostMs: number, movedMs: number): boolean {
   return stepsIn(run, ['stop', 'join'], lostMs - STARTUP_MS, lostMs).some(
@@ -198,11 +208,12 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     'receiver-without-dpr-resets',
     {
       invariants: ['connections survive', 'dead connections are reset'],
-      causes: ['power-loss', 'stop', 'stop-all'],
+      causes: ['power-loss', 'stop', 'stop-all', 'reassign'],
       withinS: 30,
       isSingle: true,
     },
     ({ invariant, connection: { end, address, backend, startedMs }, atMs }, run) => {
+      if (isAssignedUnnoticed(run, atMs)) return true
       if (invariant !== 'connections survive') return arrivesWithoutDpr(run, address, startedMs)
       // The address can arrive while a packet is in flight, or between a lost SYN and its retransmission.
       const times = [startedMs, atMs, atMs + CLIENT_LATENCY_MS]

@@ -67,6 +67,8 @@ export function guaranteesOf({ kind, node }: Step, site: Site): (service: string
   const isDaemon = ROWS[kind] === 'daemon'
   const row = isDaemon && spec.mode === 'floating-ip' && holds('') ? 'leasedDaemon' : ROWS[kind]
   const isActive = isDaemon && spec.database === 'active-passive' && holds('db at ')
+  // The gates close with the stop, and open when the nodes have undone their host changes.
+  if (kind === 'stop-all') return (service) => GUARANTEES[service === 'db' ? 'switchover' : row]
   const databaseRow = isActive ? 'leasedDaemon' : ((row === 'partition' ? separationOf(site) : undefined) ?? row)
   return (service) => GUARANTEES[service === 'db' ? databaseRow : row]
 }

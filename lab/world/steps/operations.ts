@@ -122,7 +122,10 @@ async function deploy(context: StepContext): Promise<void> {
     force: false,
     drainMs: durationMs,
     healthMs: 30_000,
-    say: (text) => site.world.timeline.add('step', `${node.name}: ${text}`),
+    say(text) {
+      if (text === 'draining') site.world.history.proceed()
+      site.world.timeline.add('step', `${node.name}: ${text}`)
+    },
   })
   await attempt(context, client.run())
   end?.()
