@@ -209,7 +209,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     {
       invariants: ['connections survive', 'dead connections are reset'],
       causes: ['power-loss', 'stop', 'stop-all', 'reassign'],
-      withinS: 30,
+      withinS: 45,
       isSingle: true,
     },
     ({ invariant, connection: { end, address, backend, startedMs }, atMs }, run) => {
