@@ -194,6 +194,23 @@ describe('an announce hook that fails', () => {
     }),
   )
 
+  it('after a restart leaves the VIP where its clients arrive', { tags: 'long' }, () =>
+    inCluster(HOOKED, (c) =>
+      c.withTraffic(async () => {
+        breakHooks(c, c.names)
+        const start = c.terminate('h1')
+        await c.pass(1_000)
+        start()
+        await c.pass(20_000)
+        expect(await c.events('claimed', ['h2', 'h3'])).toEqual([])
+        expect(await owners(c)).toBe('h1')
+        breakHooks(c, [])
+        await c.pass(12_000)
+        expect(await c.warnings()).not.toContain('hook')
+      }),
+    ),
+  )
+
   it('on the last node leaves the VIP there, with a warning', () =>
     inCluster({ ...setup, nodes: 2 }, async (c) => {
       breakHooks(c, c.names)

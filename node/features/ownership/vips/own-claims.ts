@@ -89,6 +89,7 @@ export class OwnClaims {
   readonly #retired = new Set<string>()
   #members: readonly Member[] = []
   #serving = false
+  #handshakeMs: FailoverInput['handshakeMs'] = () => -Infinity
   /** Whether a probe through the gateway has ever returned to this node. */
   #hasView = false
   /** Incremented whenever `claims`, `announced` or `formers` changes. */
@@ -172,7 +173,7 @@ export class OwnClaims {
         code: 'announce-hook-failed',
         subject: address,
         text:
-          `the announce hook fails for VIP ${address}, which this node keeps because no other node takes it; ` +
+          `the announce hook fails for VIP ${address}, which this node keeps because it gets clients or no other node takes it; ` +
           'if the hook only notifies, use hooks.notifyMaster instead',
       })
     }
@@ -206,7 +207,8 @@ export class OwnClaims {
   // -- transitions ----------------------------------------------------------------------------------------------------
 
   /** Stores the current membership for the following calls. */
-  see({ members, serving }: Pick<FailoverInput, 'members' | 'serving'>): void {
+  see({ members, serving, handshakeMs }: Pick<FailoverInput, 'members' | 'serving' | 'handshakeMs'>): void {
+    this.#handshakeMs = handshakeMs
     this.#members = members
     this.#serving = serving
   }
@@ -496,7 +498,9 @@ export class OwnClaims {
         record.accepts.includes(address) &&
         record.attachments.some(({ segment }) => segment === claim.segment),
     )
-    if (!hasPeer || nowMs < this.givenUpUntilMs(address)) {
+    // The network still points here after a restart. A peer could only take a VIP that serves.
+    const isServing = claim.previous === undefined && this.#handshakeMs(address) > claim.sinceMs
+    if (!hasPeer || isServing || nowMs < this.givenUpUntilMs(address)) {
       claim.hookDueMs = nowMs + HOOK_RETRY_LATER_MS
       return
     }
