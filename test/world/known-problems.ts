@@ -76,7 +76,9 @@ function listedMs(run: Run, backend: string, startedMs: number): number {
       0,
       Infinity,
     ).filter(({ node }) => node === backend || run.world.spec.nodes === 2),
-  ].toSorted((a, b) => a.fromMs - b.fromMs)
+  ]
+    .map((step) => (step.kind === 'join' ? { ...step, fromMs: 0 } : step))
+    .toSorted((a, b) => a.fromMs - b.fromMs)
   let doneMs = startedMs + LISTING_MS
   for (const { fromMs, toMs } of obstacles)
     if (fromMs < doneMs) doneMs = Math.max(doneMs, toMs + STARTUP_MS + LISTING_MS)
