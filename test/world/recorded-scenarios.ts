@@ -5,6 +5,22 @@ import { BY_REQUESTS, plan } from './scripted-plan.ts'
 
 export const RECORDED: Readonly<Record<string, Plan>> = {
   // Who holds an address
+  'all-nodes-reconnect-at-once': plan(
+    {
+      mode: 'floating-ip',
+      nodes: 4,
+      services: ['web', 'voice', 'ftp'],
+      delivery: 'anchor',
+      moves: { moveMs: 1_000 },
+      confirmsEarly: true,
+      hasLongLivedClients: false,
+    },
+    [
+      ['dead-router', 'h3 h1', 0, 3.651],
+      ['api-wrong', 'h4 h3', 0.56, 1.793],
+    ],
+    1_220_027,
+  ),
   'owner-stops-during-one-way-cut': plan(
     { ...BY_REQUESTS, nodes: 2, services: ['web', 'voice', 'ftp'], hasLongLivedClients: false },
     [

@@ -69,12 +69,20 @@ export class AddressWatch {
     this.#routine = new Set(routine)
     const wanted = new Set(addresses).union(this.#routine)
     for (const address of this.#watched.keys()) if (!wanted.has(address)) this.#watched.delete(address)
-    for (const address of wanted.difference(this.#watched)) {
-      this.#wake()
-      const view = { is: 'pending', sinceMs: this.#nowMs() } as const
-      this.#watched.set(address, { view, startTick: this.#tick, dueTick: 0, sent: 0, misses: 0, servedMs: -Infinity })
-    }
+    for (const address of wanted.difference(this.#watched)) this.#begin(address)
     if (wanted.size === 0) this.close()
+  }
+
+  /** Probes the addresses that do not serve anew. Call it after an outage of this node, which explains their silence. */
+  forgetSilences(): void {
+    for (const [address, { view }] of this.#watched)
+      if (view.is === 'silent' || view.is === 'stopped') this.#begin(address)
+  }
+
+  #begin(address: string): void {
+    this.#wake()
+    const view = { is: 'pending', sinceMs: this.#nowMs() } as const
+    this.#watched.set(address, { view, startTick: this.#tick, dueTick: 0, sent: 0, misses: 0, servedMs: -Infinity })
   }
 
   /** An address that is not followed is `silent`. */

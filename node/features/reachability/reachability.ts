@@ -58,6 +58,7 @@ export class Reachability {
   readonly #local = new Map<string, { readMs: number; wasRouted: boolean; isOffline: boolean }>()
   /** The hosts whose next routed probe goes to a service port. */
   readonly #atServicePort = new Set<string>()
+  #hasLivePeer = false
 
   constructor(options: ReachabilityOptions) {
     const { prober, interfaces, clusterState, nowMs } = options
@@ -157,6 +158,9 @@ export class Reachability {
     // The peers that were lost together with a holder may be its backend nodes.
     const servesClients = ({ statusSinceMs }: Member): boolean =>
       serving.some((holder) => Math.abs(holder.statusSinceMs - statusSinceMs) <= MASS_WINDOW_MS)
+    const hasLivePeer = members.some(({ self, status }) => !self && status === 'alive')
+    if (hasLivePeer && !this.#hasLivePeer) this.#watch.forgetSilences()
+    this.#hasLivePeer = hasLivePeer
     if (state.isCalm) this.#atServicePort.clear()
     for (const member of this.hosts.update({ members, isWanted, pathReplyMs, servesClients, isStale, nowMs }))
       void this.#probeHost(member, state)

@@ -30,7 +30,7 @@ const FRESH_MS = 1_000
 const SPREAD_MS = 500
 /** When a partition heals, a peer's claim can arrive before it has refuted its death. This is the time for that. */
 const REFUTATION_MS = 5_000
-/** When the API answers again, the owner's network may have returned too. This is the time for the owner to show that. */
+/** When the API or a first peer answers again, the owner's network may be back too. The owner gets this long to show it. */
 const RECONNECT_MS = 3_000
 /** Failed moves after which the address is left to a peer, and for how long. */
 const ATTEMPTS_MAX = 3
@@ -96,6 +96,8 @@ export class FloatingIpClaim {
   #givenUpUntilMs = -Infinity
   /** The last time at which no candidate was allowed to take the address. The turns start afterwards. */
   #blockedMs = -Infinity
+  /** When this node last had no live peer. */
+  #aloneMs = -Infinity
   /** The last time at which the address was left to a node beyond a partition, and the last claim known then. */
   #partitioned: { atMs: number; epoch?: number | undefined } = { atMs: -Infinity }
   /** Why the address needs a new owner, and since when. */
@@ -121,6 +123,7 @@ export class FloatingIpClaim {
     const { address, takeovers, path, receiver } = this.#parts
     const { claimants, self, isActive, nowMs } = input
     const { first } = claimants
+    if (input.members.every((member) => member.self || member.status !== 'alive')) this.#aloneMs = nowMs
     this.#epochMax = Math.max(this.#epochMax, claimants.epochMax)
     takeovers.see(input, this.held ? self : first?.member, this.held !== undefined && (path.isCutOff || !isActive))
     if (this.held !== undefined && receiver.yieldedTo !== undefined)
@@ -170,6 +173,7 @@ export class FloatingIpClaim {
     const mayShareOutage = isCutOff || (owner === undefined && line.length === 1)
     if (mayShareOutage && input.isApiLost && nowMs - this.#need.sinceMs >= RECONNECT_MS)
       this.#blockedMs = nowMs + RECONNECT_MS
+    if (isCutOff) this.#blockedMs = Math.max(this.#blockedMs, this.#aloneMs + RECONNECT_MS)
     if (verdict === undefined || reading!.startedMs < this.#need.sinceMs) return
     const isFresh = nowMs - reading!.endedMs <= FRESH_MS
     if (verdict.do === 'wait' || verdict.do === 'leave') {
