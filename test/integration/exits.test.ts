@@ -140,6 +140,19 @@ describe('a drain', () => {
       (peer) => peer?.draining === false && peer.eligible,
     )
   })
+
+  it('fails if no peer is in service to take over the VIPs', { tags: 'long' }, async () => {
+    const node = (command: string, host: string) => runDpr(['node', command, '--socket', socketOf(host)])
+    expect((await node('drain', 'h2')).exitCode).toBe(0)
+    await lab.killServer('h1')
+    await untilStatus(lab, 'h2', ({ warnings }) => warnings.join().includes('last resort'))
+    const drain = await node('drain', 'h1')
+    expect(drain.exitCode).toBe(51)
+    expect(drain.stderr[0]).toContain('no peer is in service')
+    await lab.startServer('h1')
+    for (const host of ['h1', 'h2']) await node('undrain', host)
+    await untilConverged(lab, ['h1', 'h2'])
+  })
 })
 
 describe('a reload', () => {

@@ -96,6 +96,11 @@ export default class NodeDrain extends Command {
           'before you shut down this host, wait until dpr status no longer lists them under "announces"; its warnings may say why',
       })
     }
+    if (left.takers.length === 0 && left.announces.length > 0 && !flags['local-only'] && !flags.force) {
+      throw new NodeError('E_DRAIN_TIMEOUT', `no peer is in service to take over ${someOf(left.announces)}`, {
+        remedy: 'do not shut down this host before another node is healthy and undrained',
+      })
+    }
     if (left.lastResort) this.warn(`stopping this node or its servers causes an outage of ${someOf(left.lastResort)}`)
     else if (!flags.json) this.log('drain complete; run dpr node undrain to accept new connections again')
   }
