@@ -298,6 +298,7 @@ function stateFollower(parts: RoundsParts): () => void {
   let followed: ClusterState | undefined
   let hasWireguardKey = false
   let { isStale: wasStale } = control.clusterState
+  let hasStalled = false
   return () => {
     const { clusterState } = control
     // DNS updates have deadlines of their own.
@@ -305,7 +306,9 @@ function stateFollower(parts: RoundsParts): () => void {
     if (clusterState === followed) return
     followed = clusterState
     const { version, wanted, isStale, nowMs } = clusterState
-    if (isStale !== wasStale) {
+    // A slow start is no stall.
+    hasStalled ||= isStale && !wasStale
+    if (hasStalled && isStale !== wasStale) {
       const why = isStale
         ? 'process stalled; cluster state may be stale'
         : 'recovered from the stall; cluster state is current again'

@@ -90,11 +90,13 @@ function derived(
   ].filter(isDue)
 }
 
-/** Names the addresses and services that no node has verified, except those with a known outage. */
+/** Names the addresses and services that no node has verified, except those with an outage or an unknown owner. */
 function unverified(cluster: ConditionSources, conditions: readonly ConditionJson[]): ConditionJson[] {
   const { evidence } = clusterEvidence(cluster)
   const named = new Set(
-    conditions.flatMap((one) => (one.severity === 'critical' || isOutageReport(one) ? one.subject : [])),
+    conditions.flatMap((one) =>
+      one.severity === 'critical' || isOutageReport(one) || one.code === 'address-owner-unknown' ? one.subject : [],
+    ),
   )
   const all = (evidence ? verdictsOf(evidence) : []).filter(
     ({ state, subject }) => state === 'unverified' && !named.has(subject),
