@@ -145,7 +145,7 @@ describe('a drain', () => {
     const node = (command: string, host: string) => runDpr(['node', command, '--socket', socketOf(host)])
     expect((await node('drain', 'h2')).exitCode).toBe(0)
     await lab.killServer('h1')
-    await untilStatus(lab, 'h2', ({ warnings }) => warnings.join().includes('last resort'))
+    await untilStatus(lab, 'h2', ({ warnings }) => warnings.join().includes('but serves'))
     const drain = await node('drain', 'h1')
     expect(drain.exitCode).toBe(51)
     expect(drain.stderr[0]).toContain('no peer is in service')
