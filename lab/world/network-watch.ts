@@ -51,6 +51,8 @@ export function watchNetwork({ world, nodes }: Site, clients: ClientMachine): vo
     return drops(a, b) || drops(b, a)
   }
 
+  let wereOpen = [...clients.open]
+
   const watchHost = ({ name: host, isConnected, stack, hasDaemon }: SimulatedNode): void => {
     if (!hasDaemon) spans.extend(host, (span) => added(history.absences, { ...span, node: host }))
     if (isConnected || !stack.hasPower) return
@@ -60,7 +62,8 @@ export function watchNetwork({ world, nodes }: Site, clients: ClientMachine): vo
 
   const watchPath = (entry: string, backend: string): void => {
     const cut = cuts.extend(`${entry} ${backend}`, (span) => ({ ...span, crossing: new Set() }))
-    for (const [connection, tuple] of clients.open)
+    // A new entry node can reset a connection between two polls.
+    for (const [connection, tuple] of new Map([...wereOpen, ...clients.open]))
       if (connection.backend === backend && clients.entryOf(tuple) === entry) cut.crossing.add(connection)
     if (!lasts(cut, ISOLATION_MS_MAX)) return
     cut.outage ??= { host: backend, what: 'path', fromMs: cut.fromMs, toMs: undefined }
@@ -80,6 +83,7 @@ export function watchNetwork({ world, nodes }: Site, clients: ClientMachine): vo
       // An entry node that has lost the router is replaced, or has an outage of its own.
       if (topology.reachesRouter(a) && isCut(a, b)) watchPath(a, b)
     }
+    wereOpen = [...clients.open]
     scheduler.after(POLL_MS, poll)
   }
   poll()
