@@ -32,6 +32,8 @@ export const GUARANTEES = {
   switchover: row('A database gets another primary', "the old primary's", 4, 16, 0),
   host: row('A host loses power or its link', "the host's own", 3, 4, 2),
   port: row('A host can only send or only receive, or loses the router', "the host's own", 5, 8, 2),
+  // Such a host may only have a stalled daemon, so it keeps its pins for 5 s after its death.
+  stickyPort: row('The same, for sticky clients', "the host's own", 7, 8, 2),
   daemon: row('A daemon crashes or hangs', 'none', 5, 8, 2),
   // Its host serves meanwhile. The gap comes with the move.
   leasedDaemon: row(

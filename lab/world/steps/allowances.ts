@@ -70,7 +70,8 @@ export function guaranteesOf({ kind, node }: Step, site: Site): (service: string
   // The gates close with the stop, and open when the nodes have undone their host changes.
   if (kind === 'stop-all') return (service) => GUARANTEES[service === 'db' ? 'switchover' : row]
   const databaseRow = isActive ? 'leasedDaemon' : ((row === 'partition' ? separationOf(site) : undefined) ?? row)
-  return (service) => GUARANTEES[service === 'db' ? databaseRow : row]
+  const stickyRow = row === 'port' ? 'stickyPort' : row
+  return (service) => GUARANTEES[service === 'db' ? databaseRow : service === 'ftp' ? stickyRow : row]
 }
 
 /** Returns the row for a network that separates an entry node from the database's primary or active node. */
