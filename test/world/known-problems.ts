@@ -2,6 +2,7 @@
  * The violations that DPR still has, each recognized by its cause. Every entry has a scenario of the same name in
  * scenarios.ts that must fail, and a line in docs/limitations.md. Remove all three with the fix.
  */
+import type { Connection } from '../../lab/invariants/history.ts'
 import type { Violation } from '../../lab/invariants/invariants.ts'
 import { ISOLATION_MS_MAX, isUnreported } from '../../lab/invariants/outages.ts'
 import type { StepKind } from '../../lab/world/plan.ts'
@@ -119,6 +120,14 @@ function startsCutOff(run: Run, backend: string, lostMs: number, movedMs: number
   )
 }
 
+/** For how long a server repeats a FIN that the client does not acknowledge. */
+const CLOSING_MS = 60_000
+
+/** Returns the client's address and port. */
+function clientOf({ label }: Connection): string {
+  return label.split(' ')[1]!
+}
+
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // No running node knows the connection: its host died or lost the address before it could list it, or died together
   // with the list's keeper.
@@ -204,6 +213,21 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       end?.how === 'moved' &&
       run.world.spec.datapath === 'tun' &&
       stepsIn(run, ['crash'], startedMs).some(({ node, toMs }) => node === backend && receivedMs <= toMs),
+  ),
+  // The entry node still has the socket of a connection from the same client port, and trusts it.
+  problem(
+    'earlier-socket-captures-connection',
+    { invariants: ['connections survive'], causes: ['partition', 'partial', 'power-loss', 'stall'], withinS: 60 },
+    ({ connection }, { world }) =>
+      connection.end?.how === 'hung' &&
+      world.history.connections.some(
+        (earlier) =>
+          clientOf(earlier) === clientOf(connection) &&
+          earlier.address === connection.address &&
+          earlier.backend !== connection.backend &&
+          earlier.startedMs < connection.startedMs &&
+          (earlier.end?.atMs ?? 0) > connection.startedMs - CLOSING_MS,
+      ),
   ),
   // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
   problem(

@@ -470,7 +470,7 @@ export const RECORDED: Readonly<Record<string, Plan>> = {
     902_770,
   ),
   'status-just-after-stall': plan(
-    { ...BY_REQUESTS, mode: 'anycast', services: ['web', 'ftp', 'db'] },
+    { ...BY_REQUESTS, mode: 'anycast', services: ['web', 'ftp', 'db'], hasLongLivedClients: false },
     [
       ['partial', 'h3 h2', 0, 31.562],
       ['power-loss', 'h1', 33.036, 5.101],

@@ -38,6 +38,15 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stall', 'h3', 0, 8],
     ['gossip-and-ping', 'h3', 0, 8],
   ]),
+  'earlier-socket-captures-connection': plan(
+    { ...BY_REQUESTS, mode: 'anycast', services: ['web', 'ftp', 'db'] },
+    [
+      ['partial', 'h3 h2', 0, 31.562],
+      ['power-loss', 'h1', 33.036, 5.101],
+      ['stall', 'h3', 38.288, 23.691],
+    ],
+    903_152,
+  ),
 
   // These must pass.
   'stopped-host-not-monitored': plan(
