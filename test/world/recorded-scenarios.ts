@@ -525,9 +525,8 @@ export const RECORDED: Readonly<Record<string, Plan>> = {
   ]),
   'flow-misses-after-owner-crash': plan({ nodes: 2 }, [['crash', 'h1', 0, 30]]),
   'several-candidates-for-vip': plan(
-    { nodes: 4, hooks: true, moves: { moveMs: 300 }, lanMs: 60 },
+    { nodes: 5, hooks: true, moves: { moveMs: 300 }, lanMs: 90, hasLongLivedClients: false },
     [['power-loss', 'h1', 0, 8]],
-    3,
   ),
   'server-hangs-beside-drained-node': plan({ nodes: 2 }, [
     ['drain', 'h2', 0, 25],
