@@ -73,7 +73,7 @@ export class AddressWatch {
     if (wanted.size === 0) this.close()
   }
 
-  /** Probes the addresses that do not serve anew. Call it after an outage of this node, which explains their silence. */
+  /** Restarts the watch of the silent addresses. Call it after an outage of this node, which explains their silence. */
   forgetSilences(): void {
     for (const [address, { view }] of this.#watched)
       if (view.is === 'silent' || view.is === 'stopped') this.#begin(address)
